@@ -28,6 +28,7 @@ pub fn create_service(
 ) -> Result<(ServiceId, Vec<Write>)> {
     check(store, &spec)?;
     let spec = with_network_ids(store, spec)?;
+    check_host_network(store, &spec)?;
     check_ports(store, &spec.endpoint, None)?;
     check_ingress(store, &spec.endpoint)?;
     if store.service_by_name(&spec.name).is_some() {
@@ -72,6 +73,10 @@ pub fn update_service(
         check(store, &spec)?;
         check_change(&before, &spec)?;
         service.spec = with_network_ids(store, spec)?;
+        // A service that is stored with such a port can still be changed.
+        if check_host_network(store, &before).is_ok() {
+            check_host_network(store, &service.spec)?;
+        }
         service.update_status = None;
     }
     check_ports(store, &service.spec.endpoint, Some(id))?;
@@ -122,6 +127,20 @@ fn with_network_ids(store: &Store, mut spec: ServiceSpec) -> Result<ServiceSpec>
         config.target = network.id.0.clone();
     }
     Ok(spec)
+}
+
+/// Refuses a mesh port that would be dead: the mesh leads to a task's leg on the gateway bridge.
+fn check_host_network(store: &Store, spec: &ServiceSpec) -> Result<()> {
+    let mut networks = spec.task.networks.iter().filter_map(|config| store.network(&config.target));
+    let on_host = networks.any(|network| network.spec.driver == "host");
+    match spec.endpoint.ports.iter().find(|port| on_host && port.publish_mode == PublishMode::Ingress) {
+        None => Ok(()),
+        Some(PortConfig { target_port, .. }) => Err(invalid(format!(
+            "service {} cannot publish port {target_port} through the routing mesh, because it is on the host's \
+             network: remove the port, and each task answers on port {target_port} of its node; or remove the network",
+            spec.name
+        ))),
+    }
 }
 
 /// A mesh port is the swarm's; a host port collides with mesh ports only.

@@ -33,9 +33,11 @@ pub(crate) fn predefined_network(name: &str, id: String) -> ClusterNetwork {
 
 #[cfg(test)]
 mod tests {
-    use crate::command::{Key, Kind, Write};
+    use crate::command::{Key, Kind, Object, Write};
+    use crate::edit::update_service;
     use crate::testing::{World, spec};
-    use skep_model::service::NetworkAttachmentConfig;
+    use skep_model::Timestamp;
+    use skep_model::service::{NetworkAttachmentConfig, PortConfig};
 
     #[test]
     fn a_service_on_the_hosts_network_runs_without_addresses() {
@@ -49,6 +51,24 @@ mod tests {
         assert_eq!((tasks.len(), tasks[0].attachments.len()), (1, 1));
         let leg = &tasks[0].attachments[0];
         assert_eq!((leg.network_name.as_str(), leg.addresses.len()), ("host", 0));
+    }
+
+    #[test]
+    fn a_mesh_port_on_the_hosts_network_is_refused_unless_it_is_stored_already() {
+        let mut world = World::with_nodes(1);
+        let mut web = spec("web", 1);
+        web.task.networks.push(NetworkAttachmentConfig { target: "host".into(), ..Default::default() });
+        let id = world.create(web);
+        let mut service = (**world.store.service(id.as_str()).unwrap()).clone();
+        service.spec.endpoint.ports.push(PortConfig { target_port: 80, published_port: 8075, ..Default::default() });
+        let update = |world: &World| {
+            let version = world.store.service(id.as_str()).unwrap().meta.version;
+            update_service(&world.store, &id, version, service.spec.clone(), false, Timestamp(1))
+        };
+        let refusal = update(&world).unwrap_err().message;
+        assert!(refusal.contains("service web cannot publish port 80 through the routing mesh"), "{refusal}");
+        world.apply(vec![Write::put(Object::Service(service.clone().into()))]).unwrap();
+        update(&world).unwrap();
     }
 
     #[test]

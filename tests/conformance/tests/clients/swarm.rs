@@ -109,6 +109,8 @@ fn a_killed_task_is_replaced(host: &mut Host) -> Result<()> {
 fn global_service(host: &mut Host) -> Result<()> {
     host.build_whoami()?;
     init(host)?;
+    let refusal = host.refused(&["service", "create", "--network", "host", "-p", "8075:80", "whoami"])?;
+    ensure!(refusal.contains("each task answers on port 80 of its node"), "{refusal}");
     host.ok(&["service", "create", "--name", "agent", "--mode", "global", "--network", "host", "whoami"])?;
     let row = host.ok(&["service", "ls", "--format", "{{.Mode}} {{.Replicas}}"])?;
     ensure!(row == "global 1/1", "{row}");
