@@ -16,6 +16,7 @@ mod join;
 mod local_db;
 mod managers;
 mod network;
+mod notices;
 mod renew;
 mod report;
 mod serving;
@@ -47,6 +48,7 @@ use session::{Apply, Dial, Sessions};
 use skep_identity::{CertStore, Identity};
 use skep_model::node::NodeDescription;
 use skep_model::{Error, Result};
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -73,6 +75,8 @@ pub struct AgentConfig {
     /// `host:port` of managers to begin with, of which the first is asked first; those last heard of
     /// are known besides.
     pub managers: Vec<String>,
+    /// Address at which a worker without a session listens for a manager that has moved.
+    pub listen_addr: Option<SocketAddr>,
     /// What the node tells of itself, whenever it changes.
     pub description: watch::Receiver<NodeDescription>,
     /// `host` peers reach this node's data path at.
@@ -132,7 +136,13 @@ impl Agent {
         let loops = TaskTracker::new();
         let tunnels = Tunnels::new(dial.clone(), config.task_api.clone(), loops.clone(), stop.clone());
         let attachments = Attachments::new(config.executor.clone(), network.clone());
+        let (heard, notices) = mpsc::channel(1);
+        if let Some(address) = config.listen_addr {
+            let listening = notices::run(config.identity.clone(), address, view.clone(), heard);
+            loops.spawn(stop.clone().run_until_cancelled_owned(listening));
+        }
         let sessions = Sessions {
+            notices,
             dial,
             first: config.managers.first().cloned(),
             managers: Managers::new(config.managers.iter().cloned().chain(db.managers()?)),

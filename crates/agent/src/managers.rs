@@ -1,62 +1,50 @@
-//! Which manager to talk to: a weighted choice that avoids those that failed lately.
+//! Which manager to talk to: any that has not failed, else the one whose failure is longest ago. An address
+//! that nobody has any more costs a time-out, so it is tried once a round and no more often.
 
 use rand::Rng;
+use rand::seq::IteratorRandom;
 use skep_proto::dispatcher::Manager;
 use std::collections::BTreeMap;
 
-const WEIGHT_DEFAULT: i64 = 32;
-const WEIGHT_MAX: i64 = 256;
-/// A success or a failure moves a manager's weight by so much.
-const OBSERVATION: i64 = 10;
-
-/// Addresses of managers, never empty once it was filled.
+/// Addresses of managers, never empty once it was filled, each with the serial number of its last failure.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Managers(BTreeMap<String, i64>);
+pub(crate) struct Managers(BTreeMap<String, Option<u64>>);
 
 impl Managers {
     pub(crate) fn new(addresses: impl IntoIterator<Item = String>) -> Self {
-        Self(addresses.into_iter().map(|address| (address, WEIGHT_DEFAULT)).collect())
+        Self(addresses.into_iter().map(|address| (address, None)).collect())
     }
 
     pub(crate) fn addresses(&self) -> Vec<String> {
         self.0.keys().cloned().collect()
     }
 
-    /// The managers' own list replaces ours; what we observed of those that stay is kept.
+    /// Adds an address, and says whether it is new.
+    pub(crate) fn add(&mut self, address: &str) -> bool {
+        self.0.insert(address.to_owned(), None).is_none()
+    }
+
+    /// Replaces our list by the managers' own; failures of those that stay are kept.
     pub(crate) fn replace(&mut self, listed: &[Manager]) {
-        let named = listed.iter().filter(|manager| !manager.address.is_empty());
-        let next: BTreeMap<String, i64> = named
-            .map(|manager| {
-                let weight = self.0.get(&manager.address).copied().unwrap_or(WEIGHT_DEFAULT);
-                (manager.address.clone(), weight)
-            })
-            .collect();
+        let addresses = listed.iter().map(|manager| &manager.address).filter(|address| !address.is_empty());
+        let next: BTreeMap<_, _> =
+            addresses.map(|address| (address.clone(), self.0.get(address).copied().flatten())).collect();
         if !next.is_empty() {
             self.0 = next;
         }
     }
 
     pub(crate) fn observe(&mut self, address: &str, good: bool) {
-        if let Some(weight) = self.0.get_mut(address) {
-            let change = if good { OBSERVATION } else { -OBSERVATION };
-            *weight = (*weight + change).clamp(1, WEIGHT_MAX);
+        let serial = self.0.values().flatten().max().map_or(0, |last| last + 1);
+        if let Some(failure) = self.0.get_mut(address) {
+            *failure = (!good).then_some(serial);
         }
     }
 
-    /// A weighted random one.
+    /// Picks the next one; by chance among equals, so that not all nodes ask the same.
     pub(crate) fn pick(&self, random: &mut impl Rng) -> Option<String> {
-        let total: i64 = self.0.values().sum();
-        if total <= 0 {
-            return None;
-        }
-        let mut point = random.random_range(0..total);
-        for (address, weight) in &self.0 {
-            if point < *weight {
-                return Some(address.clone());
-            }
-            point -= weight;
-        }
-        None
+        let oldest = self.0.values().min()?;
+        self.0.iter().filter(|(_, failure)| *failure == oldest).choose(random).map(|(address, _)| address.clone())
     }
 }
 
@@ -71,15 +59,20 @@ mod tests {
     }
 
     #[test]
-    fn failing_managers_are_chosen_less_but_still() {
-        let mut managers = Managers::new(["a".to_owned(), "b".to_owned()]);
-        for _ in 0..100 {
-            managers.observe("a", false);
-            managers.observe("b", true);
-        }
+    fn all_managers_are_tried_before_one_is_tried_again() {
+        let mut managers = Managers::new(["a", "b", "c"].map(str::to_owned));
         let mut random = StdRng::seed_from_u64(1);
-        let of_a = (0..10_000).filter(|_| managers.pick(&mut random).as_deref() == Some("a")).count();
-        assert!((1..200).contains(&of_a), "{of_a}");
+        for _ in 0..10 {
+            let mut round = [(); 3].map(|()| {
+                let address = managers.pick(&mut random).unwrap();
+                managers.observe(&address, false);
+                address
+            });
+            round.sort();
+            assert_eq!(round, ["a", "b", "c"]);
+        }
+        managers.observe("b", true);
+        assert_eq!(managers.pick(&mut random).unwrap(), "b");
     }
 
     #[test]

@@ -143,6 +143,8 @@ pub(crate) struct Sessions {
     /// The manager to ask before any other.
     pub(crate) first: Option<String>,
     pub(crate) managers: Managers,
+    /// New addresses that managers have sent.
+    pub(crate) notices: mpsc::Receiver<String>,
     pub(crate) description: watch::Receiver<NodeDescription>,
     pub(crate) data_path_address: String,
     pub(crate) worker: mpsc::Sender<Apply>,
@@ -188,6 +190,12 @@ impl Sessions {
             self.lost(&ended);
             tokio::select! {
                 () = tokio::time::sleep(backoff.next(&mut rand::rng())) => {}
+                Some(address) = self.notices.recv() => {
+                    if self.managers.add(&address) {
+                        tracing::info!(address, "a manager has moved");
+                    }
+                    leader = Some(address);
+                }
                 () = stop.cancelled() => return,
             }
         }

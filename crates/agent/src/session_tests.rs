@@ -251,6 +251,7 @@ async fn described_agent(
     description: &watch::Sender<NodeDescription>,
 ) -> Agent {
     let config = AgentConfig {
+        listen_addr: None,
         state_dir: directory.to_owned(),
         identity: test_identity(),
         certificates: skep_identity::CertStore::new(directory.join("certificates")),
@@ -433,6 +434,7 @@ async fn a_follower_sends_the_agent_straight_to_the_leader() {
     tokio::spawn(server.serve_with_incoming(TcpListenerStream::new(listener)));
     let directory = tempfile::tempdir().unwrap();
     let config = AgentConfig {
+        listen_addr: None,
         state_dir: directory.path().to_owned(),
         identity: test_identity(),
         certificates: skep_identity::CertStore::new(directory.path().join("certificates")),

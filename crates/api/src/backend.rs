@@ -55,11 +55,11 @@ pub trait Swarm: Send + Sync + 'static {
     async fn unlock(&self, _key: String) -> Result<()> {
         Err(Error::not_implemented("this node cannot be locked"))
     }
-    /// Tells the swarm other addresses of this node, as the flags of `join` name them; empty ones stay.
+    /// Changes the addresses that this node joined with.
     ///
     /// # Errors
     /// It is in no swarm, or an address is none.
-    async fn readdress(&self, _advertise_addr: String, _data_path_addr: String) -> Result<()> {
+    async fn readdress(&self, _request: AddressRequest) -> Result<()> {
         Err(Error::not_implemented("this node has no addresses"))
     }
     /// Attaches a container that belongs to no task, and is about to be made, to a network of the swarm.
@@ -134,6 +134,15 @@ pub struct JoinRequest {
     pub remote_addrs: Vec<String>,
     pub join_token: String,
     pub availability: Availability,
+}
+
+/// Addresses of a node in a swarm, written as for a join; empty ones stay.
+#[derive(Debug, Clone)]
+pub struct AddressRequest {
+    pub advertise_addr: String,
+    pub data_path_addr: String,
+    /// The manager to ask first.
+    pub manager_addr: String,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]

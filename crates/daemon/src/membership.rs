@@ -31,9 +31,21 @@ pub(crate) struct Membership {
     /// Managers to look for first.
     #[serde(default)]
     pub(crate) managers: Vec<String>,
+    /// The advertised address before the last move: workers may still look for this node's manager there.
+    #[serde(default)]
+    pub(crate) moved_from: Option<String>,
     /// Leaving was begun and must be finished.
     #[serde(default)]
     pub(crate) leaving: bool,
+}
+
+impl Membership {
+    /// Sets the advertised address, and remembers the one before.
+    pub(crate) fn advertise(&mut self, address: String) {
+        if address != self.advertise_addr {
+            self.moved_from = Some(std::mem::replace(&mut self.advertise_addr, address));
+        }
+    }
 }
 
 /// The flags `--advertise-addr` and `--data-path-addr`. `None` is not known: the node joined before this was kept.
@@ -135,6 +147,7 @@ mod tests {
             data_path_addr: String::new(),
             named: Named { advertise: Some("eth0".into()), data_path: None },
             managers: vec!["10.0.0.2:2377".into()],
+            moved_from: None,
             leaving: false,
         };
         store.save(&membership).unwrap();

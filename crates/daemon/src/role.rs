@@ -4,6 +4,7 @@
 mod found;
 mod join;
 mod moved;
+mod notices;
 mod unlock;
 
 use crate::facts;
@@ -317,6 +318,7 @@ impl Shared {
             identity: identity.clone(),
             certificates: self.certificates(),
             managers,
+            listen_addr: Some(membership.listen_addr),
             description,
             data_path_address: membership.data_path_addr.clone(),
             executor: self.executor(identity.node_id()),
@@ -337,6 +339,7 @@ impl Shared {
             Kept { config, identity: identity.clone(), view: agent.watch(), managers: membership.managers.clone() };
         let keeper = ManagerKeeper::start(kept, manager, &self.around.manager_runtime);
         tokio::spawn(tell_events(self.around.engine.clone(), keeper.state()));
+        tokio::spawn(notices::send(membership.clone(), identity.clone(), keeper.state()));
         Ok(Arc::new(Member {
             node_id,
             view: agent.watch(),

@@ -3,7 +3,7 @@
 use crate::role::{Member, Roles, State};
 use crate::role_rules::{LOCKED, host_of, not_ready, outside, worker};
 use async_trait::async_trait;
-use skep_api::backend::{Attachment, InitRequest, JoinRequest, LocalNodeState, Swarm, SwarmStatus};
+use skep_api::backend::{AddressRequest, Attachment, InitRequest, JoinRequest, LocalNodeState, Swarm, SwarmStatus};
 use skep_manager::Control;
 use skep_model::id::NodeId;
 use skep_model::node::AttachmentWish;
@@ -35,10 +35,10 @@ impl Swarm for Roles {
         .await
     }
 
-    async fn readdress(&self, advertise_addr: String, data_path_addr: String) -> Result<()> {
+    async fn readdress(&self, request: AddressRequest) -> Result<()> {
         self.detached(|shared| async move {
             let _changing = shared.changing.lock().await;
-            shared.readdress(&advertise_addr, &data_path_addr).await
+            shared.readdress(&request).await
         })
         .await
     }

@@ -146,6 +146,7 @@ fn description(name: &str) -> NodeDescription {
 
 pub(crate) async fn agent(dir: &Path, identity: Identity, manager: &str, machine: Arc<Machine>) -> Agent {
     Agent::start(AgentConfig {
+        listen_addr: None,
         state_dir: dir.join("worker"),
         certificates: CertStore::new(dir.join("swarm/certificates")),
         managers: vec![manager.to_owned()],

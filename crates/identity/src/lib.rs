@@ -11,6 +11,7 @@ mod external;
 mod identity;
 mod key;
 pub mod net;
+pub mod notice;
 mod passphrase;
 mod peer;
 mod renew;

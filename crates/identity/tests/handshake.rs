@@ -156,3 +156,23 @@ async fn nobody_at_home_is_a_clear_error() {
         assert!(node.connect(address).await.is_err(), "{address}");
     }
 }
+
+#[tokio::test]
+async fn a_worker_takes_a_new_address_from_its_own_managers_only() {
+    use skep_identity::notice;
+    let [own, foreign] = [(); 2].map(|()| CertificateAuthority::create(now()).unwrap());
+    let worker = identity(&own, "worker1", Role::Worker);
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = "[fd00::7]:2377".parse().unwrap();
+    // It trusts the worker, so that the refusal is the worker's.
+    let stranger = StoredIdentity { root_pem: own.cert_pem().to_owned(), ..issue(&foreign, "other", Role::Manager) };
+    for (caller, expect) in [
+        (identity(&own, "manager1", Role::Manager), Some(address)),
+        (identity(&own, "worker2", Role::Worker), None),
+        (Identity::new(&stranger).unwrap(), None),
+    ] {
+        let received = async { notice::receive(&worker, listener.accept().await.unwrap().0).await };
+        let (_, received) = tokio::join!(notice::send(&caller, listener.local_addr().unwrap(), address), received);
+        assert_eq!(received.ok(), expect, "{caller:?}");
+    }
+}

@@ -112,11 +112,15 @@ impl Node {
         &self.home
     }
 
-    pub(crate) fn namespace(&self) -> String {
+    /// Name of its network namespace.
+    #[must_use]
+    pub fn namespace(&self) -> String {
         format!("{}h{}", self.site.lab, self.number)
     }
 
-    fn group(&self) -> String {
+    /// Its control group, whose processes end with the lab.
+    #[must_use]
+    pub fn group(&self) -> String {
         format!("{}/h{}", self.site.lab, self.number)
     }
 
@@ -380,6 +384,17 @@ impl Node {
         };
         let netd = self.run.join("skep/netd/netd.log");
         format!("--- {}:\n{}\n--- netd of {}:\n{}", self.name, tail(self.log_path()), self.name, tail(netd))
+    }
+
+    /// Waits for a line of the daemon's log that contains `text`, and returns it.
+    ///
+    /// # Errors
+    /// When none comes.
+    pub fn wait_for_log(&self, text: &str) -> Result<String> {
+        wait::until(&format!("{text:?} in the log of {}", self.name), || {
+            let log = fs::read_to_string(self.log_path())?;
+            log.lines().find(|line| line.contains(text)).map(str::to_owned).context("no such line")
+        })
     }
 
     /// Where the daemon's output goes, through all its starts.

@@ -283,7 +283,7 @@ impl JoinBody {
 }
 
 wire!(UnlockBody { unlock_key: Redacted });
-wire!(AddressBody { advertise_addr: String, data_path_addr: String });
+wire!(AddressBody { advertise_addr: String, data_path_addr: String, manager_addr: String });
 
 /// # Errors
 /// The word is none of the three.

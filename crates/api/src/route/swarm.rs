@@ -1,6 +1,6 @@
 //! `/swarm` and `/nodes`.
 
-use crate::backend::Backend;
+use crate::backend::{AddressRequest, Backend};
 use crate::error::{Reply, ok};
 use crate::json::node::{FILTERS, Node, NodeSpec, matches};
 use crate::json::swarm::{AddressBody, ClusterInfo, InitBody, JoinBody, SwarmSpec, UnlockBody};
@@ -26,7 +26,8 @@ pub(crate) async fn leave(State(backend): State<Backend>, query: Query) -> Reply
 }
 
 pub(crate) async fn readdress(State(backend): State<Backend>, Json(body): Json<AddressBody>) -> Reply {
-    backend.swarm.readdress(body.advertise_addr, body.data_path_addr).await?;
+    let AddressBody { advertise_addr, data_path_addr, manager_addr } = body;
+    backend.swarm.readdress(AddressRequest { advertise_addr, data_path_addr, manager_addr }).await?;
     Ok(StatusCode::OK.into_response())
 }
 

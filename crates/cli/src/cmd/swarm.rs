@@ -129,6 +129,7 @@ async fn address(client: &Client, flags: Address) -> Outcome {
     let body = json!({
         "AdvertiseAddr": flags.advertise_addr.unwrap_or_default(),
         "DataPathAddr": flags.data_path_addr.unwrap_or_default(),
+        "ManagerAddr": flags.manager.unwrap_or_default(),
     });
     client.post("/swarm/address", body).await?;
     println!("The swarm is told; tasks go on.");

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum Swarm {
-    /// Tell the swarm another address of this node
+    /// Change this node's address, or the one at which it looks for a manager
     Address(Address),
     /// Write the whole swarm, encrypted, to a file
     Backup(Backup),
@@ -45,11 +45,14 @@ pub(crate) struct Backup {
 #[derive(Args, Debug)]
 pub(crate) struct Address {
     /// Address or interface that other nodes reach this one at (format: ADDRESS|INTERFACE[:PORT])
-    #[arg(long, required_unless_present = "data_path_addr")]
+    #[arg(long, required_unless_present_any = ["data_path_addr", "manager"])]
     pub(crate) advertise_addr: Option<String>,
     /// Address or interface for traffic between containers
     #[arg(long)]
     pub(crate) data_path_addr: Option<String>,
+    /// Address of a manager, when none is left where this node knew them (format: HOST[:PORT])
+    #[arg(long)]
+    pub(crate) manager: Option<String>,
 }
 
 #[derive(Args, Debug)]

@@ -114,7 +114,7 @@ impl Shared {
         }
         let data_path = address::data_path(&request.data_path_addr, &address::interfaces())?;
         let data_path_addr = data_path.map_or_else(|| present.data_path_addr.clone(), |ip| ip.to_string());
-        Ok(Membership { data_path_addr, managers: Vec::new(), ..present.clone() })
+        Ok(Membership { data_path_addr, managers: Vec::new(), moved_from: None, ..present.clone() })
     }
 
     /// The addresses of a swarm's first manager.
@@ -135,6 +135,7 @@ impl Shared {
                 data_path: Some(request.data_path_addr.clone()),
             },
             managers: Vec::new(),
+            moved_from: None,
             leaving: false,
         })
     }

@@ -56,6 +56,7 @@ impl Shared {
                 data_path: Some(request.data_path_addr.clone()),
             },
             managers,
+            moved_from: None,
             leaving: false,
         })
     }

@@ -4,7 +4,8 @@ use super::{Member, Shared, State};
 use crate::address::{self, Endpoint, Interface};
 use crate::membership::Membership;
 use crate::role_rules::{host_of, not_ready, outside};
-use skep_model::Result;
+use skep_api::backend::AddressRequest;
+use skep_model::{Error, Result};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
@@ -35,7 +36,8 @@ impl Shared {
     }
 
     /// Takes other addresses from the user, named as when the node joined; empty ones stay.
-    pub(crate) async fn readdress(&self, advertise: &str, data_path: &str) -> Result<()> {
+    pub(crate) async fn readdress(&self, request: &AddressRequest) -> Result<()> {
+        let AddressRequest { advertise_addr: advertise, data_path_addr: data_path, manager_addr } = request;
         let member = match self.state() {
             State::Member(member) => member,
             State::Outside => return Err(outside()),
@@ -46,7 +48,7 @@ impl Shared {
         if !advertise.is_empty() {
             let listen = Endpoint { ip: membership.listen_addr.ip(), port: membership.listen_addr.port() };
             let endpoint = address::advertise(advertise, "", listen, &interfaces, &self.own_subnets())?;
-            membership.advertise_addr = endpoint.to_string();
+            membership.advertise(endpoint.to_string());
             membership.named.advertise = Some(advertise.to_owned());
             if membership.named.data_path.as_deref().is_none_or(str::is_empty) {
                 membership.data_path_addr = endpoint.ip.to_string();
@@ -55,6 +57,9 @@ impl Shared {
         if let Some(ip) = address::data_path(data_path, &interfaces)? {
             membership.data_path_addr = ip.to_string();
             membership.named.data_path = Some(data_path.to_owned());
+        }
+        if !manager_addr.is_empty() {
+            membership.managers = vec![checked_manager(&member, manager_addr).await?];
         }
         self.around.store.save(&membership)?;
         self.go_on_as(&member, membership).await
@@ -108,6 +113,18 @@ impl Shared {
     }
 }
 
+/// Completes what the user typed to `host:port`, at which a manager of this swarm must answer.
+async fn checked_manager(member: &Member, typed: &str) -> Result<String> {
+    let address = address::remote(typed)?;
+    let identity = member.parts.lock().await.as_ref().map(|parts| parts.identity.clone()).ok_or_else(not_ready)?;
+    match identity.connect(&address).await {
+        Ok(_) => Ok(address),
+        Err(error) => Err(Error::unavailable(format!(
+            "no manager of this swarm answers: {error}. \"skep swarm join-token worker\" on a manager shows its address"
+        ))),
+    }
+}
+
 /// Whether an address that was found, not given, is on no interface any more.
 fn is_gone(membership: &Membership, interfaces: &[Interface]) -> bool {
     let is_here = |text: &str| {
@@ -131,7 +148,7 @@ fn is_found(named: &str) -> bool {
 fn moved(present: &Membership, found: Endpoint, interfaces: &[Interface]) -> Membership {
     let mut moved = present.clone();
     if present.named.advertise.as_deref().is_some_and(is_found) {
-        moved.advertise_addr = SocketAddr::new(found.ip, found.port).to_string();
+        moved.advertise(SocketAddr::new(found.ip, found.port).to_string());
     }
     if let Some(named) = present.named.data_path.as_deref().filter(|named| is_found(named)) {
         match address::data_path(named, interfaces) {
@@ -161,6 +178,7 @@ mod tests {
             data_path_addr: "10.0.0.3".into(),
             named: Named { advertise: advertise.map(Into::into), data_path: data_path.map(Into::into) },
             managers: Vec::new(),
+            moved_from: None,
             leaving: false,
         }
     }

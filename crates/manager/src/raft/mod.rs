@@ -1,5 +1,6 @@
 //! Replication: opens the log, runs openraft, and is the only place that proposes.
 
+mod addresses;
 mod anew;
 mod carried;
 mod carry;

@@ -1,5 +1,6 @@
 //! This manager's calls to the others.
 
+use super::addresses::Addresses;
 use super::carry;
 use super::compare::Digests;
 use super::epoch::Epoch;
@@ -66,9 +67,7 @@ pub(crate) struct Network {
     own: u64,
     /// Connection for what is sent on to the leader, with its address.
     to_leader: Arc<Mutex<Option<Kept>>>,
-    /// Where members are now. openraft keeps a client for as long as it leads, longer than a
-    /// member may keep its address.
-    addresses: Arc<Mutex<BTreeMap<u64, String>>>,
+    addresses: Arc<Mutex<Addresses>>,
     links: Links,
     pace: Pace,
     /// What members said last.
@@ -223,15 +222,15 @@ impl Network {
 }
 
 impl Network {
-    /// A member is at `address` now.
+    /// Notes the address that a member announces.
     pub(crate) fn note_address(&self, member: u64, address: &str) {
-        self.addresses().insert(member, address.to_owned());
+        self.addresses().announce(member, address);
     }
 
     /// Follows the members to where they are, and forgets who is none.
     pub(crate) fn follow(&self, members: &Members) {
         for (id, member) in members.all() {
-            self.note_address(*id, &member.address);
+            self.addresses().record(*id, &member.address);
         }
         self.links.retain(members.all());
         self.pace.retain(|id| members.all().any(|(member, _)| *member == id));
@@ -286,7 +285,7 @@ impl Network {
         self.cut_off.lock().unwrap_or_else(PoisonError::into_inner).insert(member, Instant::now());
     }
 
-    fn addresses(&self) -> MutexGuard<'_, BTreeMap<u64, String>> {
+    fn addresses(&self) -> MutexGuard<'_, Addresses> {
         self.addresses.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -312,7 +311,7 @@ impl RaftNetworkFactory<TypeConfig> for Network {
     type Network = MemberClient;
 
     async fn new_client(&mut self, target: u64, node: &Member) -> MemberClient {
-        self.note_address(target, &node.address);
+        self.addresses().record(target, &node.address);
         self.member(target, node)
     }
 }
@@ -337,7 +336,7 @@ impl MemberClient {
         E: From<Unreachable<TypeConfig>>,
         F: Future<Output = Result<Response<RaftMessage>, Status>>,
     {
-        let present = self.network.addresses().get(&self.target).cloned();
+        let present = self.network.addresses().get(self.target);
         let address = present.as_ref().unwrap_or(&self.address);
         let client = self.network.links.call((self.target, lane), address, |address| self.network.client(address));
         let (client, connects) = client.map_err(unreachable)?;
@@ -357,6 +356,7 @@ impl MemberClient {
         let answer = answer.and_then(|answer| answer_of(self.target, answer)).map_err(|status| {
             let reason = innermost(&status);
             self.network.note_failure(self.target, &reason);
+            self.network.addresses().fail(self.target, address);
             unreachable(reason)
         })?;
         self.network.links.note_answer(self.target, lane, asked_at.elapsed());

@@ -85,6 +85,10 @@ impl RaftService {
 
     /// A change of the members belongs to the leader; a follower sends it on, once.
     async fn admit(&self, join: Join) -> Result<(), Status> {
+        let is_voter = |known: &Member| known.node_id == join.member.node_id;
+        if !join.leaves && self.replicator.members().voters.get(&join.raft_id).is_some_and(is_voter) {
+            self.replicator.network.note_address(join.raft_id, &join.member.address);
+        }
         let result = match join.leaves {
             false => self.replicator.admit(&join).await,
             true => self.replicator.dismiss(&join).await,
@@ -94,10 +98,6 @@ impl RaftService {
             Err(NotAdmitted::Refused(status)) => return Err(status),
             Err(NotAdmitted::NotLeader(leader)) => leader.filter(|_| !join.forwarded),
         };
-        // Without a leader nobody can record its new address, but votes may need it.
-        if leader.is_none() && !join.leaves && self.replicator.members().voters.contains_key(&join.raft_id) {
-            self.replicator.network.note_address(join.raft_id, &join.member.address);
-        }
         let leader: Member = leader.ok_or_else(|| Status::unavailable(super::NO_LEADER))?;
         let mut client = self.replicator.network.client(&leader.address).map_err(stopped)?;
         let leaves = join.leaves;

@@ -1,17 +1,37 @@
-//! Machines that get another address.
+//! Machines that get another address, and clients whose address a node has too.
 
 use crate::Scenario;
-use crate::swarm::{create, formed, ids_beside, nodes_become, on_all, settled};
+use crate::swarm::{all_ready, create, formed, ids_beside, nodes_become, on_all, settled};
 use anyhow::{Result, ensure};
 use skep_conformance::{Client, Lab, Node, Options, wait};
 use std::collections::BTreeSet;
 
-pub(crate) const SCENARIOS: &[Scenario] = &[Scenario {
-    name: "nodes_that_move_are_found_at_their_new_address",
-    options: || Options::for_test(3),
-    run: nodes_that_move_are_found_at_their_new_address,
-    every_client: false,
-}];
+pub(crate) const SCENARIOS: &[Scenario] = &[
+    Scenario {
+        name: "nodes_that_move_are_found_at_their_new_address",
+        options: || Options::for_test(3),
+        run: nodes_move,
+        every_client: false,
+    },
+    Scenario {
+        name: "either_of_two_managers_may_move",
+        options: || Options::for_test(2),
+        run: one_of_two_managers_moves,
+        every_client: false,
+    },
+    Scenario {
+        name: "a_copy_of_the_manager_calls_no_worker",
+        options: || Options::for_test(2),
+        run: the_manager_is_copied,
+        every_client: false,
+    },
+    Scenario {
+        name: "a_client_in_the_range_of_another_nodes_gateway_bridge_is_answered",
+        options: || Options::for_test(2),
+        run: client_in_gateway_range,
+        every_client: false,
+    },
+];
 
 /// Does what a DHCP server does when it has given the old address away.
 fn move_to(node: &Node, address: &str) -> Result<()> {
@@ -22,35 +42,51 @@ fn move_to(node: &Node, address: &str) -> Result<()> {
     node.inside_ok(&["sh", "-c", &script]).map(drop)
 }
 
-/// Each of 9 connections is answered, and all machines take part.
-fn all_answer(lab: &Lab) -> Result<()> {
+/// Runs a task on each machine, behind port 8080; returns their ids.
+fn serve_everywhere(lab: &Lab) -> Result<Vec<String>> {
+    on_all(lab, |node| node.build_whoami().map(drop))?;
+    let options = ["--mode", "global", "--hostname", "{{.Node.Hostname}}", "--publish", "8080:80", "whoami"];
+    create(lab.node(1), "web", &options)?;
+    task_ids(lab)
+}
+
+fn task_ids(lab: &Lab) -> Result<Vec<String>> {
+    settled(lab.node(1), "web", lab.nodes().len()).map(|tasks| ids_beside(&tasks, ""))
+}
+
+/// Waits until each of 9 connections to `address` is answered, and all machines take part.
+fn all_answer(lab: &Lab, address: &str) -> Result<()> {
     wait::until("answers of all machines", || {
         let mut seen = BTreeSet::new();
         for _ in 0..9 {
-            let answer = lab.outside_ok(&["curl", "-sS", "--max-time", "1", "http://10.99.0.1:8080/"])?;
+            let answer = lab.outside_ok(&["curl", "-sS", "--max-time", "1", &format!("http://{address}:8080/")])?;
             seen.extend(answer.lines().find(|line| line.starts_with("Hostname: ")).map(str::to_owned));
         }
-        ensure!(seen.len() == 3, "{seen:?}");
+        ensure!(seen.len() == lab.nodes().len(), "{seen:?}");
         Ok(())
     })
 }
 
-fn nodes_that_move_are_found_at_their_new_address(lab: &mut Lab) -> Result<()> {
+/// Waits until a session has told `node` of a manager at `address`.
+fn knows_manager(node: &Node, address: &str) -> Result<()> {
+    wait::until(&format!("{} to know of {address}", node.name()), || {
+        let swarm = &node.get("/info")?["Swarm"];
+        ensure!(swarm["RemoteManagers"].to_string().contains(&format!("{address}:2377")), "{swarm}");
+        Ok(())
+    })
+}
+
+fn nodes_move(lab: &mut Lab) -> Result<()> {
     formed(lab, 1)?;
     let first = lab.node(1);
-    on_all(lab, |node| node.build_whoami().map(drop))?;
-    let options = ["--mode", "global", "--hostname", "{{.Node.Hostname}}", "--publish", "8080:80"];
-    create(first, "web", &[options.as_slice(), &["whoami"]].concat())?;
-    let tasks = || settled(first, "web", 3).map(|tasks| ids_beside(&tasks, ""));
-    let before = tasks()?;
-    all_answer(lab)?;
+    let before = serve_everywhere(lab)?;
+    all_answer(lab, "10.99.0.1")?;
 
     // One while its daemon runs, the other while it does not.
     move_to(lab.node(2), "10.99.0.22")?;
     lab.node(3).stop_daemon()?;
     move_to(lab.node(3), "10.99.0.33")?;
     lab.node(3).start_daemon()?;
-
     for (name, address) in [("h2", "10.99.0.22"), ("h3", "10.99.0.33")] {
         wait::until("the new address", || {
             let shown = first.ok(&["node", "inspect", "--format", "{{.Status.Addr}} {{.Status.State}}", name])?;
@@ -58,19 +94,80 @@ fn nodes_that_move_are_found_at_their_new_address(lab: &mut Lab) -> Result<()> {
             Ok(())
         })?;
     }
-    nodes_become(first, &["h1 Ready Active Leader", "h2 Ready Active", "h3 Ready Active"])?;
-    all_answer(lab)?;
-    ensure!(tasks()? == before, "a task was replaced");
+    all_answer(lab, "10.99.0.1")?;
 
-    // This one was given its address, and keeps it until it is given another one.
+    the_only_manager_moves(lab)?;
+    nodes_become(first, &["h1 Ready Active Leader", "h2 Ready Active", "h3 Ready Active"])?;
+    all_answer(lab, "10.99.0.11")?;
+    ensure!(task_ids(lab)? == before, "a task was replaced");
+    Ok(())
+}
+
+/// The manager calls h2; h3 lets no call in, and is told by hand.
+fn the_only_manager_moves(lab: &Lab) -> Result<()> {
+    let (first, called, closed) = (lab.node(1), lab.node(2), lab.node(3));
+    closed.inside_ok(&[
+        "nft",
+        "table inet own { chain in { type filter hook input priority 0; tcp dport 2377 drop; }; }",
+    ])?;
     move_to(first, "10.99.0.11")?;
+    // It was given its address, and keeps it until it is given another one.
     first.with(Client::skep()).ok(&["swarm", "address", "--advertise-addr", "10.99.0.11"])?;
-    wait::until("the others to know it", || {
-        let shown = first.ok(&["node", "inspect", "--format", "{{.ManagerStatus.Addr}} {{.Status.State}}", "h1"])?;
-        ensure!(shown == "10.99.0.11:2377 ready", "{shown}");
-        Ok(())
-    })?;
+    knows_manager(first, "10.99.0.11")?;
     let token = first.ok(&["swarm", "join-token", "worker"])?;
     ensure!(token.contains("10.99.0.11:2377"), "{token}");
+
+    let by_hand = closed.with(Client::skep());
+    let refusal = by_hand.refused(&["swarm", "address", "--manager", "10.99.0.254"])?;
+    ensure!(refusal.contains("no manager of this swarm answers: cannot connect to 10.99.0.254:2377"), "{refusal}");
+    by_hand.ok(&["swarm", "address", "--manager", "10.99.0.11"])?;
+    knows_manager(closed, "10.99.0.11")?;
+    knows_manager(called, "10.99.0.11")?;
+    wait::until("the worker to close its port", || {
+        let listening = called.inside_ok(&["ss", "-Hltn", "sport = 2377"])?;
+        ensure!(listening.is_empty(), "{listening}");
+        Ok(())
+    })
+}
+
+/// Each needs the other's vote to have its new address recorded.
+fn one_of_two_managers_moves(lab: &mut Lab) -> Result<()> {
+    formed(lab, 2)?;
+    let before = serve_everywhere(lab)?;
+    for (number, address) in [(1, "10.99.0.11"), (2, "10.99.0.22")] {
+        move_to(lab.node(number), address)?;
+        if number == 1 {
+            lab.node(1).with(Client::skep()).ok(&["swarm", "address", "--advertise-addr", address])?;
+        }
+        on_all(lab, |node| knows_manager(node, address))?;
+        all_ready(lab, 2)?;
+        all_answer(lab, address)?;
+    }
+    ensure!(task_ids(lab)? == before, "a task was replaced");
     Ok(())
+}
+
+/// A backup of the data root is tried on another machine of the same network.
+fn the_manager_is_copied(lab: &mut Lab) -> Result<()> {
+    let (original, copy) = (lab.node(1), lab.node(2));
+    original.ok(&["swarm", "init", "--advertise-addr", "eth0"])?;
+    on_all(lab, Node::stop_daemon)?;
+    let backup = original.scratch().join("backup.tar").to_string_lossy().into_owned();
+    original.inside_ok(&["tar", "-C", "/var/lib/skep", "-cf", &backup, "swarm"])?;
+    copy.inside_ok(&["tar", "-C", "/var/lib/skep", "-xf", &backup])?;
+    original.start_daemon()?;
+    knows_manager(original, &original.address())?;
+    copy.start_daemon()?;
+    copy.wait_for_log("a manager answers at this node's former address").map(drop)
+}
+
+/// h1 has a second network, whose range h2 knows nothing of and takes for `docker_gwbridge`.
+fn client_in_gateway_range(lab: &mut Lab) -> Result<()> {
+    lab.outside_ok(&["ip", "address", "add", "172.18.0.254/16", "dev", "br0"])?;
+    lab.node(1).inside_ok(&["ip", "address", "add", "172.18.0.100/16", "dev", "eth0"])?;
+    formed(lab, 1)?;
+    serve_everywhere(lab)?;
+    let gateway = lab.node(2).get("/networks/docker_gwbridge")?;
+    ensure!(gateway["IPAM"]["Config"][0]["Subnet"] == "172.18.0.0/16", "{gateway}");
+    all_answer(lab, "172.18.0.100")
 }

@@ -1,0 +1,59 @@
+//! Listens for a manager's new address while this worker has no session. When the only manager moves,
+//! nobody is left at a known address to ask.
+
+use crate::session::SwarmView;
+use skep_identity::net::TcpListener;
+use skep_identity::{Identity, notice};
+use skep_model::node::Role;
+use std::convert::Infallible;
+use std::io;
+use std::net::SocketAddr;
+use std::time::Duration;
+use tokio::sync::{mpsc, watch};
+use tokio::task::JoinSet;
+
+/// Time without a session after which the port opens; a change of leader is over sooner.
+const LISTEN_AFTER: Duration = Duration::from_secs(2);
+/// Callers served at one time; more wait in the kernel's backlog.
+const CALLERS_MAX: usize = 16;
+
+/// Passes the addresses that managers send to `address` on to `heard`, until the agent ends.
+pub(crate) async fn run(
+    identity: Identity,
+    address: SocketAddr,
+    mut view: watch::Receiver<SwarmView>,
+    heard: mpsc::Sender<String>,
+) {
+    while view.wait_for(|view| !view.connected).await.is_ok() {
+        let listening = async {
+            tokio::time::sleep(LISTEN_AFTER).await;
+            // A manager has the port itself, and learns addresses through Raft.
+            if identity.role() == Role::Worker {
+                let Err(error) = listen(&identity, address, &heard).await;
+                tracing::debug!(%address, %error, "cannot listen for a manager's new address");
+            }
+        };
+        tokio::select! {
+            () = listening => {}
+            connected = view.wait_for(|view| view.connected) => if connected.is_err() { return },
+        }
+    }
+}
+
+async fn listen(identity: &Identity, address: SocketAddr, heard: &mpsc::Sender<String>) -> io::Result<Infallible> {
+    let listener = TcpListener::bind(address).await?;
+    let mut callers = JoinSet::new();
+    loop {
+        tokio::select! {
+            accepted = listener.accept(), if callers.len() < CALLERS_MAX => {
+                let (identity, (stream, _)) = (identity.clone(), accepted?);
+                callers.spawn(async move { notice::receive(&identity, stream).await });
+            }
+            Some(Ok(received)) = callers.join_next() => match received {
+                // With a full queue the notice is dropped: the manager repeats it.
+                Ok(manager) => drop(heard.try_send(manager.to_string())),
+                Err(error) => tracing::debug!(%error, "refused a notice of a new address"),
+            },
+        }
+    }
+}

@@ -1,0 +1,51 @@
+//! Sends a leader's new address to the workers that have no session with it. They may know no other
+//! manager to ask, and one that was switched off during the move comes back days later.
+
+use crate::address::DEFAULT_PORT;
+use crate::manager_keeper::ManagerState;
+use crate::membership::Membership;
+use futures_util::{StreamExt, stream};
+use skep_identity::{Identity, notice};
+use skep_manager::Control;
+use skep_model::node::{NodeState, Role};
+use std::net::SocketAddr;
+use std::time::{Duration, Instant};
+use tokio::sync::watch;
+
+/// Pause between rounds at first: workers must be back before their tasks are given to others.
+const PAUSE_MIN: Duration = Duration::from_secs(1);
+const PAUSE_MAX: Duration = Duration::from_secs(15);
+/// The pause is the time since the start, divided by this.
+const PAUSE_DIVISOR: u32 = 30;
+const CALLS_AT_ONCE: usize = 128;
+
+/// Runs until the node's roles end; returns at once on a node that never moved.
+pub(super) async fn send(membership: Membership, identity: Identity, manager: watch::Receiver<ManagerState>) {
+    let (Some(former), Ok(present)) = (membership.moved_from, membership.advertise_addr.parse()) else { return };
+    // A copy of a manager's disk looks moved too, and must not take the original's workers away.
+    if identity.connect(&former).await.is_ok() {
+        tracing::info!(address = former, "a manager answers at this node's former address; workers are left to it");
+        return;
+    }
+    let (begin, identity) = (Instant::now(), &identity);
+    while manager.has_changed().is_ok() {
+        let workers = manager.borrow().control.as_ref().map(missing_workers).unwrap_or_default();
+        let tell = |worker| async move {
+            if let Err(error) = notice::send(identity, worker, present).await {
+                tracing::debug!(%worker, %error, "cannot tell a worker this manager's new address");
+            }
+        };
+        stream::iter(workers).for_each_concurrent(CALLS_AT_ONCE, tell).await;
+        tokio::time::sleep((begin.elapsed() / PAUSE_DIVISOR).clamp(PAUSE_MIN, PAUSE_MAX)).await;
+    }
+}
+
+/// Lists where workers without a session were seen last; none unless this manager leads.
+fn missing_workers(control: &Control) -> Vec<SocketAddr> {
+    if control.leader().as_ref() != Some(control.node_id()) {
+        return Vec::new();
+    }
+    let nodes = control.nodes();
+    let missing = nodes.iter().filter(|node| node.role == Role::Worker && node.status.state != NodeState::Ready);
+    missing.filter_map(|node| Some(SocketAddr::new(node.status.address.parse().ok()?, DEFAULT_PORT))).collect()
+}

@@ -1,0 +1,52 @@
+//! A manager's notice of its new address: the one connection that goes from a manager to a worker. It is
+//! mutual TLS and carries `host:port`, nothing else.
+
+use crate::net::TcpStream;
+use crate::{Identity, Peer};
+use rustls::pki_types::ServerName;
+use skep_model::node::Role;
+use std::io;
+use std::net::SocketAddr;
+use std::time::Duration;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::time::timeout;
+use tokio_rustls::{TlsAcceptor, TlsConnector};
+
+/// Time for connection, handshake and text: ten round trips between continents.
+const NOTICE_TIMEOUT: Duration = Duration::from_secs(3);
+/// More than the longest IPv6 address with zone and port.
+const NOTICE_BYTES_MAX: u64 = 128;
+
+/// Tells the worker at `worker` that this manager is at `address`.
+///
+/// # Errors
+/// When no worker of this swarm listens there.
+pub async fn send(identity: &Identity, worker: SocketAddr, address: SocketAddr) -> io::Result<()> {
+    let sent = async {
+        let name = ServerName::try_from(Role::Worker.certificate_unit()).map_err(io::Error::other)?;
+        let stream = TcpStream::connect(worker).await?;
+        let mut stream = TlsConnector::from(identity.client_config()).connect(name, stream).await?;
+        stream.write_all(address.to_string().as_bytes()).await?;
+        stream.shutdown().await
+    };
+    timeout(NOTICE_TIMEOUT, Box::pin(sent)).await?
+}
+
+/// Reads the address that a manager sends on a connection.
+///
+/// # Errors
+/// When the caller is no manager of this swarm, or sends no address in time.
+pub async fn receive(identity: &Identity, stream: TcpStream) -> io::Result<SocketAddr> {
+    let received = async {
+        let stream = TlsAcceptor::from(identity.server_config()).accept(stream).await?;
+        let leaf = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
+        let caller = leaf.and_then(|leaf| Peer::from_der(leaf).ok());
+        if !caller.is_some_and(|caller| caller.role == Role::Manager && caller.cluster_id == identity.cluster_id()) {
+            return Err(io::Error::new(io::ErrorKind::PermissionDenied, "the caller is no manager of this swarm"));
+        }
+        let mut text = String::new();
+        stream.take(NOTICE_BYTES_MAX).read_to_string(&mut text).await?;
+        text.parse().map_err(io::Error::other)
+    };
+    timeout(NOTICE_TIMEOUT, Box::pin(received)).await?
+}
