@@ -1,6 +1,6 @@
 //! Test images made from what Debian ships, so that nothing is fetched from a registry.
 
-use crate::sh::{cmd, root, run, target};
+use crate::sh::{cmd, is_newer, root, run, target};
 use anyhow::{Context, Result};
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -57,6 +57,9 @@ pub(crate) fn whoami_context() -> Result<PathBuf> {
 
 /// A program of one file that needs nothing around it.
 fn compile(source: &Path, program: &Path) -> Result<()> {
+    if is_newer(program, &[source])? {
+        return Ok(());
+    }
     let flags = ["--edition=2024", "-O", "-Ctarget-feature=+crt-static", "-Cpanic=abort", "-Cstrip=symbols", "-o"];
     run(cmd("rustc", flags).arg(program).arg(source))
 }

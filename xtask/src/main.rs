@@ -6,6 +6,7 @@
 mod bench;
 mod course;
 mod demo;
+mod fixtures;
 mod fuzz;
 mod images;
 mod lab;
@@ -112,7 +113,7 @@ enum Command {
     },
     /// Install the packages that building and testing need
     Setup {
-        /// Also make the images that tests use
+        /// Also make the images and clients that tests use
         #[arg(long)]
         images: bool,
     },
@@ -167,7 +168,8 @@ fn run(command: Command) -> Result<ExitCode> {
         Command::Bench(options) => bench::run(&options),
         Command::Fuzz { target, seconds } => fuzz::run_all(target.as_deref(), seconds),
         Command::Lab { command } => lab::run(&command),
-        Command::Setup { images } => setup::packages().and_then(|()| if images { test::images() } else { Ok(()) }),
+        Command::Setup { images: false } => setup::packages(),
+        Command::Setup { images: true } => fixtures::prepare().map(drop),
     }?;
     Ok(ExitCode::SUCCESS)
 }

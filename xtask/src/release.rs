@@ -1,7 +1,7 @@
 //! `cargo xtask release`: what people install, as an archive for any Linux and as a Debian package.
 
-use crate::sh::{cmd, output, root, run, say, target};
-use crate::{setup, test};
+use crate::setup;
+use crate::sh::{cmd, is_newer, output, root, run, say, target};
 use anyhow::{Context, Result};
 use clap::Args;
 use std::fs;
@@ -35,19 +35,16 @@ pub(crate) fn run_with(options: &Options) -> Result<()> {
 }
 
 /// Packs the program that tests run, unless that was done since it was built.
-pub(crate) fn for_tests() -> Result<PathBuf> {
-    test::build_all()?;
-    let (binary, folder) = (target().join("debug/skep"), target().join("debug/release-files"));
-    let changed = |path: PathBuf| path.metadata().and_then(|file| file.modified());
-    let is_fresh =
-        changed(folder.join(SUMS)).is_ok_and(|packed| changed(binary.clone()).is_ok_and(|built| built < packed));
-    if !is_fresh {
-        pack(&binary, &folder, 1)?;
+pub(crate) fn for_tests(binary: &Path) -> Result<PathBuf> {
+    let folder = binary.with_file_name("release-files");
+    if !is_newer(&folder.join(SUMS), &[binary, &root().join("deploy")])? {
+        pack(binary, &folder, 1)?;
     }
     Ok(folder)
 }
 
-fn build() -> Result<PathBuf> {
+/// Builds the program as users have it.
+pub(crate) fn build() -> Result<PathBuf> {
     setup::packages_to_build()?;
     say("building skep: 20 minutes on two processors");
     run(&mut cmd("cargo", ["build", "--release", "--locked", "--package", "skep-daemon"]))?;

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 const BUILD: [(&str, &str); 3] =
     [("gcc", "/usr/bin/gcc"), ("pkg-config", "/usr/bin/pkg-config"), ("libseccomp-dev", "/usr/include/seccomp.h")];
 /// What testing needs besides.
-const TESTS: [(&str, &str); 21] = [
+const TESTS: [(&str, &str); 22] = [
     ("busybox-static", "/bin/busybox"),
     ("curl", "/usr/bin/curl"),
     ("iproute2", "/sbin/ip"),
@@ -26,8 +26,10 @@ const TESTS: [(&str, &str); 21] = [
     ("openssh-server", "/usr/sbin/sshd"),
     // ADD of a repository.
     ("git", "/usr/bin/git"),
-    // Tried as it is installed.
-    ("systemd", "/lib/systemd/systemd"),
+    // Servers to install the release on.
+    ("debootstrap", "/usr/sbin/debootstrap"),
+    // Clocks that are wrong.
+    ("libfaketime", "/usr/lib/x86_64-linux-gnu/faketime"),
     // Services that containers' logs go to.
     ("rsyslog", "/usr/sbin/rsyslogd"),
     ("rsyslog-gnutls", "/usr/share/doc/rsyslog-gnutls"),

@@ -52,6 +52,11 @@ pub(crate) fn output(command: &mut Command) -> Result<String> {
     Ok(String::from_utf8_lossy(&output.stdout).trim_end().to_owned())
 }
 
+/// Says whether `made` exists, and nothing in `sources`, files or folders, has changed since.
+pub(crate) fn is_newer(made: &Path, sources: &[&Path]) -> Result<bool> {
+    Ok(made.exists() && output(cmd("find", sources).arg("-newer").arg(made))?.is_empty())
+}
+
 /// A command as one types it.
 fn line(command: &Command) -> String {
     let words = std::iter::once(command.get_program()).chain(command.get_args());

@@ -1,12 +1,10 @@
 //! `cargo xtask test`: unit and integration tests, the simulation, stock clients against
 //! a running daemon, clusters of machines, and Debian's stock kernel.
 
-use crate::bench::engine::Docker;
-use crate::sh::{cmd, output, root, say, target};
-use crate::{course, images, programs, release, sdk, setup, unpack, vm};
+use crate::fixtures::{self, Fixtures};
+use crate::sh::{cmd, output, say, target};
+use crate::{programs, release, setup, vm};
 use anyhow::{Context, Result, bail};
-use std::ffi::OsString;
-use std::path::Path;
 use std::time::Duration;
 
 /// Seeds of the simulation in a whole run; a normal one has those of its own tests.
@@ -16,15 +14,15 @@ const SIMULATION_SEEDS: u64 = 500;
 const TURMOIL_SEEDS: &str = "8";
 const TURMOIL_TWICE_SEEDS: &str = "2";
 /// For a few machines with their containers, all files they write included.
-const STOCK_KERNEL_MEMORY_MIB: u32 = 4096;
+const STOCK_KERNEL_MEMORY_MIB: u32 = 6144;
 /// An emulated machine is ten to twenty times slower.
-const STOCK_KERNEL_TIMEOUT: Duration = Duration::from_secs(2700);
+const STOCK_KERNEL_TIMEOUT: Duration = Duration::from_secs(3600);
 /// The package whose tests want a daemon.
 const SCENARIOS: &str = "skep-conformance";
 /// Containers on cgroup v2 and a service balanced by IPVS.
 const STOCK_KERNEL_SHORT_SCRIPT: &str = "exec \"$@\"";
-/// The same, encryption, then IPVS: netd's own tests on one host and on several, and clusters. `$6` is
-/// the filter.
+/// The same, encryption, then IPVS: netd's own tests on one host and on several, the take-over from Docker,
+/// and clusters. `$6` is the filter.
 const STOCK_KERNEL_SCRIPT: &str = "code=0
 \"$1\" ${6:+\"$6\"} || code=1
 \"$2\" --include-ignored --skip netd_process ${6:+\"$6\"} || code=1
@@ -33,7 +31,8 @@ export SKEP_TEST_BALANCER=ipvs
 \"$4\" --include-ignored --skip netd_process ${6:+\"$6\"} || code=1
 modprobe -a veth vxlan br_netfilter
 export SKEP_TEST_PATIENCE=8
-scenarios='dual_stack course_8_networks open_connections twenty_services_of_ten_tasks
+\"$1\" --ignored ${6:+\"$6\"} || code=1
+scenarios='the_readme dual_stack course_8_networks open_connections twenty_services_of_ten_tasks
 a_storm_leaves_no_difference a_cut_link_and_dead_managers_hurt_nobody_else a_hostile_container_hurts_nobody_else'
 for scenario in ${6:-$scenarios}; do
   \"$5\" \"docker_20_10::$scenario\" || code=1
@@ -79,46 +78,20 @@ fn ordinary_tests() -> Result<Vec<String>> {
     Ok(tests.filter_map(|target| target["name"].as_str().map(str::to_owned)).collect())
 }
 
-/// Makes what the clients' tests import and build.
-pub(crate) fn images() -> Result<()> {
-    images::busybox_tar()?;
-    images::whoami_context()?;
-    course::bases().map(drop)
-}
-
 /// Stock clients against a running daemon.
 pub(crate) fn clients(filter: Option<&str>, all: bool) -> Result<()> {
-    let mut more = base_images()?;
-    more.push(("SKEP_TEST_PYTHON_MODULES", sdk::python_modules()?.into()));
-    more.push(("SKEP_TEST_NODE_MODULES", sdk::node_modules()?.into()));
-    more.push(("SKEP_TEST_GO_PROGRAM", sdk::go_program()?.into()));
-    more.push(("SKEP_TEST_RELEASE", release::for_tests()?.into()));
-    more.push(("SKEP_TEST_DOCKERD", Docker::unpack()?.folder().into()));
-    conformance("clients", "stock clients against a running daemon", (filter, all), Build::Debug, &more)
+    conformance("clients", "stock clients against a running daemon", (filter, all), Build::Debug, &[])
 }
 
 /// Clusters of several machines.
 pub(crate) fn clusters(filter: Option<&str>, all: bool) -> Result<()> {
-    conformance("cluster", "clusters of machines", (filter, all), Build::Debug, &base_images()?)
-}
-
-/// What images are built from: the course's folder, and their bases.
-fn base_images() -> Result<Vec<(&'static str, OsString)>> {
-    setup::packages()?;
-    let bases = course::bases()?;
-    Ok(vec![
-        ("SKEP_TEST_COURSE", root().join("examples/course").into()),
-        ("SKEP_TEST_PYTHON_TAR", bases.python.into()),
-        ("SKEP_TEST_REDIS_TAR", bases.redis.into()),
-        ("SKEP_TEST_POSTGRESQL_TAR", bases.postgresql.into()),
-        ("SKEP_TEST_NGINX_TAR", bases.nginx.into()),
-    ])
+    conformance("cluster", "clusters of machines", (filter, all), Build::Debug, &[])
 }
 
 /// One scenario of `test`, clients or clusters, its fault repeated so often. One failure in so many
 /// rounds is what they are for: there is no second try.
 pub(crate) fn rounds(test: &str, scenario: &str, rounds: u32) -> Result<()> {
-    let more = [("SKEP_TEST_ROUNDS", rounds.to_string().into()), ("SKEP_TEST_STRICT", "1".into())];
+    let more = [("SKEP_TEST_ROUNDS", rounds.to_string()), ("SKEP_TEST_STRICT", "1".into())];
     conformance(test, scenario, (Some(scenario), true), Build::Release, &more)
 }
 
@@ -141,36 +114,26 @@ fn conformance(
     what: &str,
     (filter, all): (Option<&str>, bool),
     build: Build,
-    more: &[(&str, OsString)],
+    more: &[(&str, String)],
 ) -> Result<()> {
-    setup::packages()?;
-    let docker = unpack::docker_cli()?;
-    let newer = unpack::newer_docker_cli()?;
-    let busybox = images::busybox_tar()?;
-    let whoami = images::whoami_context()?;
-    let plugin = images::volume_plugin()?;
-    say("building skep");
-    let skep = match build {
-        Build::Debug => build_all().map(|()| "debug/skep")?,
-        Build::Release => {
-            cargo(&["build", "--locked", "--quiet", "--package", "skep-daemon", "--release"])?;
-            "release/skep"
-        }
-    };
+    let fixtures = with_skep(build)?;
     say(what);
     let mut args = vec!["test", "--locked", "--quiet", "--workspace", "--test", test, "--"];
     args.extend(all.then_some("--include-ignored"));
     args.extend(filter);
-    crate::sh::run(
-        cmd("cargo", &args)
-            .env("SKEP_TEST_SKEP", target().join(skep))
-            .env("SKEP_TEST_DOCKER", docker)
-            .env("SKEP_TEST_DOCKER_NEWER", newer)
-            .env("SKEP_TEST_BUSYBOX_TAR", busybox)
-            .env("SKEP_TEST_WHOAMI_CONTEXT", whoami)
-            .env("SKEP_TEST_VOLUME_PLUGIN", plugin)
-            .envs(more.iter().map(|(name, path)| (name, path))),
-    )
+    crate::sh::run(cmd("cargo", &args).envs(fixtures).envs(more.iter().cloned()))
+}
+
+/// Prepares the fixtures, and adds the program under test and its packed release.
+fn with_skep(build: Build) -> Result<Fixtures> {
+    let mut fixtures = fixtures::prepare()?;
+    build_all()?;
+    let skep = match build {
+        Build::Debug => target().join("debug/skep"),
+        Build::Release => release::build()?,
+    };
+    fixtures.extend([("SKEP_TEST_RELEASE", release::for_tests(&skep)?), ("SKEP_TEST_SKEP", skep)]);
+    Ok(fixtures)
 }
 
 /// What differs on Debian's own kernel, in a virtual machine.
@@ -179,10 +142,8 @@ pub(crate) fn on_stock_kernel(filter: Option<&str>, all: bool) -> Result<()> {
         say(&format!("SKIPPED: tests on Debian's stock kernel, for want of a virtual machine: {error:#}"));
         return Ok(());
     }
-    let docker = unpack::docker_cli()?;
-    let busybox = images::busybox_tar()?;
-    let whoami = images::whoami_context()?;
-    build_all()?;
+    let mut fixtures = with_skep(Build::Debug)?;
+    fixtures.push(("SKEP_TEST_SCRATCH", vm::SCRATCH.into()));
     let mut script: Vec<String> = ["sh", "-c", STOCK_KERNEL_SHORT_SCRIPT, "sh"].map(str::to_owned).into();
     script.push(test_program("stock_kernel")?);
     if all {
@@ -193,17 +154,10 @@ pub(crate) fn on_stock_kernel(filter: Option<&str>, all: bool) -> Result<()> {
         script.push(test_program("cluster")?);
     }
     say("tests on Debian's stock kernel");
-    let variable = |name: &str, path: &Path| (name.to_owned(), path.to_string_lossy().into_owned());
-    let mut environment = vec![
-        variable("SKEP_TEST_SKEP", &target().join("debug/skep")),
-        variable("SKEP_TEST_DOCKER", &docker),
-        variable("SKEP_TEST_BUSYBOX_TAR", &busybox),
-        variable("SKEP_TEST_WHOAMI_CONTEXT", &whoami),
-        variable("SKEP_TEST_SCRATCH", Path::new(vm::SCRATCH)),
-    ];
+    let mut environment: Vec<_> =
+        fixtures.into_iter().map(|(name, path)| (name.to_owned(), path.to_string_lossy().into_owned())).collect();
     let shows = std::env::var("SKEP_TEST_SHOW_COMMANDS").ok();
     environment.extend(shows.map(|value| ("SKEP_TEST_SHOW_COMMANDS".to_owned(), value)));
-    environment.extend(base_images()?.iter().map(|(name, path)| variable(name, Path::new(path))));
     let command: Vec<String> = script.into_iter().chain(filter.map(str::to_owned)).collect();
     let job = vm::Job {
         command: &command,

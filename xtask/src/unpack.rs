@@ -6,6 +6,8 @@ use anyhow::{Context, Result};
 use std::fs;
 use std::path::{Path, PathBuf};
 
+/// Debian 12.
+const RELEASE: &str = "bookworm";
 /// A newer release of Debian's. Its Go programs ask for no newer C library than Debian 12 has.
 const NEWER_RELEASE: &str = "forky";
 /// Signs every release.
@@ -39,13 +41,34 @@ pub(crate) fn newer_docker_cli() -> Result<PathBuf> {
     Ok(program)
 }
 
-/// Options by which apt sees nothing but another release, from the mirror that this machine uses.
-fn other_release(release: &str, folder: &Path) -> Result<Vec<String>> {
+/// The root file system of a Debian on which nothing was installed yet, for servers in tests.
+pub(crate) fn fresh_debian() -> Result<PathBuf> {
+    let folder = target().join("tools/debian");
+    if !folder.exists() {
+        say("making a fresh Debian to install the release on");
+        let partial = tempfile::tempdir_in(target())?;
+        let root = partial.path().join("root");
+        // In a mount namespace, so that no `/proc` stays mounted there when it is interrupted.
+        let args = ["--mount", "debootstrap", "--variant=minbase", "--include=systemd,curl,man-db,procps", RELEASE];
+        output(cmd("unshare", args).arg(&root).arg(mirror()?))?;
+        fs::create_dir_all(target().join("tools"))?;
+        fs::rename(root, &folder)?;
+    }
+    Ok(folder)
+}
+
+/// The mirror of Debian's that this machine uses.
+fn mirror() -> Result<String> {
     // Only known once the machine's own lists are here.
     run(&mut cmd("apt-get", ["update", "-qq"]))?;
     let wanted = ["indextargets", "--format", "$(REPO_URI)", "Created-By: Packages", "Origin: Debian", "Label: Debian"];
     let mirrors = output(&mut cmd("apt-get", wanted))?;
-    let mirror = mirrors.lines().next().context("apt knows no mirror of Debian's")?;
+    mirrors.lines().next().map(str::to_owned).context("apt knows no mirror of Debian's")
+}
+
+/// Options by which apt sees nothing but another release, from the mirror that this machine uses.
+fn other_release(release: &str, folder: &Path) -> Result<Vec<String>> {
+    let mirror = mirror()?;
     let sources = folder.join("sources.list");
     fs::write(&sources, format!("deb [signed-by={KEYRING}] {mirror} {release} main\n"))?;
     fs::create_dir_all(folder.join("lists/partial"))?;

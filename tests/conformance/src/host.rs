@@ -352,7 +352,7 @@ pub fn http_get(host: &str, port: u16) -> String {
     format!("printf 'GET / HTTP/1.0\\r\\n\\r\\n' | nc -w 5 {host} {port}")
 }
 
-fn in_namespace(namespace: &str, args: &[&str]) -> Command {
+pub(crate) fn in_namespace(namespace: &str, args: &[&str]) -> Command {
     let mut command = Command::new("nsenter");
     // `ip netns exec` would remount /sys and hide the cgroups.
     command.arg(format!("--net=/run/netns/{namespace}")).arg("--").args(args);

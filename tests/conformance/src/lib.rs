@@ -5,6 +5,7 @@
 //! Assertions are made on what clients print and on what the kernel holds, never on
 //! our own logs. Dropping a [`Host`] removes whatever it made.
 
+pub mod docker;
 pub mod host;
 pub mod leftovers;
 mod machine;

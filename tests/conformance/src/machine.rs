@@ -1,13 +1,19 @@
-//! A machine with a real systemd, in namespaces: for what is installed as a service.
+//! A fresh Debian with a real systemd, in namespaces: for what is installed as a service. It sees no file
+//! of the machine that runs the tests.
 
-use crate::{Ending, Host, client::success, wait};
+use crate::client::{environment, success};
+use crate::{Ending, Host, Node, wait};
 use anyhow::{Context, Result, ensure};
-use std::process::{Child, Command, Stdio};
+use std::fs::{self, File};
+use std::io::{BufRead, BufReader};
+use std::path::Path;
+use std::process::{Command, Stdio};
 
 const FIRST_PROCESS: &str = include_str!("machine.sh");
 const NAMESPACES: [&str; 7] = ["unshare", "--mount", "--uts", "--ipc", "--pid", "--fork", "--kill-child"];
+const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
-/// It ends when it is dropped.
+/// It ends when it is dropped. The files of the release lie in root's home.
 pub struct Machine(Ending);
 
 impl Machine {
@@ -16,23 +22,34 @@ impl Machine {
     /// # Errors
     /// When systemd does not come up.
     pub fn beside(host: &Host) -> Result<Self> {
-        let first = ["sh", "-c", FIRST_PROCESS, "sh", host.cgroup_parent()];
-        let log = std::fs::File::create(host.scratch().join("systemd.log"))?;
-        let mut command = host.inside(&[&NAMESPACES[..], &first].concat());
-        Self::started(command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).spawn()?)
+        Self::boot(host.inside(&[]), "server", host.cgroup_parent())
     }
 
-    fn started(first: Child) -> Result<Self> {
-        let machine = Self(Ending(first));
-        wait::until("systemd to run", || {
-            let state = machine.run(&["systemctl", "is-active", "machine.target"])?;
-            ensure!(state == "active", "{state}");
-            Ok(())
-        })?;
+    /// Starts one with the name and the cable of `node`, whose daemon is stopped for that.
+    ///
+    /// # Errors
+    /// When systemd does not come up.
+    pub fn in_place_of(node: &Node) -> Result<Self> {
+        node.stop_daemon()?;
+        let in_network = crate::host::in_namespace(&node.namespace(), &[]);
+        Self::boot(in_network, node.name(), &format!("/{}-debian", node.group()))
+    }
+
+    fn boot(mut in_network: Command, name: &str, group: &str) -> Result<Self> {
+        in_network.args(NAMESPACES).args(["sh", "-c", FIRST_PROCESS, "sh", name, group]);
+        let first = in_network.arg(environment("SKEP_TEST_DEBIAN")).stdin(Stdio::null()).stdout(Stdio::piped());
+        let mut machine = Self(Ending(first.spawn()?));
+        // Until then its namespaces are those of the machine that runs the tests.
+        let said = BufReader::new(machine.0.0.stdout.take().context("a piped output")?).lines().next().transpose()?;
+        ensure!(said.as_deref() == Some("ready"), "{name} does not boot");
+        wait::until("systemd to run", || machine.run(&["systemctl", "is-active", "machine.target"]))?;
+        for file in fs::read_dir(environment("SKEP_TEST_RELEASE"))? {
+            machine.upload(&file?.path())?;
+        }
         Ok(machine)
     }
 
-    /// A command on the machine.
+    /// A command of root's, in its home.
     pub fn command(&self, args: &[&str]) -> Command {
         let of = |kind: &str| format!("/proc/{}/ns/{kind}", self.0.0.id());
         let mut command = Command::new("nsenter");
@@ -40,7 +57,8 @@ impl Machine {
             [("mount", "mnt"), ("uts", "uts"), ("ipc", "ipc"), ("net", "net"), ("pid", "pid_for_children")]
                 .map(|(option, kind)| format!("--{option}={}", of(kind))),
         );
-        command.arg("--").args(args).env_remove("DOCKER_HOST").stdin(Stdio::null());
+        command.args(["--", "env", "--chdir=/root"]).args(args).stdin(Stdio::null());
+        command.env_clear().env("PATH", PATH).env("HOME", "/root");
         command
     }
 
@@ -50,5 +68,30 @@ impl Machine {
     /// When it fails.
     pub fn run(&self, args: &[&str]) -> Result<String> {
         success(&self.command(args).output()?).with_context(|| args.join(" "))
+    }
+
+    /// Output of lines for the shell.
+    ///
+    /// # Errors
+    /// When one of them fails.
+    pub fn shell(&self, lines: &str) -> Result<String> {
+        self.run(&["bash", "-ec", lines])
+    }
+
+    /// Writes a file, and makes its folder.
+    ///
+    /// # Errors
+    /// When it cannot be written.
+    pub fn write(&self, path: &str, text: &str) -> Result<()> {
+        self.run(&["sh", "-ec", r#"mkdir -p "$(dirname "$1")"; printf %s "$2" >"$1""#, "sh", path, text]).map(drop)
+    }
+
+    /// Copies a file to root's home.
+    ///
+    /// # Errors
+    /// When it cannot be read or written.
+    pub fn upload(&self, file: &Path) -> Result<()> {
+        let mut copy = self.command(&["cp", "/dev/stdin"]);
+        success(&copy.arg(file.file_name().context("no file")?).stdin(File::open(file)?).output()?).map(drop)
     }
 }

@@ -1,40 +1,42 @@
-# First process of a machine with systemd. Takes the control group for all that runs on it, and the
-# scratch folder that it shares with who started it.
+# First process of a machine with systemd. Takes its host name, the control group for all that runs on it,
+# and the root file system of a fresh Debian, which stays as it is.
 set -e
-for root in /sys/fs/cgroup/systemd /sys/fs/cgroup; do
-    [ -e "$root/cgroup.procs" ] || continue
-    mkdir -p "$root$1"
-    echo 0 >"$root$1/cgroup.procs"
-    break
+name=$1 group=$2 debian=$3
+for hierarchy in /sys/fs/cgroup/systemd /sys/fs/cgroup/unified /sys/fs/cgroup; do
+    [ -e "$hierarchy/cgroup.procs" ] || continue
+    mkdir -p "$hierarchy$group/systemd"
+    echo 0 >"$hierarchy$group/systemd/cgroup.procs"
 done
-mount -t proc proc /proc
-mount -t tmpfs -o mode=755 tmpfs /mnt
-for folder in etc usr var; do
-    mkdir -p "/mnt/$folder/upper" "/mnt/$folder/work"
-    mount -t overlay -o "lowerdir=/$folder,upperdir=/mnt/$folder/upper,workdir=/mnt/$folder/work" overlay "/$folder"
-done
+mount -t tmpfs -o mode=755 tmpfs /run
+mkdir /run/upper /run/work /run/root
+mount -t overlay -o "lowerdir=$debian,upperdir=/run/upper,workdir=/run/work" overlay /run/root
+cd /run/root
+mount -t proc proc proc
+mount -t sysfs -o ro sysfs sys
 # Containers' files lie on an overlay of their own, which cannot be put on another one.
-mkdir -p /var/lib/skep
-for folder in run tmp root var/tmp var/lib/skep; do mount -t tmpfs -o mode=755 tmpfs "/$folder"; done
-# systemd would mount every control group hierarchy of version 1 that the kernel has, and they would stay
-# for the whole kernel: it finds those that are there, in a folder where nothing can be made.
-if [ ! -e /sys/fs/cgroup/cgroup.procs ]; then
-    mkdir /mnt/cgroup
-    mount -t tmpfs -o mode=755 tmpfs /mnt/cgroup
+mkdir -p var/lib/skep
+for folder in dev run var/lib/skep; do mount -t tmpfs -o mode=755 tmpfs "$folder"; done
+cp -a /dev/null /dev/zero /dev/full /dev/random /dev/urandom /dev/tty dev
+if [ -e /sys/fs/cgroup/cgroup.procs ]; then
+    mount --bind /sys/fs/cgroup sys/fs/cgroup
+else
+    # systemd would mount every hierarchy of version 1 that the kernel has, and they would stay for the
+    # whole kernel: it finds those that are there, in a folder where nothing can be made.
+    mount -t tmpfs -o mode=755 tmpfs sys/fs/cgroup
     for hierarchy in /sys/fs/cgroup/*/; do
-        mkdir "/mnt/cgroup/$(basename "$hierarchy")"
-        mount --bind "$hierarchy" "/mnt/cgroup/$(basename "$hierarchy")"
+        mkdir ".$hierarchy"
+        mount --bind "$hierarchy" ".$hierarchy"
     done
-    mount -o remount,ro /mnt/cgroup
-    mount --move /mnt/cgroup /sys/fs/cgroup
+    mount -o remount,ro sys/fs/cgroup
 fi
-# Nothing of this machine starts there, but what is installed does.
-rm -f /usr/sbin/policy-rc.d
-rm -rf /etc/systemd/system/*
-printf '[Unit]\nDescription=A machine to try\n' >/etc/systemd/system/machine.target
-# Within the time of a test.
-mkdir -p /etc/systemd/system/skep.service.d
-printf '[Service]\nWatchdogSec=2\nTimeoutAbortSec=1\nRestartSec=100ms\n' >/etc/systemd/system/skep.service.d/fast.conf
-printf 'SKEP_OPTS=--cgroup-parent=%s\n' "$1/containers" >/etc/default/skep
-export container=test
-exec /lib/systemd/systemd --system --unit=machine.target --log-target=console --show-status=0
+# The kernel is shared: no unit starts that would set it up.
+rm -rf etc/systemd/system/* lib/systemd/system/sysinit.target.wants
+printf '[Unit]\nDescription=A machine to try\nWants=systemd-journald.service\n' >etc/systemd/system/machine.target
+printf 'SKEP_OPTS=--cgroup-parent=%s\n' "$group/containers" >etc/default/skep
+echo "$name" | tee etc/hostname >proc/sys/kernel/hostname
+printf '127.0.0.1 localhost\n::1 localhost\n' >etc/hosts
+echo 'nameserver 127.0.0.1' >etc/resolv.conf
+pivot_root . mnt
+umount --lazy /mnt
+echo ready
+exec env -i container=test /lib/systemd/systemd --system --unit=machine.target --show-status=0 >/dev/null 2>&1

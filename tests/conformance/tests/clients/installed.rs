@@ -35,18 +35,16 @@ fn heals(host: &mut Host) -> Result<()> {
     let hierarchies = || std::fs::read_to_string("/proc/self/cgroup");
     let before = hierarchies()?;
     let machine = Machine::beside(host)?;
-    // As the README says.
-    let unpack = "cd /root && tar xzf \"$1\"/skep-*.tar.gz && echo /root/skep-*/install.sh";
-    let release = environment("SKEP_TEST_RELEASE");
-    let installer = machine.run(&["sh", "-ec", unpack, "sh", &release.to_string_lossy()])?;
+    // Within the time of a test.
+    let fast = "[Service]\nWatchdogSec=4\nTimeoutAbortSec=1\nRestartSec=100ms\n";
+    machine.write("/etc/systemd/system/skep.service.d/fast.conf", fast)?;
+    let installer = machine.shell("sha256sum --quiet -c SHA256SUMS; tar xzf skep-*.tar.gz; echo skep-*/install.sh")?;
     let installed = machine.run(&[&installer])?;
     ensure!(installed.contains("skep runs"), "{installed}");
-    // It looks for the manual too, where there is a program to read it.
-    let verify = "systemd-analyze verify --man=$(command -v man >/dev/null && echo yes || echo no) skep.service 2>&1";
-    let complaints = machine.run(&["sh", "-c", verify])?;
-    ensure!(!complaints.contains("skep"), "{complaints}");
-    let busybox = environment("SKEP_TEST_BUSYBOX_TAR");
-    machine.run(&["skep", "import", &busybox.to_string_lossy(), "busybox"])?;
+    let complaints = machine.shell("systemd-analyze verify skep.service 2>&1")?;
+    ensure!(complaints.is_empty(), "{complaints}");
+    machine.upload(&environment("SKEP_TEST_BUSYBOX_TAR"))?;
+    machine.run(&["skep", "import", "busybox.tar", "busybox"])?;
     machine.run(&["skep", "run", "-d", "--name", "held", "busybox", "sleep", "100000"])?;
     let held = container(&machine)?;
     ensure!(held.starts_with("running "), "{held}");

@@ -2,12 +2,10 @@
 
 use crate::Scenario;
 use anyhow::{Context, Result, ensure};
-use skep_conformance::client::environment;
+use skep_conformance::docker::{DOCKER_ADDRESS, Docker};
 use skep_conformance::host::HOST_ADDRESS;
-use skep_conformance::{Cli, Client, Host, wait};
-use std::fs::{self, File};
-use std::ops::Deref;
-use std::path::PathBuf;
+use skep_conformance::{Cli, Host, wait};
+use std::fs;
 use std::process::{Command, Stdio};
 
 pub(crate) const OWN: &[Scenario] = &[
@@ -16,93 +14,10 @@ pub(crate) const OWN: &[Scenario] = &[
     ("a_copy_that_is_interrupted_leaves_nothing", a_copy_is_interrupted),
 ];
 
-/// Where Docker's swarm advertises itself, on its machine's loopback.
-const DOCKER_ADDRESS: &str = "10.98.0.1";
 /// Zeros that take no room on Docker's side, and some seconds on the way.
 const LARGE_FILE: &str = "4G";
 /// No text, and no line end: what a terminal or a log would change.
 const SECRET: &[u8] = b"\x00\xff\r\npass\x1b[0m\nword";
-
-/// A dockerd in a network namespace that goes by the host's name, and so goes with the host.
-struct Docker {
-    cli: Cli,
-    socket: String,
-}
-
-impl Deref for Docker {
-    type Target = Cli;
-
-    fn deref(&self) -> &Cli {
-        &self.cli
-    }
-}
-
-impl Docker {
-    fn start(host: &Host) -> Result<Self> {
-        let run = host.exec_root().join("docker");
-        let state = host.scratch().join("docker");
-        fs::create_dir_all(&run)?;
-        fs::create_dir_all(&state)?;
-        let name = host.exec_root().file_name().and_then(|name| name.to_str()).context("a host has a name")?;
-        let namespace = format!("{name}h2");
-        for line in [
-            format!("netns add {namespace}"),
-            format!("-n {namespace} link set lo up"),
-            format!("-n {namespace} addr add {DOCKER_ADDRESS}/32 dev lo"),
-        ] {
-            ensure!(Command::new("ip").args(line.split(' ')).status()?.success(), "ip {line}");
-        }
-        let socket = run.join("docker.sock").to_string_lossy().into_owned();
-        let containerd = run.join("containerd.sock");
-        let config = state.join("containerd.toml");
-        fs::write(&config, "version = 2\ndisabled_plugins = [\"io.containerd.grpc.v1.cri\"]\n")?;
-        let log = File::options().create(true).append(true).open(state.join("log"))?;
-        let tools = environment("SKEP_TEST_DOCKERD");
-        let path = format!("{0}/usr/sbin:{0}/usr/bin:/usr/sbin:/usr/bin:/sbin:/bin", tools.display());
-        // Both in one mount namespace: what they mount ends with them.
-        let script = "containerd --config \"$1\" --root \"$2/containerd\" --state \"$3/containerd\" --address \"$4\" \
-                      --log-level warn & exec dockerd --data-root \"$2/docker\" --exec-root \"$3/docker\" --pidfile \
-                      \"$3/pid\" --host \"unix://$5\" --containerd \"$4\" --cgroup-parent \"$6\" --log-level warn";
-        let words: [PathBuf; 6] = [config, state, run, containerd, socket.clone().into(), host.cgroup_parent().into()];
-        Command::new("nsenter")
-            .arg(format!("--net=/run/netns/{namespace}"))
-            .args(["--", "unshare", "--mount", "--propagation", "slave", "sh", "-c", script, "sh"])
-            .args(words)
-            .env("PATH", path)
-            .stdin(Stdio::null())
-            .stdout(log.try_clone()?)
-            .stderr(log)
-            .spawn()?;
-        let docker = Self { cli: Cli::new(Client::debian_docker(), socket.clone()), socket };
-        wait::until("Docker's first answer", || docker.ok(&["version"]))?;
-        docker.ok(&[
-            "import",
-            "-c",
-            "CMD [\"sh\"]",
-            &environment("SKEP_TEST_BUSYBOX_TAR").to_string_lossy(),
-            "busybox",
-        ])?;
-        Ok(docker)
-    }
-
-    /// All that an import must leave as it is.
-    fn state(&self) -> Result<String> {
-        let swarm: [&[&str]; 3] = [
-            &["service", "ls", "--format", "{{.Name}} {{.Image}} {{.Mode}}"],
-            &["secret", "ls", "-q"],
-            &["config", "ls", "-q"],
-        ];
-        let machine: [&[&str]; 4] =
-            [&["network", "ls", "-q"], &["image", "ls", "-aq"], &["ps", "-aq"], &["volume", "ls", "-q"]];
-        let mut state = String::new();
-        let is_manager = self.ok(&["info", "--format", "{{.Swarm.ControlAvailable}}"])? == "true";
-        for words in swarm.iter().filter(|_| is_manager).chain(&machine) {
-            state += &self.ok(words)?;
-            state.push('\n');
-        }
-        Ok(state)
-    }
-}
 
 /// A stack with a network, a config and a secret.
 fn deploy_shop(host: &Host, docker: &Docker) -> Result<()> {
@@ -132,8 +47,8 @@ fn a_swarm_is_taken_over(host: &mut Host) -> Result<()> {
     let docker = Docker::start(host)?;
     deploy_shop(host, &docker)?;
     let before = docker.state()?;
-    let import = |more: &[&str]| host.ok(&[&["swarm", "import"], more, &[&docker.socket]].concat());
-    let refusal = host.refused(&["swarm", "import", "-y", &docker.socket])?;
+    let import = |more: &[&str]| host.ok(&[&["swarm", "import"], more, &[&docker.socket()]].concat());
+    let refusal = host.refused(&["swarm", "import", "-y", &docker.socket()])?;
     ensure!(refusal.contains("skep swarm init"), "{refusal}");
     host.ok(&["swarm", "init", "--advertise-addr", HOST_ADDRESS])?;
 
@@ -143,7 +58,7 @@ fn a_swarm_is_taken_over(host: &mut Host) -> Result<()> {
     }
     ensure!(planned.contains("the data of its volume shop_data"), "{planned}");
     ensure!(host.ok(&["service", "ls", "-q"])?.is_empty(), "a dry run makes nothing");
-    let refusal = host.refused(&["swarm", "import", &docker.socket])?;
+    let refusal = host.refused(&["swarm", "import", &docker.socket()])?;
     ensure!(!refusal.contains("made") && host.ok(&["service", "ls", "-q"])?.is_empty(), "without an answer: {refusal}");
 
     import(&["-y"])?;
@@ -174,7 +89,7 @@ fn interrupted(host: &Host, docker: &Docker) -> Result<()> {
     docker.ok_with_input(&["secret", "create", "late", "-"], "x")?;
     let node = docker.ok(&["node", "ls", "-q"])?;
     docker.ok(&["node", "update", "--availability", "pause", &node])?;
-    let mut import = host.command(&["swarm", "import", "-y", &docker.socket]).stdout(Stdio::null()).spawn()?;
+    let mut import = host.command(&["swarm", "import", "-y", &docker.socket()]).stdout(Stdio::null()).spawn()?;
     let readers = || docker.ok(&["service", "ls", "-q", "--filter", "label=skep.import"]);
     wait::until("the service that reads", || {
         ensure!(!readers()?.is_empty());
@@ -219,7 +134,7 @@ fn a_machine_is_taken_over(host: &mut Host) -> Result<()> {
     docker.ok(&["commit", "db", "shop/db:2"])?;
     let before = docker.state()?;
     host.ok(&["volume", "create", "early"])?;
-    let import = |more: &[&str]| host.ok(&[&["import-docker"], more, &[&docker.socket]].concat());
+    let import = |more: &[&str]| host.ok(&[&["import-docker"], more, &[&docker.socket()]].concat());
     let planned = import(&["--dry-run"])?;
     ensure!(planned.contains("data of volume early") && host.ok(&["image", "ls", "-q"])?.is_empty(), "{planned}");
     import(&["-y"])?;
@@ -247,7 +162,7 @@ fn a_copy_is_interrupted(host: &mut Host) -> Result<()> {
     let docker = Docker::start(host)?;
     docker.ok(&["run", "--rm", "-v", "large:/data", "busybox", "truncate", "-s", LARGE_FILE, "/data/zeros"])?;
     let before = docker.state()?;
-    let mut import = host.command(&["import-docker", "-y", &docker.socket]).stdout(Stdio::null()).spawn()?;
+    let mut import = host.command(&["import-docker", "-y", &docker.socket()]).stdout(Stdio::null()).spawn()?;
     wait::until("the copy to begin", || {
         ensure!(!host.ok(&["ps", "-aq", "--filter", "name=skep-import"])?.is_empty());
         Ok(())

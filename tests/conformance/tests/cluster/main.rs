@@ -7,6 +7,7 @@ mod answers;
 mod attachable;
 mod balancing;
 mod churn;
+mod clocks;
 mod course;
 mod distant;
 mod dual_stack;
@@ -27,6 +28,7 @@ mod network_truth;
 mod power;
 mod quiet;
 mod reach;
+mod readme;
 mod registries;
 mod roles;
 mod storm;
@@ -71,6 +73,8 @@ fn main() {
         quiet::SCENARIOS,
         power::SCENARIOS,
         addresses::SCENARIOS,
+        clocks::SCENARIOS,
+        readme::SCENARIOS,
         roles::SCENARIOS,
         members::SCENARIOS,
         answers::SCENARIOS,

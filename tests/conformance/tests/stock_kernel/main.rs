@@ -6,6 +6,7 @@
 
 mod cgroup_v2;
 mod ipvs;
+mod takeover;
 
 use anyhow::Result;
 use libtest_mimic::{Arguments, Failed, Trial};
@@ -21,6 +22,8 @@ fn main() {
     let trials = vec![
         trial("containers_on_cgroup_v2", cgroup_v2::run).with_ignored_flag(!unified),
         trial("a_service_balanced_by_ipvs", ipvs::run).with_ignored_flag(!has_ipvs),
+        // Long: it runs with `cargo xtask stock-kernel`.
+        trial("a_serving_swarm_of_dockers_is_taken_over", takeover::run).with_ignored_flag(true),
     ];
     libtest_mimic::run(&arguments, trials).exit();
 }

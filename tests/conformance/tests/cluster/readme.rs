@@ -1,0 +1,108 @@
+//! The README's way from nothing to three servers: its own lines, typed on fresh Debians.
+
+use crate::Scenario;
+use anyhow::{Context, Result, bail, ensure};
+use serde_json::json;
+use skep_conformance::{Ending, Lab, Machine, Node, Options, wait};
+use std::collections::BTreeSet;
+use std::fs;
+
+pub(crate) const SCENARIOS: &[Scenario] = &[Scenario {
+    name: "the_readme_leads_to_three_servers",
+    options: || Options::for_test(4).hosts(&["one", "two", "three", "mirror"]),
+    run: three_servers,
+    every_client: false,
+}];
+
+const README: &str = include_str!("../../../../README.md");
+/// Lets in only the ports that the README names, and the stack's.
+const FIREWALL: &str = "table inet own { chain in { type filter hook input priority 0; iifname != eth0 accept; \
+                        ct state established,related accept; tcp dport { 80, 2377 } accept; udp dport 4789 accept; drop; }; }";
+
+fn three_servers(lab: &mut Lab) -> Result<()> {
+    let _mirror = serve_images(lab.node(4))?;
+    let servers = lab.nodes()[..3].iter().map(|node| boot(node, lab.node(4))).collect::<Result<Vec<_>>>()?;
+    install(&servers).and_then(|()| form_and_deploy(lab, &servers)).with_context(|| {
+        let journal = |server: &Machine| server.shell("journalctl -u skep -n 30").unwrap_or_default();
+        servers.iter().map(journal).collect::<Vec<_>>().join("\n")
+    })
+}
+
+/// Stands in for the public registry, with the images that the README names.
+fn serve_images(node: &Node) -> Result<Ending> {
+    let config = node.scratch().join("registry.yml");
+    let storage = json!({"filesystem": {"rootdirectory": "/var/lib/registry"}});
+    let log = json!({"level": "error", "accesslog": {"disabled": true}});
+    fs::write(
+        &config,
+        json!({"version": "0.1", "log": log, "storage": storage, "http": {"addr": ":5000"}}).to_string(),
+    )?;
+    let registry = Ending(node.spawn_inside(&["docker-registry", "serve", &config.to_string_lossy()])?);
+    node.import_busybox()?;
+    node.build_whoami()?;
+    wait::until("the registry", || node.curl("http://localhost:5000/v2/"))?;
+    for (image, name) in [("busybox", "localhost:5000/library/busybox"), ("whoami", "localhost:5000/traefik/whoami")] {
+        node.ok(&["tag", image, name])?;
+        node.ok(&["push", name])?;
+    }
+    Ok(registry)
+}
+
+fn boot(node: &Node, mirror: &Node) -> Result<Machine> {
+    let server = Machine::in_place_of(node)?;
+    node.inside_ok(&["nft", FIREWALL])?;
+    let config = json!({"registry-mirrors": [format!("http://{}:5000", mirror.address())]});
+    server.write("/etc/skep/daemon.json", &config.to_string())?;
+    Ok(server)
+}
+
+/// Installs the archive on two servers, and the package on the third.
+fn install(servers: &[Machine]) -> Result<()> {
+    let [archive, package, first_container] = &blocks("Install it")?[..] else { bail!("the README has other steps") };
+    for (server, lines) in servers.iter().zip([archive, archive, package]) {
+        server.shell(lines)?;
+        let said = server.shell(first_container)?;
+        ensure!(said == "hi", "{said}");
+    }
+    Ok(())
+}
+
+fn form_and_deploy(lab: &Lab, servers: &[Machine]) -> Result<()> {
+    let [init, join, file, deploy, promote, clients] = &blocks("Three servers")?[..] else {
+        bail!("the README has other steps")
+    };
+    let first = &servers[0];
+    let printed = first.shell(init)?;
+    let (verb, _) = join.split_once("SWMTKN").context("no token in the README")?;
+    let join = printed.lines().find(|line| line.trim().starts_with(verb)).with_context(|| printed.clone())?;
+    servers[1..].iter().try_for_each(|server| server.shell(join).map(drop))?;
+
+    first.write("compose.yaml", file)?;
+    let said = first.shell(deploy)?;
+    ensure!(said.contains("Hostname: "), "{said}");
+    for node in &lab.nodes()[..3] {
+        let (url, mut seen) = (format!("http://{}/", node.address()), BTreeSet::new());
+        wait::until(&format!("each replica to answer at {url}"), || {
+            let answer = lab.outside_ok(&["curl", "-sS", "--max-time", "5", &url])?;
+            seen.extend(answer.lines().find(|line| line.starts_with("Hostname: ")).map(str::to_owned));
+            ensure!(seen.len() == 3, "{seen:?}");
+            Ok(())
+        })?;
+    }
+    let listed = first.shell(clients)?;
+    ensure!(listed.contains("hello_web") && listed.contains("3/3"), "{listed}");
+
+    first.shell(promote)?;
+    wait::until("three managers", || {
+        let states = servers[2].shell("skep node ls --format '{{.ManagerStatus}}' | sort")?;
+        ensure!(states == "Leader\nReachable\nReachable", "{states}");
+        Ok(())
+    })
+}
+
+/// Returns the code blocks of a section, without prompts.
+fn blocks(heading: &str) -> Result<Vec<String>> {
+    let section = README.split("\n## ").find(|section| section.starts_with(heading)).context("no such section")?;
+    let typed = |line: &str| format!("{}\n", line.strip_prefix("# ").unwrap_or(line));
+    Ok(section.split("```").skip(1).step_by(2).map(|block| block.lines().skip(1).map(typed).collect()).collect())
+}

@@ -1,0 +1,33 @@
+//! Programs, images and files that scenarios find by variables of their environment.
+
+use crate::bench::engine::Docker;
+use crate::sh::root;
+use crate::{course, images, sdk, setup, unpack};
+use anyhow::Result;
+use std::path::PathBuf;
+
+/// Variables with their values.
+pub(crate) type Fixtures = Vec<(&'static str, PathBuf)>;
+
+/// Makes those that are missing. None needs skep itself.
+pub(crate) fn prepare() -> Result<Fixtures> {
+    setup::packages()?;
+    let bases = course::bases()?;
+    Ok(vec![
+        ("SKEP_TEST_DOCKER", unpack::docker_cli()?),
+        ("SKEP_TEST_DOCKER_NEWER", unpack::newer_docker_cli()?),
+        ("SKEP_TEST_DOCKERD", Docker::unpack()?.folder().into()),
+        ("SKEP_TEST_DEBIAN", unpack::fresh_debian()?),
+        ("SKEP_TEST_BUSYBOX_TAR", images::busybox_tar()?),
+        ("SKEP_TEST_WHOAMI_CONTEXT", images::whoami_context()?),
+        ("SKEP_TEST_VOLUME_PLUGIN", images::volume_plugin()?),
+        ("SKEP_TEST_COURSE", root().join("examples/course")),
+        ("SKEP_TEST_PYTHON_TAR", bases.python),
+        ("SKEP_TEST_REDIS_TAR", bases.redis),
+        ("SKEP_TEST_POSTGRESQL_TAR", bases.postgresql),
+        ("SKEP_TEST_NGINX_TAR", bases.nginx),
+        ("SKEP_TEST_PYTHON_MODULES", sdk::python_modules()?),
+        ("SKEP_TEST_NODE_MODULES", sdk::node_modules()?),
+        ("SKEP_TEST_GO_PROGRAM", sdk::go_program()?),
+    ])
+}
