@@ -62,9 +62,15 @@ pub fn within<T>(deadline: Duration, what: &str, mut fact: impl FnMut() -> Resul
             Ok(_) => return Err(anyhow!("{what}: not within {deadline:?}, only after {:?}", begin.elapsed())),
             Err(reason) if late => return Err(anyhow!("{what}: not within {deadline:?}: {reason:#}")),
             Err(_) if patience() > 1 => std::thread::sleep(look.elapsed().clamp(POLL, REST_MAX)),
-            Err(_) => std::thread::sleep(POLL),
+            Err(_) => std::thread::sleep(pause(elapsed, deadline)),
         }
     }
+}
+
+/// Pause before the next look. One by a stock client takes as much processor as [`POLL`] lasts, so the pause
+/// grows with the wait, but never to a share of the deadline that counts.
+fn pause(elapsed: Duration, deadline: Duration) -> Duration {
+    (elapsed / 8).min(deadline / 120).max(POLL)
 }
 
 #[cfg(test)]
