@@ -40,6 +40,7 @@ pub use template::NodeFacts;
 pub use tunnel::TaskApi;
 
 use contents::Contents;
+use futures_util::future::BoxFuture;
 use local_db::LocalDb;
 use managers::Managers;
 use network::{NetworkKeeper, SILENCE_MAX};
@@ -104,12 +105,14 @@ impl Agent {
     ///
     /// # Errors
     /// When the task database cannot be opened.
-    pub async fn start(config: AgentConfig) -> Result<Self> {
-        let dial: Arc<dyn Dial> = Arc::new(config.identity.clone());
-        let agent = Self::start_with(&config, dial).await?;
-        let (identity, store) = (config.identity, config.certificates);
-        agent.loops.spawn(renew::run(identity, store, agent.view.clone(), agent.stop.clone()));
-        Ok(agent)
+    pub fn start(config: AgentConfig) -> BoxFuture<'static, Result<Self>> {
+        Box::pin(async move {
+            let dial: Arc<dyn Dial> = Arc::new(config.identity.clone());
+            let agent = Self::start_with(&config, dial).await?;
+            let (identity, store) = (config.identity, config.certificates);
+            agent.loops.spawn(renew::run(identity, store, agent.view.clone(), agent.stop.clone()));
+            Ok(agent)
+        })
     }
 
     async fn start_with(config: &AgentConfig, dial: Arc<dyn Dial>) -> Result<Self> {

@@ -2,7 +2,7 @@
 //! SDK for Python calls the mode of a service `replicated`.
 
 use serde::de::value::{MapDeserializer, SeqDeserializer};
-use serde::de::{Deserializer, IntoDeserializer, Visitor};
+use serde::de::{Deserializer, Error as _, Expected, IntoDeserializer, MapAccess, Unexpected, Visitor};
 use serde::forward_to_deserialize_any;
 use serde_json::{Error, Map, Value};
 
@@ -21,12 +21,7 @@ impl<'de> Deserializer<'de> for Folded {
                 items.end()?;
                 Ok(value)
             }
-            Value::Object(map) => {
-                let mut entries = MapDeserializer::new(map.into_iter().map(|(key, value)| (key, Folded(value))));
-                let value = visitor.visit_map(&mut entries)?;
-                entries.end()?;
-                Ok(value)
-            }
+            Value::Object(map) => visitor.visit_map(entries(map)),
             plain => plain.deserialize_any(visitor),
         }
     }
@@ -45,10 +40,9 @@ impl<'de> Deserializer<'de> for Folded {
         fields: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, Error> {
-        match self.0 {
-            Value::Object(map) => Folded(Value::Object(with_field_names(map, fields))).deserialize_any(visitor),
-            other => Folded(other).deserialize_any(visitor),
-        }
+        // Always as a map: a struct's second reader, for lists, would be as much code again.
+        let map = fields_of(self.0, fields, &visitor)?;
+        visitor.visit_map(entries(map))
     }
 
     fn deserialize_enum<V: Visitor<'de>>(
@@ -72,6 +66,26 @@ impl<'de> IntoDeserializer<'de, Error> for Folded {
     fn into_deserializer(self) -> Self {
         self
     }
+}
+
+fn entries<'de>(map: Map<String, Value>) -> impl MapAccess<'de, Error = Error> {
+    MapDeserializer::new(map.into_iter().map(|(key, value)| (key, Folded(value))))
+}
+
+/// Names the fields of a struct. A list gives them in order: PHP and Lua write an empty object as `[]`.
+fn fields_of(value: Value, fields: &[&'static str], expected: &dyn Expected) -> Result<Map<String, Value>, Error> {
+    let found = match value {
+        Value::Object(map) => return Ok(with_field_names(map, fields)),
+        Value::Array(list) if list.len() <= fields.len() => {
+            return Ok(fields.iter().map(|&field| field.to_owned()).zip(list).collect());
+        }
+        Value::Array(_) => "list",
+        Value::Null => "null",
+        Value::Bool(_) => "boolean",
+        Value::Number(_) => "number",
+        Value::String(_) => "string",
+    };
+    Err(Error::invalid_type(Unexpected::Other(found), expected))
 }
 
 fn with_field_names(map: Map<String, Value>, fields: &[&'static str]) -> Map<String, Value> {
@@ -118,6 +132,13 @@ mod tests {
             Outer { mode: Some(Inner { replicas: 2 }), labels, list: vec![Inner { replicas: 3 }] },
         );
         check(json!({"mode": null, "unknown": 1}), Outer::default());
+    }
+
+    #[test]
+    fn an_empty_list_is_an_empty_struct_and_a_string_is_none() {
+        check(json!({"Mode": []}), Outer { mode: Some(Inner::default()), ..Outer::default() });
+        let refusal = Outer::deserialize(Folded(json!({"Mode": "global"}))).unwrap_err();
+        assert_eq!(refusal.to_string(), "invalid type: string, expected struct Inner");
     }
 
     #[test]

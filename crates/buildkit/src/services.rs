@@ -59,7 +59,7 @@ impl BuildKit {
     /// # Errors
     /// Its id is taken, there are too many, or the client does not speak HTTP/2.
     pub async fn serve_session(&self, announced: Announced, connection: impl Connection) -> Result<()> {
-        self.0.sessions.serve(announced, connection).await
+        self.0.sessions.serve(announced, Box::new(connection)).await
     }
 
     /// Answers gRPC calls on a connection until it ends.

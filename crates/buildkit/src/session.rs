@@ -1,5 +1,6 @@
 //! Clients that wait to be asked: each has a connection on which it serves gRPC to us.
 
+use futures_util::future::BoxFuture;
 use http::HeaderMap;
 use hyper::rt::{Read, ReadBufCursor, Write};
 use skep_model::{Error, Result};
@@ -78,32 +79,34 @@ pub(crate) struct Sessions {
 
 impl Sessions {
     /// Keeps the session for as long as its connection lives.
-    pub(crate) async fn serve(&self, announced: Announced, connection: impl Connection) -> Result<()> {
-        let closed = CancellationToken::new();
-        let watched = Watched { connection, _closed: closed.clone().drop_guard() };
-        // There is one connection: a second call means that the first one broke.
-        let slot = Arc::new(Mutex::new(Some(watched)));
-        let connector = tower::service_fn(move |_: http::Uri| {
-            let taken = slot.lock().unwrap_or_else(PoisonError::into_inner).take();
-            async move { taken.ok_or_else(|| io::Error::other("the client's session is closed")) }
-        });
-        let channel = Endpoint::from_static("http://session").connect_with_connector(connector).await;
-        let channel = channel.map_err(|error| Error::internal(format!("the session does not begin: {error}")))?;
-        let session = Session { channel, methods: Arc::new(announced.methods), closed: closed.clone() };
-        {
-            let mut open = self.open();
-            if open.len() >= SESSIONS_MAX {
-                return Err(Error::unavailable("too many build sessions are open"));
+    pub(crate) fn serve(&self, announced: Announced, connection: Box<dyn Connection>) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            let closed = CancellationToken::new();
+            let watched = Watched { connection, _closed: closed.clone().drop_guard() };
+            // There is one connection: a second call means that the first one broke.
+            let slot = Arc::new(Mutex::new(Some(watched)));
+            let connector = tower::service_fn(move |_: http::Uri| {
+                let taken = slot.lock().unwrap_or_else(PoisonError::into_inner).take();
+                async move { taken.ok_or_else(|| io::Error::other("the client's session is closed")) }
+            });
+            let channel = Endpoint::from_static("http://session").connect_with_connector(connector).await;
+            let channel = channel.map_err(|error| Error::internal(format!("the session does not begin: {error}")))?;
+            let session = Session { channel, methods: Arc::new(announced.methods), closed: closed.clone() };
+            {
+                let mut open = self.open();
+                if open.len() >= SESSIONS_MAX {
+                    return Err(Error::unavailable("too many build sessions are open"));
+                }
+                if open.contains_key(&announced.id) {
+                    return Err(Error::conflict(format!("session {} is open already", announced.id)));
+                }
+                open.insert(announced.id.clone(), session);
             }
-            if open.contains_key(&announced.id) {
-                return Err(Error::conflict(format!("session {} is open already", announced.id)));
-            }
-            open.insert(announced.id.clone(), session);
-        }
-        self.changes.send_modify(|count| *count += 1);
-        closed.cancelled().await;
-        self.open().remove(&announced.id);
-        Ok(())
+            self.changes.send_modify(|count| *count += 1);
+            closed.cancelled().await;
+            self.open().remove(&announced.id);
+            Ok(())
+        })
     }
 
     /// The session of that id, which may be about to open.

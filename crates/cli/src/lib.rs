@@ -64,7 +64,7 @@ pub type Outcome<T = ()> = Result<T, Failure>;
 const USAGE_ERROR: i32 = 125;
 
 /// Runs one command line (`args[0]` is the program) and returns the exit code.
-pub fn main(args: impl IntoIterator<Item = OsString>) -> i32 {
+pub fn main(args: Vec<OsString>) -> i32 {
     let parsed = match flags::Skep::read(args) {
         Ok(parsed) => parsed,
         Err(error) => {

@@ -181,7 +181,7 @@ async fn open(kept: &Kept, stop: &CancellationToken) -> Result<Manager> {
     if Manager::exists(&config) {
         return Manager::open(config, kept.identity.clone()).await;
     }
-    Manager::join_until(stop.cancelled(), config, kept.identity.clone(), &managers).await
+    Manager::join_until(stop, config, kept.identity.clone(), &managers).await
 }
 
 /// A node that joined as a worker may never have been told its address.

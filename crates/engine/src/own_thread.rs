@@ -26,7 +26,7 @@ pub fn start<T: Send + 'static>(
         // Whoever does not listen any more has gone away.
         let _ = done.send(work());
     };
-    std::thread::Builder::new().name(name.to_owned()).spawn(run)?;
+    std::thread::Builder::new().name(name.to_owned()).spawn(Box::new(run) as Box<dyn FnOnce() + Send>)?;
     Ok(result)
 }
 

@@ -160,7 +160,7 @@ impl Identity {
     /// When the address is malformed, nobody answers, or the other side is no manager of this swarm.
     pub async fn connect(&self, address: &str) -> Result<Channel> {
         let identity = self.clone();
-        tls::connect(address, move || identity.client_config()).await
+        tls::connect(address, Box::new(move || identity.client_config())).await
     }
 
     /// Like [`Identity::connect`], but connects on first use and again after a failure.
@@ -169,7 +169,7 @@ impl Identity {
     /// When the address is malformed.
     pub fn connect_lazy(&self, address: &str) -> Result<Channel> {
         let identity = self.clone();
-        tls::connect_lazy(address, move || identity.client_config())
+        tls::connect_lazy(address, Box::new(move || identity.client_config()))
     }
 
     fn live(&self) -> Live {

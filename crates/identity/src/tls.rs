@@ -6,6 +6,7 @@
 use crate::error::{IdentityError, Result};
 use crate::net::TcpStream;
 use crate::token::{JoinToken, RootDigest};
+use futures_util::future::BoxFuture;
 use http::Uri;
 use hyper_util::rt::TokioIo;
 use rustls::client::WebPkiServerVerifier;
@@ -133,25 +134,33 @@ pub async fn connect_for_join(address: &str, token: &JoinToken) -> Result<Channe
         .with_no_client_auth();
     config.alpn_protocols = vec![ALPN_H2.to_vec()];
     config.resumption = rustls::client::Resumption::disabled();
+    connect_with(address, config).await
+}
+
+/// Connects to a manager with TLS settings of the caller's own.
+///
+/// # Errors
+/// When the address is malformed, nobody answers, or the handshake fails.
+pub async fn connect_with(address: &str, config: ClientConfig) -> Result<Channel> {
     let config = Arc::new(config);
-    connect(address, move || config.clone()).await
+    connect(address, Box::new(move || config.clone())).await
 }
 
-/// `config` is asked at each handshake, so that a connection made again shows the newest certificate.
-pub(crate) async fn connect(
-    address: &str,
-    config: impl Fn() -> Arc<ClientConfig> + Send + Sync + 'static,
-) -> Result<Channel> {
-    let connector = connector(address, config);
-    let failed =
-        |e: tonic::transport::Error| IdentityError::Connect { address: address.to_owned(), reason: innermost_text(&e) };
-    endpoint(address)?.connect_with_connector(connector).await.map_err(failed)
+/// Asked at each handshake, so that a connection made again shows the newest certificate.
+type ConfigSource = Box<dyn Fn() -> Arc<ClientConfig> + Send + Sync>;
+
+pub(crate) fn connect(address: &str, config: ConfigSource) -> BoxFuture<'_, Result<Channel>> {
+    Box::pin(async move {
+        let connector = connector(address, config);
+        let failed = |e: tonic::transport::Error| IdentityError::Connect {
+            address: address.to_owned(),
+            reason: innermost_text(&e),
+        };
+        endpoint(address)?.connect_with_connector(connector).await.map_err(failed)
+    })
 }
 
-pub(crate) fn connect_lazy(
-    address: &str,
-    config: impl Fn() -> Arc<ClientConfig> + Send + Sync + 'static,
-) -> Result<Channel> {
+pub(crate) fn connect_lazy(address: &str, config: ConfigSource) -> Result<Channel> {
     Ok(endpoint(address)?.connect_with_connector_lazy(connector(address, config)))
 }
 
@@ -169,11 +178,11 @@ fn endpoint(address: &str) -> Result<Endpoint> {
     Ok(endpoint)
 }
 
-type ConnectFuture = std::pin::Pin<Box<dyn Future<Output = io::Result<TokioIo<TlsStream<TcpStream>>>> + Send>>;
+type ConnectFuture = BoxFuture<'static, io::Result<TokioIo<TlsStream<TcpStream>>>>;
 
 fn connector(
     address: &str,
-    config: impl Fn() -> Arc<ClientConfig> + Send + 'static,
+    config: ConfigSource,
 ) -> impl tower::Service<Uri, Response = TokioIo<TlsStream<TcpStream>>, Error = io::Error, Future = ConnectFuture>
 + Send
 + 'static {

@@ -3,21 +3,18 @@
 
 use crate::news::name_of;
 use crate::raft::{Replicator, now};
-use hyper_util::rt::TokioIo;
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
-use skep_identity::{Identity, SERVER_NAME, innermost_text};
+use skep_identity::{Identity, connect_with};
 use skep_model::{Error, Timestamp};
 use skep_proto::ca::GetRootCaCertificateRequest;
 use skep_proto::ca::ca_client::CaClient;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio_rustls::TlsConnector;
-use tonic::transport::{Channel, Endpoint};
 
 /// How long one manager may take to say the time.
 const ANSWER_MAX: Duration = Duration::from_secs(3);
@@ -88,7 +85,8 @@ pub(crate) async fn compare(replicator: &Replicator, identity: &Identity) -> Ver
 pub(crate) async fn ask(address: &str, root_pem: &str) -> Result<Timestamp, Error> {
     let failed = |reason: String| Error::unavailable(format!("cannot ask {address} for the time: {reason}"));
     let answer = async {
-        let channel = connect(address, root_pem).await?;
+        let config = config(root_pem).map_err(|e| e.to_string())?;
+        let channel = connect_with(address, config).await.map_err(|e| e.to_string())?;
         let answer = CaClient::new(channel).get_root_ca_certificate(GetRootCaCertificateRequest::default()).await;
         answer.map_err(|status| status.message().to_owned())
     };
@@ -97,21 +95,6 @@ pub(crate) async fn ask(address: &str, root_pem: &str) -> Result<Timestamp, Erro
     let date = answer.metadata().get(http::header::DATE.as_str()).and_then(|date| date.to_str().ok());
     let date = date.and_then(|date| chrono::DateTime::parse_from_rfc2822(date).ok());
     date.map(|date| Timestamp::from_chrono(date.to_utc())).ok_or_else(|| failed("its answer has no date".into()))
-}
-
-async fn connect(address: &str, root_pem: &str) -> Result<Channel, String> {
-    let config = Arc::new(config(root_pem).map_err(|e| e.to_string())?);
-    let target = address.to_owned();
-    let connector = tower::service_fn(move |_: http::Uri| {
-        let (target, config) = (target.clone(), config.clone());
-        async move {
-            let stream = skep_identity::net::TcpStream::connect(&target).await?;
-            let name = ServerName::try_from(SERVER_NAME).map_err(std::io::Error::other)?;
-            TlsConnector::from(config).connect(name, stream).await.map(TokioIo::new)
-        }
-    });
-    let endpoint = Endpoint::from_shared(format!("http://{address}")).map_err(|e| e.to_string())?;
-    endpoint.connect_with_connector(connector).await.map_err(|e| innermost_text(&e))
 }
 
 fn config(root_pem: &str) -> Result<ClientConfig, rustls::Error> {

@@ -14,6 +14,7 @@ use crate::raft::former::{self, JOINED_FILE};
 use crate::raft::{self, ANYBODY, DumpSummary, Member, Replicator, now, write_atomic};
 use crate::server::{self, Services};
 use crate::{leader, lock, managers, news, own_certificate, rotation};
+use futures_util::future::BoxFuture;
 use skep_cluster::edit::{bootstrap, demote_others};
 use skep_cluster::ids::IdSource;
 use skep_identity::Identity;
@@ -52,55 +53,61 @@ impl Manager {
     ///
     /// # Errors
     /// When this node has an identity already, or a folder or port cannot be used.
-    pub async fn bootstrap(config: ManagerConfig, mut init: SwarmInit) -> Result<Self> {
-        let certificates = config.certificates();
-        if certificates.load()?.is_some() {
-            return Err(Error::unavailable(
-                "This node is already part of a swarm. Use \"docker swarm leave\" to leave this swarm and join another one.",
-            ));
-        }
-        remove_dir(&config.raft_dir())?;
-        let founded = Founded::create(&mut init).await?;
-        let identity = Identity::new(&founded.stored)?;
-        let (listener, address, advertise_addr) = listen(&config).await?;
-        let replicator = Replicator::open(&config.raft_dir(), &config.vault, FIRST_RAFT_ID, identity.clone()).await?;
-        replicator.initialize(identity.node_id(), advertise_addr.clone()).await?;
-        replicator.elect_if_alone().await?;
-        let facts = founded.facts(init, &advertise_addr)?;
-        let lock_version = facts.cluster.unlock_key_version;
-        let writes = bootstrap(facts, now(), &mut RandomIds);
-        let never = CancellationToken::new();
-        tokio::select! {
-            proposed = replicator.propose(writes, false) => drop(proposed.map_err(Error::from)?),
-            // It ends only when Raft fails.
-            failed = replicator.tend_leadership(&never) => failed?,
-        }
-        mark_joined(&config)?;
-        // Last: a node with an identity has a swarm.
-        certificates.save(&founded.stored)?;
-        let manager = Self::start(&config, replicator, identity, listener, address, advertise_addr);
-        // A swarm that was asked to be locked is locked when this returns.
-        match lock::wait_settled(&manager.locks, lock_version).await {
-            Ok(()) => Ok(manager),
-            Err(error) => {
-                manager.shutdown().await;
-                Err(error)
+    pub fn bootstrap(config: ManagerConfig, mut init: SwarmInit) -> BoxFuture<'static, Result<Self>> {
+        Box::pin(async move {
+            let certificates = config.certificates();
+            if certificates.load()?.is_some() {
+                return Err(Error::unavailable(
+                    "This node is already part of a swarm. Use \"docker swarm leave\" to leave this swarm and join another one.",
+                ));
             }
-        }
+            remove_dir(&config.raft_dir())?;
+            let founded = Founded::create(&mut init).await?;
+            let identity = Identity::new(&founded.stored)?;
+            let (listener, address, advertise_addr) = listen(&config).await?;
+            let replicator =
+                Replicator::open(&config.raft_dir(), &config.vault, FIRST_RAFT_ID, identity.clone()).await?;
+            replicator.initialize(identity.node_id(), advertise_addr.clone()).await?;
+            replicator.elect_if_alone().await?;
+            let facts = founded.facts(init, &advertise_addr)?;
+            let lock_version = facts.cluster.unlock_key_version;
+            let writes = bootstrap(facts, now(), &mut RandomIds);
+            let never = CancellationToken::new();
+            tokio::select! {
+                proposed = replicator.propose(writes, false) => drop(proposed.map_err(Error::from)?),
+                // It ends only when Raft fails.
+                failed = replicator.tend_leadership(&never) => failed?,
+            }
+            mark_joined(&config)?;
+            // Last: a node with an identity has a swarm.
+            certificates.save(&founded.stored)?;
+            let manager = Self::start(&config, replicator, identity, listener, address, advertise_addr);
+            // A swarm that was asked to be locked is locked when this returns.
+            match lock::wait_settled(&manager.locks, lock_version).await {
+                Ok(()) => Ok(manager),
+                Err(error) => {
+                    manager.shutdown().await;
+                    Err(error)
+                }
+            }
+        })
     }
 
     /// Starts the manager again that ran in `state_dir` before.
     ///
     /// # Errors
     /// When there is none, its files are damaged, or the port cannot be used.
-    pub async fn open(config: ManagerConfig, identity: Identity) -> Result<Self> {
-        if !Self::exists(&config) {
-            return Err(Error::internal(format!("there is no manager state in {}", config.state_dir.display())));
-        }
-        let (listener, address, advertise_addr) = listen(&config).await?;
-        let replicator = Replicator::open(&config.raft_dir(), &config.vault, FIRST_RAFT_ID, identity.clone()).await?;
-        replicator.elect_if_alone().await?;
-        Ok(Self::start(&config, replicator, identity, listener, address, advertise_addr))
+    pub fn open(config: ManagerConfig, identity: Identity) -> BoxFuture<'static, Result<Self>> {
+        Box::pin(async move {
+            if !Self::exists(&config) {
+                return Err(Error::internal(format!("there is no manager state in {}", config.state_dir.display())));
+            }
+            let (listener, address, advertise_addr) = listen(&config).await?;
+            let replicator =
+                Replicator::open(&config.raft_dir(), &config.vault, FIRST_RAFT_ID, identity.clone()).await?;
+            replicator.elect_if_alone().await?;
+            Ok(Self::start(&config, replicator, identity, listener, address, advertise_addr))
+        })
     }
 
     /// Whether a manager ran in `state_dir` before that may go on, so that it is to be opened, not
@@ -115,27 +122,30 @@ impl Manager {
     ///
     /// # Errors
     /// When there is none, its files are damaged, or the port cannot be used.
-    pub async fn force_new_cluster(config: ManagerConfig, identity: Identity) -> Result<Self> {
-        if !config.raft_dir().join(JOINED_FILE).exists() {
-            return Err(Error::internal(format!("there is no manager state in {}", config.state_dir.display())));
-        }
-        former::forget(&config.raft_dir())
-            .map_err(|e| Error::internal(format!("cannot go on with the former state: {e}")))?;
-        let (listener, address, advertise_addr) = listen(&config).await?;
-        let own = Member { node_id: identity.node_id(), address: advertise_addr.clone() };
-        Replicator::make_anew(&config.raft_dir(), &config.vault, own).await?;
-        let replicator = Replicator::open(&config.raft_dir(), &config.vault, FIRST_RAFT_ID, identity.clone()).await?;
-        replicator.elect_if_alone().await?;
-        let manager = Self::start(&config, replicator, identity, listener, address, advertise_addr);
-        let node_id = manager.identity.node_id();
-        let demoted = edit(&manager.replicator, |store, _, _| Ok(((), demote_others(store, &node_id)))).await;
-        match demoted {
-            Ok(()) => Ok(manager),
-            Err(error) => {
-                manager.shutdown().await;
-                Err(error)
+    pub fn force_new_cluster(config: ManagerConfig, identity: Identity) -> BoxFuture<'static, Result<Self>> {
+        Box::pin(async move {
+            if !config.raft_dir().join(JOINED_FILE).exists() {
+                return Err(Error::internal(format!("there is no manager state in {}", config.state_dir.display())));
             }
-        }
+            former::forget(&config.raft_dir())
+                .map_err(|e| Error::internal(format!("cannot go on with the former state: {e}")))?;
+            let (listener, address, advertise_addr) = listen(&config).await?;
+            let own = Member { node_id: identity.node_id(), address: advertise_addr.clone() };
+            Replicator::make_anew(&config.raft_dir(), &config.vault, own).await?;
+            let replicator =
+                Replicator::open(&config.raft_dir(), &config.vault, FIRST_RAFT_ID, identity.clone()).await?;
+            replicator.elect_if_alone().await?;
+            let manager = Self::start(&config, replicator, identity, listener, address, advertise_addr);
+            let node_id = manager.identity.node_id();
+            let demoted = edit(&manager.replicator, |store, _, _| Ok(((), demote_others(store, &node_id)))).await;
+            match demoted {
+                Ok(()) => Ok(manager),
+                Err(error) => {
+                    manager.shutdown().await;
+                    Err(error)
+                }
+            }
+        })
     }
 
     /// Forgets that a manager ran in `state_dir`: this node is none any more.
@@ -152,64 +162,65 @@ impl Manager {
     /// # Errors
     /// When the certificate is a worker's, nobody answers, or the others do not take it.
     pub async fn join_through(config: ManagerConfig, identity: Identity, managers: &[String]) -> Result<Self> {
-        Self::join_until(std::future::pending(), config, identity, managers).await
+        Self::join_until(&CancellationToken::new(), config, identity, managers).await
     }
 
     /// As [`Manager::join_through`], but gives up at `stop`.
     ///
     /// # Errors
     /// As there, and at `stop`.
-    pub async fn join_until(
-        stop: impl Future<Output = ()>,
+    pub fn join_until<'a>(
+        stop: &'a CancellationToken,
         config: ManagerConfig,
         identity: Identity,
-        managers: &[String],
-    ) -> Result<Self> {
-        if identity.role() != Role::Manager {
-            return Err(Error::forbidden("this node's certificate is not a manager's"));
-        }
-        tokio::pin!(stop);
-        let former = tokio::select! {
-            former = make_room(&config, &identity, managers) => former?,
-            () = &mut stop => return Err(Error::unavailable("joining was given up")),
-        };
-        let (listener, address, advertise_addr) = listen(&config).await?;
-        let new_raft_id = (RandomIds.next() as u64).max(FIRST_RAFT_ID + 1);
-        let replicator = Replicator::open(&config.raft_dir(), &config.vault, new_raft_id, identity.clone()).await?;
-        // One whose mark is lost, or was never written: a voter needs nobody's consent.
-        if replicator.voters().await?.contains(&replicator.raft_id()) {
-            replicator.elect_if_alone().await?;
-            mark_joined(&config)?;
-            return Ok(Self::start(&config, replicator, identity, listener, address, advertise_addr));
-        }
-        let own = Member { node_id: identity.node_id(), address: advertise_addr.clone() };
-        let manager = Self::start(&config, replicator.clone(), identity, listener, address, advertise_addr);
-        let joining = async {
-            let mut joined = Err(Error::invalid("the address of a manager to join through is needed"));
-            for remote in managers {
-                joined = replicator.join(ANYBODY, remote, own.clone(), former).await;
-                if joined.is_ok() {
-                    break;
+        managers: &'a [String],
+    ) -> BoxFuture<'a, Result<Self>> {
+        Box::pin(async move {
+            if identity.role() != Role::Manager {
+                return Err(Error::forbidden("this node's certificate is not a manager's"));
+            }
+            let former = tokio::select! {
+                former = make_room(&config, &identity, managers) => former?,
+                () = stop.cancelled() => return Err(Error::unavailable("joining was given up")),
+            };
+            let (listener, address, advertise_addr) = listen(&config).await?;
+            let new_raft_id = (RandomIds.next() as u64).max(FIRST_RAFT_ID + 1);
+            let replicator = Replicator::open(&config.raft_dir(), &config.vault, new_raft_id, identity.clone()).await?;
+            // One whose mark is lost, or was never written: a voter needs nobody's consent.
+            if replicator.voters().await?.contains(&replicator.raft_id()) {
+                replicator.elect_if_alone().await?;
+                mark_joined(&config)?;
+                return Ok(Self::start(&config, replicator, identity, listener, address, advertise_addr));
+            }
+            let own = Member { node_id: identity.node_id(), address: advertise_addr.clone() };
+            let manager = Self::start(&config, replicator.clone(), identity, listener, address, advertise_addr);
+            let joining = async {
+                let mut joined = Err(Error::invalid("the address of a manager to join through is needed"));
+                for remote in managers {
+                    joined = replicator.join(ANYBODY, remote, own.clone(), former).await;
+                    if joined.is_ok() {
+                        break;
+                    }
+                }
+                joined
+            };
+            let joined = tokio::select! {
+                joined = joining => joined,
+                () = stop.cancelled() => Err(Error::unavailable("joining was given up")),
+            };
+            let settled = || {
+                former::forget(&config.raft_dir())
+                    .map_err(|e| Error::internal(format!("cannot forget the former state: {e}")))?;
+                mark_joined(&config)
+            };
+            match joined.and_then(|()| settled()) {
+                Ok(()) => Ok(manager),
+                Err(error) => {
+                    manager.shutdown().await;
+                    Err(error)
                 }
             }
-            joined
-        };
-        let joined = tokio::select! {
-            joined = joining => joined,
-            () = stop => Err(Error::unavailable("joining was given up")),
-        };
-        let settled = || {
-            former::forget(&config.raft_dir())
-                .map_err(|e| Error::internal(format!("cannot forget the former state: {e}")))?;
-            mark_joined(&config)
-        };
-        match joined.and_then(|()| settled()) {
-            Ok(()) => Ok(manager),
-            Err(error) => {
-                manager.shutdown().await;
-                Err(error)
-            }
-        }
+        })
     }
 
     pub(crate) fn start(
@@ -267,8 +278,11 @@ impl Manager {
     ///
     /// # Errors
     /// There is nothing, it is in use or locked, or `out` cannot be written.
-    pub async fn dump(config: &ManagerConfig, out: &mut (dyn std::io::Write + Send)) -> Result<DumpSummary> {
-        raft::dump(&config.raft_dir(), &config.vault, out).await
+    pub fn dump<'a>(
+        config: &'a ManagerConfig,
+        out: &'a mut (dyn std::io::Write + Send),
+    ) -> BoxFuture<'a, Result<DumpSummary>> {
+        Box::pin(async move { raft::dump(&config.raft_dir(), &config.vault, out).await })
     }
 
     /// What the API asks.
@@ -311,18 +325,20 @@ impl Manager {
 
     /// Lets another manager lead if this one does, stops all loops, then Raft. Nothing
     /// acknowledged is lost, not even without this.
-    pub async fn shutdown(self) {
-        if self.replicator.is_leader()
-            && let Some(heir) = self.replicator.heir()
-            && let Err(error) = self.replicator.hand_over(heir).await
-        {
-            tracing::info!(%error, "the others elect a leader themselves");
-        }
-        self.stop.cancel();
-        if tokio::time::timeout(SHUTDOWN_TIMEOUT, self.supervisor).await.is_err() {
-            tracing::warn!("parts of the manager did not stop in time");
-        }
-        self.replicator.shutdown().await;
+    pub fn shutdown(self) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            if self.replicator.is_leader()
+                && let Some(heir) = self.replicator.heir()
+                && let Err(error) = self.replicator.hand_over(heir).await
+            {
+                tracing::info!(%error, "the others elect a leader themselves");
+            }
+            self.stop.cancel();
+            if tokio::time::timeout(SHUTDOWN_TIMEOUT, self.supervisor).await.is_err() {
+                tracing::warn!("parts of the manager did not stop in time");
+            }
+            self.replicator.shutdown().await;
+        })
     }
 }
 
@@ -353,11 +369,16 @@ async fn make_room(config: &ManagerConfig, identity: &Identity, managers: &[Stri
 }
 
 /// Ends a loop at `stop` wherever it is: what it waits for may be a write that nobody commits.
-async fn until(stop: CancellationToken, work: impl Future<Output = Result<()>>) -> Result<()> {
-    tokio::select! {
-        ended = work => ended,
-        () = stop.cancelled() => Ok(()),
-    }
+fn until(
+    stop: CancellationToken,
+    work: impl Future<Output = Result<()>> + Send + 'static,
+) -> BoxFuture<'static, Result<()>> {
+    Box::pin(async move {
+        tokio::select! {
+            ended = work => ended,
+            () = stop.cancelled() => Ok(()),
+        }
+    })
 }
 
 /// Waits for the first loop to end. Before `stop` that is a failure, and ends the others.

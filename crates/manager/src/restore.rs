@@ -12,6 +12,7 @@ use crate::founding::own_node;
 use crate::ids::RandomIds;
 use crate::manager::{FIRST_RAFT_ID, Manager, listen, mark_joined, remove_dir};
 use crate::raft::{Member, Replicator};
+use futures_util::future::BoxFuture;
 use skep_cluster::Store;
 use skep_cluster::command::{Key, Kind, Object, Write};
 use skep_cluster::edit::lock_out;
@@ -30,43 +31,51 @@ impl Manager {
     /// # Errors
     /// The backup cannot be opened with `secret`, this node has an identity already, or a
     /// folder or port cannot be used.
-    pub async fn restore(config: ManagerConfig, init: SwarmInit, backup: Vec<u8>, secret: String) -> Result<Self> {
-        let certificates = config.certificates();
-        if certificates.load()?.is_some() {
-            return Err(Error::unavailable("This node is already part of a swarm."));
-        }
-        let opened = blocking(move || backup::read(&backup, &secret)).await;
-        let store = opened.map_err(|e| Error::internal(format!("reading the backup died: {e}")))??;
-        let cluster = store.cluster().cloned().ok_or_else(|| Error::invalid("the backup holds no swarm"))?;
-        remove_dir(&config.raft_dir())?;
-
-        let node_id = NodeId(RandomIds.swarm_id());
-        let request = CertificateRequest::create()?;
-        let signer = ExternalSigner::without_certificate();
-        let issued = issue(&cluster, &signer, request.pem(), &node_id, Role::Manager).await?;
-        let stored = StoredIdentity {
-            root_pem: cluster.root_ca.trust_pem(),
-            chain_pem: issued.chain_pem,
-            key_pem: request.key_pem().to_owned().into(),
-        };
-        let identity = Identity::new(&stored)?;
-        let (listener, address, advertise_addr) = listen(&config).await?;
-        let own = Member { node_id: node_id.clone(), address: advertise_addr.clone() };
-        Replicator::seed(&config.raft_dir(), &config.vault, FIRST_RAFT_ID, own, store)?;
-        let replicator = Replicator::open(&config.raft_dir(), &config.vault, FIRST_RAFT_ID, identity.clone()).await?;
-        replicator.elect_if_alone().await?;
-        let node = Node { certificate: issued.certificate, ..own_node(&node_id, init, &advertise_addr) };
-        mark_joined(&config)?;
-        let manager = Self::start(&config, replicator, identity, listener, address, advertise_addr);
-        let changed = edit(&manager.replicator, |store, now, _| Ok(((), replace_managers(store, &node, now))));
-        // Last: a node with an identity has a swarm.
-        match changed.await.and_then(|()| Ok(certificates.save(&stored)?)) {
-            Ok(()) => Ok(manager),
-            Err(error) => {
-                manager.shutdown().await;
-                Err(error)
+    pub fn restore(
+        config: ManagerConfig,
+        init: SwarmInit,
+        backup: Vec<u8>,
+        secret: String,
+    ) -> BoxFuture<'static, Result<Self>> {
+        Box::pin(async move {
+            let certificates = config.certificates();
+            if certificates.load()?.is_some() {
+                return Err(Error::unavailable("This node is already part of a swarm."));
             }
-        }
+            let opened = blocking(move || backup::read(&backup, &secret)).await;
+            let store = opened.map_err(|e| Error::internal(format!("reading the backup died: {e}")))??;
+            let cluster = store.cluster().cloned().ok_or_else(|| Error::invalid("the backup holds no swarm"))?;
+            remove_dir(&config.raft_dir())?;
+
+            let node_id = NodeId(RandomIds.swarm_id());
+            let request = CertificateRequest::create()?;
+            let signer = ExternalSigner::without_certificate();
+            let issued = issue(&cluster, &signer, request.pem(), &node_id, Role::Manager).await?;
+            let stored = StoredIdentity {
+                root_pem: cluster.root_ca.trust_pem(),
+                chain_pem: issued.chain_pem,
+                key_pem: request.key_pem().to_owned().into(),
+            };
+            let identity = Identity::new(&stored)?;
+            let (listener, address, advertise_addr) = listen(&config).await?;
+            let own = Member { node_id: node_id.clone(), address: advertise_addr.clone() };
+            Replicator::seed(&config.raft_dir(), &config.vault, FIRST_RAFT_ID, own, store)?;
+            let replicator =
+                Replicator::open(&config.raft_dir(), &config.vault, FIRST_RAFT_ID, identity.clone()).await?;
+            replicator.elect_if_alone().await?;
+            let node = Node { certificate: issued.certificate, ..own_node(&node_id, init, &advertise_addr) };
+            mark_joined(&config)?;
+            let manager = Self::start(&config, replicator, identity, listener, address, advertise_addr);
+            let changed = edit(&manager.replicator, |store, now, _| Ok(((), replace_managers(store, &node, now))));
+            // Last: a node with an identity has a swarm.
+            match changed.await.and_then(|()| Ok(certificates.save(&stored)?)) {
+                Ok(()) => Ok(manager),
+                Err(error) => {
+                    manager.shutdown().await;
+                    Err(error)
+                }
+            }
+        })
     }
 }
 

@@ -39,6 +39,7 @@ pub use event::BuildEvent;
 use execute::Files;
 pub(crate) use execute::run::remove_leftovers;
 pub use execute::settings::change_config;
+use futures_util::future::BoxFuture;
 pub use given::{Context, NamedContext};
 use output::Printer;
 pub use output::Style;
@@ -130,23 +131,25 @@ pub struct Built {
 /// # Errors
 /// `InvalidArgument` for a bad Dockerfile, context or tag, `NotImplemented` for what this
 /// builder cannot do, else what went wrong in the step; tags are untouched then.
-pub async fn build(
+pub fn build(
     engine: &Engine,
     input: BuildInput,
     options: BuildOptions,
     progress: ProgressSender,
-) -> Result<Built> {
-    let (runtime, engine) = (engine.runtime().clone(), engine.clone());
-    // A task of its own: a caller that goes away must not leave a container behind.
-    let task = runtime.spawn(async move {
-        let mut printer = Printer::new(progress, options.style);
-        let result = build_in_temporary(engine, input, options, &mut printer).await;
-        if result.is_err() {
-            printer.reveal().await;
-        }
-        result
-    });
-    task.await.map_err(|error| Error::internal(format!("the build broke off: {error}")))?.map_err(Error::from)
+) -> BoxFuture<'_, Result<Built>> {
+    Box::pin(async move {
+        let (runtime, engine) = (engine.runtime().clone(), engine.clone());
+        // A task of its own: a caller that goes away must not leave a container behind.
+        let task = runtime.spawn(async move {
+            let mut printer = Printer::new(progress, options.style);
+            let result = build_in_temporary(engine, input, options, &mut printer).await;
+            if result.is_err() {
+                printer.reveal().await;
+            }
+            result
+        });
+        task.await.map_err(|error| Error::internal(format!("the build broke off: {error}")))?.map_err(Error::from)
+    })
 }
 
 async fn build_in_temporary(

@@ -15,6 +15,7 @@ use crate::own_thread;
 use crate::plugin::{PluginInfo, Privilege};
 use crate::progress::ProgressSender;
 use crate::sys::kernel::Kernel;
+use futures_util::future::BoxFuture;
 use skep_model::container::{
     ContainerInfo, ContainerSpec, EndpointConfig, ExecConfig, ExecInfo, Resources, RestartPolicy,
 };
@@ -39,10 +40,12 @@ impl Engine {
     /// of those that ended meanwhile, tells [`Attach`] the resulting local state,
     /// removes what nothing refers to, and applies restart policies. Work on
     /// containers runs on the present runtime, whoever asks for it.
-    pub async fn open(config: EngineConfig, attach: Arc<dyn Attach>) -> Result<Self> {
-        let engine = Self { inner: Inner::open(config, attach).await? };
-        crate::build::remove_leftovers(&engine).await;
-        Ok(engine)
+    pub fn open(config: EngineConfig, attach: Arc<dyn Attach>) -> BoxFuture<'static, Result<Self>> {
+        Box::pin(async move {
+            let engine = Self { inner: Inner::open(config, attach).await? };
+            crate::build::remove_leftovers(&engine).await;
+            Ok(engine)
+        })
     }
 
     pub fn images(&self) -> &ImageStore {
@@ -80,24 +83,35 @@ impl Engine {
 
     /// Returns the id and warnings. 404 `No such image: x:latest`; 409 `Conflict. The
     /// container name "/x" is already in use by container "ID". ...`
-    pub async fn create(&self, spec: ContainerSpec) -> Result<(ContainerId, Vec<String>)> {
-        let inner = self.inner.clone();
-        self.inner.run(async move { inner.create(spec).await }).await
+    pub fn create(&self, spec: ContainerSpec) -> BoxFuture<'_, Result<(ContainerId, Vec<String>)>> {
+        Box::pin(async move {
+            let inner = self.inner.clone();
+            self.inner.run(async move { inner.create(spec).await }).await
+        })
     }
 
     /// `NotModified` when it runs already.
-    pub async fn start(&self, name: &str) -> Result<()> {
-        let inner = self.inner.clone();
-        let name = name.to_owned();
-        self.inner.run(async move { inner.start(&name).await }).await
+    pub fn start<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            let inner = self.inner.clone();
+            let name = name.to_owned();
+            self.inner.run(async move { inner.start(&name).await }).await
+        })
     }
 
     /// Signal, wait, SIGKILL. `timeout_s`: `None` is the container's own, -1 waits for ever.
-    pub async fn stop(&self, name: &str, timeout_s: Option<i64>, signal: Option<&str>) -> Result<()> {
-        let inner = self.inner.clone();
-        let name = name.to_owned();
-        let signal = signal.map(str::to_owned);
-        self.inner.run(async move { inner.stop(&name, timeout_s, signal.as_deref()).await }).await
+    pub fn stop<'a>(
+        &'a self,
+        name: &'a str,
+        timeout_s: Option<i64>,
+        signal: Option<&'a str>,
+    ) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            let inner = self.inner.clone();
+            let name = name.to_owned();
+            let signal = signal.map(str::to_owned);
+            self.inner.run(async move { inner.stop(&name, timeout_s, signal.as_deref()).await }).await
+        })
     }
 
     pub async fn restart(&self, name: &str, timeout_s: Option<i64>, signal: Option<&str>) -> Result<()> {
@@ -126,10 +140,12 @@ impl Engine {
         self.inner.run(async move { inner.unpause(&name).await }).await
     }
 
-    pub async fn remove(&self, name: &str, options: RemoveOptions) -> Result<()> {
-        let inner = self.inner.clone();
-        let name = name.to_owned();
-        self.inner.run(async move { inner.remove(&name, options).await }).await
+    pub fn remove<'a>(&'a self, name: &'a str, options: RemoveOptions) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            let inner = self.inner.clone();
+            let name = name.to_owned();
+            self.inner.run(async move { inner.remove(&name, options).await }).await
+        })
     }
 
     pub async fn rename(&self, name: &str, new_name: &str) -> Result<()> {

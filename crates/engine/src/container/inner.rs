@@ -13,6 +13,7 @@ use crate::plugin;
 use crate::sys::kernel::Kernel;
 use crate::sys::process::Program;
 use crate::volume::Volumes;
+use futures_util::FutureExt;
 use skep_model::container::ContainerInfo;
 use skep_model::id::ContainerId;
 use skep_model::{Error, Result};
@@ -60,7 +61,7 @@ impl Inner {
         if self.closing.is_cancelled() {
             return Err(Error::unavailable("the engine is shutting down"));
         }
-        match self.verbs.spawn_on(verb, &self.runtime).await {
+        match self.verbs.spawn_on(verb.boxed(), &self.runtime).await {
             Ok(result) => result,
             Err(error) => Err(Error::internal(format!("engine task failed: {error}"))),
         }
@@ -75,7 +76,7 @@ impl Inner {
                 () = task => {}
             }
         };
-        self.tasks.spawn_on(task, &self.runtime);
+        self.tasks.spawn_on(task.boxed(), &self.runtime);
     }
 
     pub(crate) fn container_dir(&self, id: &ContainerId) -> PathBuf {

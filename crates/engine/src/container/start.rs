@@ -8,6 +8,7 @@ use crate::container::user::{self, User};
 use crate::container::{files, image_mounts, log_driver, record, sources, sysctls};
 use crate::network::endpoints::Plan;
 use crate::sys::mounts::Tree;
+use futures_util::future::BoxFuture;
 use skep_model::container::{ContainerInfo, ContainerStatus, Health, HealthStatus};
 use skep_model::shim::{ExitRecord, OverlayMount, SeccompProfile, ShimConfig, ShimLog, ShimTarget, Started};
 use skep_model::{Error, ErrorKind, Result};
@@ -124,28 +125,30 @@ impl Inner {
         Error::new(kind, failure.error)
     }
 
-    async fn try_start(
-        self: &Arc<Self>,
-        container: &Arc<Container>,
-        info: &ContainerInfo,
-    ) -> Result<Started, ExitRecord> {
-        let run_dir = self.run_dir(&info.id);
-        self.prepare_plugin(info).map_err(not_started)?;
-        self.use_volumes(info).await.map_err(not_started)?;
-        let plan = match self.plan_network(info) {
-            Ok(plan) => plan,
-            Err(error) => {
+    fn try_start<'a>(
+        self: &'a Arc<Self>,
+        container: &'a Arc<Container>,
+        info: &'a ContainerInfo,
+    ) -> BoxFuture<'a, Result<Started, ExitRecord>> {
+        Box::pin(async move {
+            let run_dir = self.run_dir(&info.id);
+            self.prepare_plugin(info).map_err(not_started)?;
+            self.use_volumes(info).await.map_err(not_started)?;
+            let plan = match self.plan_network(info) {
+                Ok(plan) => plan,
+                Err(error) => {
+                    self.leave_volumes(info).await;
+                    return Err(not_started(error));
+                }
+            };
+            let result = self.try_start_with(container, info, &plan, &run_dir).await;
+            if result.is_err() {
+                self.undo_network(info, &plan).await;
                 self.leave_volumes(info).await;
-                return Err(not_started(error));
+                self.clear_run_dir(&run_dir);
             }
-        };
-        let result = self.try_start_with(container, info, &plan, &run_dir).await;
-        if result.is_err() {
-            self.undo_network(info, &plan).await;
-            self.leave_volumes(info).await;
-            self.clear_run_dir(&run_dir);
-        }
-        result.inspect(|started| self.adopt_plan(container, &plan, started.shim_pid))
+            result.inspect(|started| self.adopt_plan(container, &plan, started.shim_pid))
+        })
     }
 
     async fn try_start_with(

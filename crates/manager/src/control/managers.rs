@@ -3,6 +3,7 @@
 
 use super::Control;
 use crate::raft::{Leadership, NO_LEADER, RaftState};
+use futures_util::future::BoxFuture;
 use sha2::{Digest, Sha256};
 use skep_model::id::NodeId;
 use skep_model::node::{ManagerStatus, Node};
@@ -53,8 +54,8 @@ impl Control {
     ///
     /// # Errors
     /// It is the last manager, or the others would be no majority, or nobody leads.
-    pub async fn retire(&self) -> Result<()> {
-        self.replicator.leave(self.own.clone()).await
+    pub fn retire(&self) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move { self.replicator.leave(self.own.clone()).await })
     }
 
     /// What this manager's Raft says of itself.

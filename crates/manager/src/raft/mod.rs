@@ -30,6 +30,7 @@ mod types;
 use crate::ids::RandomIds;
 use crate::store_handle::StoreHandle;
 use epoch::Epoch;
+use futures_util::future::BoxFuture;
 use leadership::{Contact, Won, nobody};
 use machine::Machine;
 use network::{Network, answer_of};
@@ -232,20 +233,26 @@ impl Replicator {
     }
 
     /// Proposes writes as one command. Returns when they are committed and applied here.
-    pub(crate) async fn propose(&self, writes: Vec<Write>, independent: bool) -> Result<Applied, ProposeError> {
-        let command = Command { id: RandomIds.swarm_id(), at: now(), writes, independent };
-        let bytes = skep_proto::codec::encode(&command).len();
-        if bytes > COMMAND_BYTES_MAX {
-            return Err(ProposeError::TooLarge(bytes));
-        }
-        let command = Arc::new(command);
-        let timeout = PROPOSE_TIMEOUT + carry::time_for(bytes);
-        let proposed = tokio::time::timeout(timeout, self.propose_until_answered(&command)).await;
-        match proposed.unwrap_or(Err(ProposeError::NoLeader))? {
-            Outcome::Applied(applied) => Ok(applied),
-            Outcome::Rejected(rejection) => Err(rejection.into()),
-            Outcome::Nothing => Ok(Applied::default()),
-        }
+    pub(crate) fn propose(
+        &self,
+        writes: Vec<Write>,
+        independent: bool,
+    ) -> BoxFuture<'_, Result<Applied, ProposeError>> {
+        Box::pin(async move {
+            let command = Command { id: RandomIds.swarm_id(), at: now(), writes, independent };
+            let bytes = skep_proto::codec::encode(&command).len();
+            if bytes > COMMAND_BYTES_MAX {
+                return Err(ProposeError::TooLarge(bytes));
+            }
+            let command = Arc::new(command);
+            let timeout = PROPOSE_TIMEOUT + carry::time_for(bytes);
+            let proposed = tokio::time::timeout(timeout, self.propose_until_answered(&command)).await;
+            match proposed.unwrap_or(Err(ProposeError::NoLeader))? {
+                Outcome::Applied(applied) => Ok(applied),
+                Outcome::Rejected(rejection) => Err(rejection.into()),
+                Outcome::Nothing => Ok(Applied::default()),
+            }
+        })
     }
 
     /// Offers a command to one leader after the other; its id makes a second try harmless.

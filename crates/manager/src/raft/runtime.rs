@@ -36,7 +36,7 @@ impl AsyncRuntime for Runtime {
         T: Future + Send + 'static,
         T::Output: Send + 'static,
     {
-        TokioRuntime::spawn(future)
+        TokioRuntime::spawn(futures_util::FutureExt::boxed(future))
     }
 
     fn sleep(duration: Duration) -> Self::Sleep {

@@ -26,27 +26,30 @@ use crate::progress::{Progress, ProgressSender};
 use client::{Access, Client};
 use endpoint::Endpoint;
 use failure::{Attempt, Failure};
+use futures_util::future::BoxFuture;
 use skep_model::image::Reference;
 use skep_model::{Error, Result};
 use tokio::sync::mpsc::error::TrySendError;
 
 /// What a registry says of a reference, without pulling it. Mirrors are asked first, as
 /// for a pull: both must speak of the same image.
-pub(crate) async fn remote_digest(
-    registries: &Registries,
-    reference: &Reference,
-    auth: Option<&RegistryAuth>,
-) -> Result<RemoteDescriptor> {
-    for mirror in registries.mirrors_of(reference) {
-        // Credentials are for the registry, not for its mirrors.
-        match digest_at(&mirror, reference, None).await {
-            Ok(found) => return Ok(found),
-            Err(failure) => tracing::warn!(mirror = mirror.place, %failure, "a registry mirror did not help"),
+pub(crate) fn remote_digest<'a>(
+    registries: &'a Registries,
+    reference: &'a Reference,
+    auth: Option<&'a RegistryAuth>,
+) -> BoxFuture<'a, Result<RemoteDescriptor>> {
+    Box::pin(async move {
+        for mirror in registries.mirrors_of(reference) {
+            // Credentials are for the registry, not for its mirrors.
+            match digest_at(&mirror, reference, None).await {
+                Ok(found) => return Ok(found),
+                Err(failure) => tracing::warn!(mirror = mirror.place, %failure, "a registry mirror did not help"),
+            }
         }
-    }
-    digest_at(&registries.origin(reference).await, reference, auth)
-        .await
-        .map_err(|failure| failure.into_pull_error(reference))
+        digest_at(&registries.origin(reference).await, reference, auth)
+            .await
+            .map_err(|failure| failure.into_pull_error(reference))
+    })
 }
 
 /// All tags that the registry has of a repository.

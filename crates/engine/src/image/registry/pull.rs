@@ -13,6 +13,7 @@ use super::endpoint::{Endpoint, Registries};
 use super::failure::{Attempt, Failure};
 use super::{blocking, hint, tell, tidy, wanted};
 use crate::progress::ProgressSender;
+use futures_util::future::BoxFuture;
 use skep_model::image::Reference;
 use skep_model::{Error, Result, Timestamp};
 use std::io::{self, Read};
@@ -34,21 +35,27 @@ pub(crate) struct Pull<'a> {
 }
 
 /// Pulls a reference; gives the image's id.
-pub(crate) async fn pull(pull: Pull<'_>, registries: &Registries, auth: Option<&RegistryAuth>) -> Result<Digest> {
-    let (store, reference) = (pull.store, pull.reference);
-    for mirror in registries.mirrors_of(reference) {
-        // Credentials are for the registry, not for its mirrors.
-        match pull.from(&mirror, None).await {
-            Ok(id) => return Ok(id),
-            Err(Failure::Cancelled) => return Err(Failure::Cancelled.into_error()),
-            Err(failure) => tracing::warn!(mirror = mirror.place, %failure, "a registry mirror did not help"),
+pub(crate) fn pull<'a>(
+    pull: Pull<'a>,
+    registries: &'a Registries,
+    auth: Option<&'a RegistryAuth>,
+) -> BoxFuture<'a, Result<Digest>> {
+    Box::pin(async move {
+        let (store, reference) = (pull.store, pull.reference);
+        for mirror in registries.mirrors_of(reference) {
+            // Credentials are for the registry, not for its mirrors.
+            match pull.from(&mirror, None).await {
+                Ok(id) => return Ok(id),
+                Err(Failure::Cancelled) => return Err(Failure::Cancelled.into_error()),
+                Err(failure) => tracing::warn!(mirror = mirror.place, %failure, "a registry mirror did not help"),
+            }
         }
-    }
-    let outcome = pull.from(&registries.origin(reference).await, auth).await;
-    if outcome.is_err() {
-        tidy(store).await;
-    }
-    outcome.map_err(|failure| failure.into_pull_error(reference))
+        let outcome = pull.from(&registries.origin(reference).await, auth).await;
+        if outcome.is_err() {
+            tidy(store).await;
+        }
+        outcome.map_err(|failure| failure.into_pull_error(reference))
+    })
 }
 
 impl From<Failure> for Error {

@@ -17,6 +17,7 @@ use super::plugin::PLUGIN_CONFIG;
 use super::upload::{Flow, Start};
 use super::{blocking, tell};
 use crate::progress::{Progress, ProgressSender};
+use futures_util::future::BoxFuture;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use serde::Serialize;
 use skep_model::image::Reference;
@@ -37,48 +38,50 @@ struct Push<'a> {
 }
 
 /// Pushes a tag. `images` are for several platforms, and go under one list; without any, it is the tag's image.
-pub(crate) async fn push(
-    store: &Arc<Store>,
-    registries: &Registries,
-    (reference, images): (&Reference, &[String]),
-    auth: Option<&RegistryAuth>,
-    progress: &ProgressSender,
+pub(crate) fn push<'a>(
+    store: &'a Arc<Store>,
+    registries: &'a Registries,
+    (reference, images): (&'a Reference, &'a [String]),
+    auth: Option<&'a RegistryAuth>,
+    progress: &'a ProgressSender,
     now: Timestamp,
-) -> Result<()> {
-    if reference.digest.is_some() {
-        return Err(Error::invalid("cannot push a digest reference"));
-    }
-    let reference = &stored_form(reference.clone());
-    let index = store.index();
-    let image = index.reference(reference).and_then(|id| index.image(id)).cloned().ok_or_else(|| {
-        Error::not_found(format!("An image does not exist locally with the tag: {}", reference.familiar_name()))
-    })?;
-    let images = images.iter().map(|id| index.find(id).cloned()).collect::<Result<Vec<_>>>()?;
-    let repository = format!("{}/{}", reference.registry, reference.repository);
-    tell(progress, None, &format!("The push refers to repository [{repository}]"), 0, 0).await?;
-    let client = Client::open(&registries.origin(reference).await, reference, auth, Access::Push).await?;
-    let push = Push { store, client, reference, progress };
-    let tag = reference.tag.clone().unwrap_or_default();
-    let pushed = match images.as_slice() {
-        [] => push.image(&image, &Config::of(store, &image)?, Some(&tag)).await,
-        several => push.list(several, &tag).await,
-    };
-    let Pushed { digest, size, .. } = pushed.map_err(Failure::into_error)?;
-    let name = Reference { tag: None, digest: Some(digest.to_string()), ..reference.clone() };
-    let changed = Arc::clone(store);
-    blocking(move || {
-        changed.change(|index| {
-            // Removed meanwhile: then there is nothing to remember the digest for.
-            if index.image(&image.id).is_some() {
-                index.set_reference(name, &image.id, now);
-            }
-            Ok::<(), ImageError>(())
+) -> BoxFuture<'a, Result<()>> {
+    Box::pin(async move {
+        if reference.digest.is_some() {
+            return Err(Error::invalid("cannot push a digest reference"));
+        }
+        let reference = &stored_form(reference.clone());
+        let index = store.index();
+        let image = index.reference(reference).and_then(|id| index.image(id)).cloned().ok_or_else(|| {
+            Error::not_found(format!("An image does not exist locally with the tag: {}", reference.familiar_name()))
+        })?;
+        let images = images.iter().map(|id| index.find(id).cloned()).collect::<Result<Vec<_>>>()?;
+        let repository = format!("{}/{}", reference.registry, reference.repository);
+        tell(progress, None, &format!("The push refers to repository [{repository}]"), 0, 0).await?;
+        let client = Client::open(&registries.origin(reference).await, reference, auth, Access::Push).await?;
+        let push = Push { store, client, reference, progress };
+        let tag = reference.tag.clone().unwrap_or_default();
+        let pushed = match images.as_slice() {
+            [] => push.image(&image, &Config::of(store, &image)?, Some(&tag)).await,
+            several => push.list(several, &tag).await,
+        };
+        let Pushed { digest, size, .. } = pushed.map_err(Failure::into_error)?;
+        let name = Reference { tag: None, digest: Some(digest.to_string()), ..reference.clone() };
+        let changed = Arc::clone(store);
+        blocking(move || {
+            changed.change(|index| {
+                // Removed meanwhile: then there is nothing to remember the digest for.
+                if index.image(&image.id).is_some() {
+                    index.set_reference(name, &image.id, now);
+                }
+                Ok::<(), ImageError>(())
+            })
         })
+        .await?;
+        tell(progress, None, &format!("{tag}: digest: {digest} size: {size}"), 0, 0).await?;
+        let pushed = Progress::Pushed { tag, digest: digest.to_string(), size };
+        progress.send(pushed).await.map_err(|_| Failure::Cancelled.into_error())
     })
-    .await?;
-    tell(progress, None, &format!("{tag}: digest: {digest} size: {size}"), 0, 0).await?;
-    let pushed = Progress::Pushed { tag, digest: digest.to_string(), size };
-    progress.send(pushed).await.map_err(|_| Failure::Cancelled.into_error())
 }
 
 /// Pushes a managed plugin: the layers of the image that it runs from, and its own config.
