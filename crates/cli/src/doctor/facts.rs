@@ -41,6 +41,8 @@ pub(super) struct Facts {
     pub(super) swarm: Option<SwarmFacts>,
     /// Ports in use with their protocol: `(2377, "tcp")`.
     pub(super) ports: BTreeSet<(u16, &'static str)>,
+    /// Drivers of the network cards, by interface.
+    pub(super) network_drivers: BTreeMap<String, String>,
     pub(super) now: DateTime<Utc>,
     /// Names of running programs that set or steer what we depend on.
     pub(super) programs: BTreeSet<String>,
@@ -85,6 +87,7 @@ pub(super) fn probe(
         daemon,
         swarm,
         ports: ports(root),
+        network_drivers: network_drivers(root),
         now: Utc::now(),
         programs: programs(root),
         clock_is_synchronised: root.join("run/systemd/timesync/synchronized").exists(),
@@ -184,6 +187,14 @@ fn ports(root: &Path) -> BTreeSet<(u16, &'static str)> {
     all
 }
 
+fn network_drivers(root: &Path) -> BTreeMap<String, String> {
+    let of_card = |card: fs::DirEntry| {
+        let driver = fs::read_link(card.path().join("device/driver")).ok()?;
+        Some((card.file_name().into_string().ok()?, driver.file_name()?.to_str()?.to_owned()))
+    };
+    fs::read_dir(root.join("sys/class/net")).into_iter().flatten().flatten().filter_map(of_card).collect()
+}
+
 /// Names of all that runs, as the kernel has them: 15 letters at most.
 fn programs(root: &Path) -> BTreeSet<String> {
     let entries = fs::read_dir(root.join("proc")).into_iter().flatten().flatten();
@@ -249,6 +260,10 @@ mod tests {
         assert_eq!(controllers(&root, HYBRID).into_iter().collect::<Vec<_>>(), ["memory"]);
         assert_eq!(ports(&root), BTreeSet::from([(2377, "tcp"), (4789, "udp")]));
         assert_eq!(programs(&root), BTreeSet::from(["dockerd".to_owned()]));
+        write("sys/class/net/lo/mtu", "65536\n");
+        write("sys/class/net/ens192/device/vendor", "0x15ad\n");
+        std::os::unix::fs::symlink("../drivers/vmxnet3", root.join("sys/class/net/ens192/device/driver")).unwrap();
+        assert_eq!(network_drivers(&root), [("ens192".to_owned(), "vmxnet3".to_owned())].into());
         let kernel = kernel_of(&root);
         assert!(kernel.available.contains("vxlan") && kernel.options.unwrap()["VXLAN"] == "m");
         fs::remove_dir_all(&root).unwrap();

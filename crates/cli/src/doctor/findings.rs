@@ -2,7 +2,7 @@
 
 use super::facts::{Cgroups, Facts};
 use super::kernel::{FEATURES, Presence};
-use super::swarm;
+use super::{network, swarm};
 use crate::client::FORBIDDEN;
 use crate::format::text;
 use crate::human;
@@ -101,6 +101,7 @@ pub(super) fn judge(facts: &Facts) -> Vec<Finding> {
     found.extend(kernel(facts));
     found.extend(cgroups(facts));
     found.extend(ports(facts));
+    found.extend(network::judge(facts));
     if let Ok(info) = &facts.daemon {
         found.extend(swarm::judge(&info["Swarm"], facts.swarm.as_ref(), facts.now));
     }
@@ -344,18 +345,6 @@ fn neighbours(facts: &Facts) -> Vec<Finding> {
         let cost = "clients without DOCKER_HOST talk to whoever made it";
         found.push(Finding::bad(Level::Warning, "docker", "/run/docker.sock is not ours", cost, ""));
     }
-    for (program, name) in [("firewalld", "firewalld"), ("ufw", "ufw")] {
-        if facts.programs.contains(program) {
-            let cost = "reloading its rules leaves ours alone, but its own may drop what containers forward";
-            found.push(Finding::bad(
-                Level::Warning,
-                name,
-                "runs here too",
-                cost,
-                "allow forwarding for skep's bridges",
-            ));
-        }
-    }
     found
 }
 
@@ -376,6 +365,7 @@ mod tests {
             daemon: Ok(json!({"ServerVersion": env!("CARGO_PKG_VERSION"), "Swarm": {"LocalNodeState": "inactive"}})),
             swarm: None,
             ports: BTreeSet::new(),
+            network_drivers: [("eth0".into(), "virtio_net".into())].into(),
             now: Utc.with_ymd_and_hms(2026, 11, 24, 12, 0, 0).unwrap(),
             programs: BTreeSet::from(["chronyd".to_owned()]),
             clock_is_synchronised: false,
@@ -419,6 +409,7 @@ mod tests {
             facts.kernel.options.as_mut().unwrap().remove(option);
         };
         check(|facts| without(facts, "OVERLAY_FS"), &["problem overlay_fs"]);
+        check(|facts| without(facts, "NFT_FIB_INET"), &["problem nft_fib_inet"]);
         check(|facts| without(facts, "IP_VS"), &["warning ip_vs"]);
         check(|facts| facts.kernel.options = None, &["warning unknown"]);
     }
@@ -477,6 +468,7 @@ mod tests {
         let (mut facts, remedy) = (healthy(), "unix:///x: it is for root alone. Use sudo");
         facts.daemon = Err(forbidden);
         assert_eq!(daemon(&facts).remedy, remedy, "it is not told to start what runs");
+        check(|facts| facts.network_drivers = [("ens192".into(), "vmxnet3".into())].into(), &["warning ens192"]);
         check(|facts| facts.is_root = false, &["warning user"]);
         check(|facts| facts.open_files_max = 256, &["warning open files"]);
     }

@@ -42,11 +42,18 @@ pub(super) const FEATURES: &[Feature] = &[
     must("VETH", "veth", "containers cannot be connected to networks"),
     must("BRIDGE", "bridge", "no bridge networks, which is what containers join by default"),
     must("NF_TABLES", "nf_tables", "no published ports, no way out for containers"),
+    // All rules are one transaction: without one of their expressions there are none.
+    must("NF_TABLES_INET", "", "no published ports, no way out for containers"),
+    must("NFT_FIB_INET", "nft_fib_inet", "no published ports, no way out for containers"),
+    must("NFT_REJECT_INET", "nft_reject_inet", "no published ports, no way out for containers"),
     must("NFT_NAT", "nft_chain_nat", "no published ports"),
     must("NFT_MASQ", "nft_masq", "containers cannot reach other machines"),
     must("NFT_CT", "nft_ct", "answers to containers are not let in"),
     must("NF_CONNTRACK", "nf_conntrack", "no published ports"),
     may("NFT_NUMGEN", "nft_numgen", "connections are not spread over a service's tasks where IPVS is missing too"),
+    may("NFT_HASH", "nft_hash", "no session affinity where IPVS is missing too"),
+    // Where it is `m`, it is part of the module nf_tables.
+    may("NF_TABLES_BRIDGE", "nf_tables", "no overlay networks"),
     may("VXLAN", "vxlan", "no overlay networks: services of a swarm cannot reach other nodes"),
     may(
         "IP_VS",
@@ -83,11 +90,10 @@ pub(super) struct Kernel {
 impl Kernel {
     pub(super) fn presence(&self, feature: &Feature) -> Presence {
         let is = |set: &BTreeSet<String>| !feature.module.is_empty() && set.contains(feature.module);
-        if is(&self.loaded) {
-            return Presence::There;
-        }
         let option = self.options.as_ref().map(|options| options.get(feature.option).map(String::as_str));
         match option {
+            Some(None) => Presence::Missing,
+            _ if is(&self.loaded) => Presence::There,
             Some(Some("y")) => Presence::There,
             Some(Some("m")) if is(&self.available) => Presence::OnDemand,
             Some(_) => Presence::Missing,

@@ -5,6 +5,7 @@
 mod facts;
 mod findings;
 mod kernel;
+mod network;
 mod swarm;
 
 use crate::flags::system::Doctor;

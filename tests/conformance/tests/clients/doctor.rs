@@ -54,6 +54,14 @@ fn system_doctor(host: &mut Host) -> Result<()> {
     let (found, _) = findings(host)?;
     ensure!(one(&found, "ports")?["Level"] == "ok", "the swarm's own ports: {found:?}");
 
+    host.inside_ok(&["iptables-legacy", "-P", "FORWARD", "DROP"])?;
+    wait::until("the firewall to be named", || {
+        let (found, _) = findings(host)?;
+        let remedy = one(&found, "network")?["Remedy"].to_string();
+        ensure!(remedy.contains("iptables-legacy -I FORWARD -i docker0 -j ACCEPT"), "{found:?}");
+        Ok(())
+    })?;
+
     host.stop_daemon()?;
     let (found, well) = findings(host)?;
     ensure!(!well && one(&found, "daemon")?["Level"] == "problem", "{found:?}");
