@@ -68,6 +68,8 @@ async fn a_store_that_differs_is_found_and_mended() {
     // It is deaf to the next real entry then, too.
     handle.apply(index, &Command { id: "planted".into(), writes: vec![remove], ..Command::default() }).unwrap();
     assert!(second.control().configs().is_empty());
+    // Stores are compared only after a write, and that for the first one may be over.
+    write(&first.control(), "later").await.unwrap();
 
     let reason = tokio::time::timeout(DEADLINE, second.failed()).await.expect("it is not noticed");
     assert!(reason.message.contains("begins anew"), "{reason}");
@@ -77,7 +79,7 @@ async fn a_store_that_differs_is_found_and_mended() {
         digests[0] == digests[1] && digests[1] == digests[2]
     })
     .await;
-    assert_eq!(second.control().configs().len(), 1);
+    assert_eq!(second.control().configs().len(), 2);
     stop([second, third, first]).await;
 }
 

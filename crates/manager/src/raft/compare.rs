@@ -61,11 +61,12 @@ impl Replicator {
                 reached = checkpoints.changed() => {
                     reached.map_err(|_| Error::internal("the store is gone"))?;
                     if let Some(store) = self.store.take_checkpoint().filter(|_| several) {
-                        let begin = Instant::now();
                         let build = match build {
                             Some(known) => known,
                             None => *build.insert(build_of_this_program().await?),
                         };
+                        // Reading the program is done once, and says nothing of what the next digest costs.
+                        let begin = Instant::now();
                         let digest = blocking(move || digest_of(&store, build)).await;
                         self.network.note_own_digest(digest.map_err(|e| Error::internal(e.to_string()))?);
                         due = Instant::now() + COMPARE_INTERVAL.max(begin.elapsed() * COST_SHARE);
