@@ -19,6 +19,7 @@ mod setup;
 mod sh;
 mod test;
 mod tidy;
+mod times;
 mod unpack;
 mod vm;
 

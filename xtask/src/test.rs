@@ -3,6 +3,7 @@
 
 use crate::fixtures::{self, Fixtures};
 use crate::sh::{cmd, output, say, target};
+use crate::times::Times;
 use crate::{programs, release, setup, vm};
 use anyhow::{Context, Result, bail};
 use std::time::Duration;
@@ -41,18 +42,33 @@ exit $code";
 
 /// The tests, or those whose name contains `filter`; with `all` also those that take long.
 pub(crate) fn run(filter: Option<&str>, all: bool) -> Result<()> {
+    let mut times = Times::default();
+    times.measure("build and fixtures", prepare)?;
+    times.measure("units", || units(filter, 1))?;
+    if filter.is_none() && all {
+        times.measure("simulation", || simulation(1, SIMULATION_SEEDS))?;
+        times.measure("simulated network", || {
+            turmoil(&["--seeds", TURMOIL_SEEDS])?;
+            turmoil(&["--twice", "--from", "500", "--seeds", TURMOIL_TWICE_SEEDS])
+        })?;
+    }
+    times.measure("clients", || clients(filter, all))?;
+    times.measure("clusters", || clusters(filter, all))?;
+    times.measure("stock kernel", || on_stock_kernel(filter, all))?;
+    say("all tests passed");
+    times.print();
+    Ok(())
+}
+
+/// Builds, and makes the fixtures meanwhile: they use one core, and wait for downloads.
+fn prepare() -> Result<()> {
     setup::packages()?;
     say("building skep and all tests");
-    build_all()?;
-    units(filter, 1)?;
-    if filter.is_none() && all {
-        simulation(1, SIMULATION_SEEDS)?;
-        turmoil(&["--seeds", TURMOIL_SEEDS])?;
-        turmoil(&["--twice", "--from", "500", "--seeds", TURMOIL_TWICE_SEEDS])?;
-    }
-    clients(filter, all)?;
-    clusters(filter, all)?;
-    on_stock_kernel(filter, all)
+    std::thread::scope(|scope| {
+        let build = scope.spawn(build_all);
+        fixtures::prepare()?;
+        build.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+    })
 }
 
 /// Tests that need no daemon around them, the simulation's among them; so many programs `at_once`.

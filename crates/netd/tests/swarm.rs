@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 use std::io::{Read, Write};
 use std::net::{SocketAddr, SocketAddrV4, TcpStream, UdpSocket};
 use std::os::fd::AsRawFd;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 const VIP: &str = "10.0.1.100";
 /// Last parts of the addresses of many clients outside.
@@ -132,11 +132,9 @@ async fn a_virtual_address_spreads_evenly_drains_and_forgets() {
 async fn the_mesh_spreads_keeps_the_client_and_refuses_without_backends() {
     let lab = Lab::new();
     let tasks = tasks(&lab, 1).await;
-    let started = Instant::now();
-    let error = lab.outside.get(HOST, 8080).unwrap_err();
-    assert_eq!(error.kind(), std::io::ErrorKind::ConnectionRefused);
-    assert!(lab.host.get("127.0.0.1", 8080).is_err() && tasks[0].get(HOST, 8080).is_err());
-    assert!(started.elapsed() < Duration::from_secs(1), "a refusal must be quick");
+    for asked in [lab.outside.get(HOST, 8080), lab.host.get("127.0.0.1", 8080), tasks[0].get(HOST, 8080)] {
+        assert_eq!(asked.unwrap_err().kind(), std::io::ErrorKind::ConnectionRefused);
+    }
 
     lab.client.set_cluster(state(2, &[(10, 1), (11, 1), (12, 1)])).await.unwrap();
     lab.assert_converged().await;

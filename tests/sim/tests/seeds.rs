@@ -4,7 +4,10 @@ use skep_sim::{Sabotage, run};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+/// A planted bug must show within so many.
 const SEEDS: u64 = 50;
+/// Few, at a second each unoptimised; `cargo xtask sim` runs hundreds.
+const FRESH_SEEDS: u64 = 10;
 
 /// Runs jobs on all cores and returns their failures.
 fn on_all_cores<T: Sync>(jobs: &[T], job: impl Fn(&T) -> Option<String> + Sync) -> Vec<String> {
@@ -37,7 +40,7 @@ fn old_failures_stay_fixed() {
 
 #[test]
 fn fresh_seeds_pass() {
-    let seeds: Vec<u64> = (1000..1000 + SEEDS).collect();
+    let seeds: Vec<u64> = (1000..1000 + FRESH_SEEDS).collect();
     assert_eq!(on_all_cores(&seeds, failure), Vec::<String>::new());
 }
 

@@ -281,14 +281,18 @@ mod tests {
         let large = (0..140).map(|number| config(format!("large{number}"), 1_000_000));
         let small = (0..1000).map(|number| config(format!("small{number}"), 2000));
         let wanted = Assignments { configs: large.chain(small).collect(), ..set(&[], &["s"]) };
-        let sent = |names| Sent { names, ..Sent::default() }.message(wanted.clone(), 1, true).unwrap();
+        let sent = Sent { names: true, ..Sent::default() }.message(wanted, 1, true).unwrap();
         let bytes = |message: &AssignmentsMessage| prost::Message::encoded_len(message);
-        assert!(bytes(&sent(true)) < 512 * 1024);
-        let words = words(&sent(true));
+        assert!(bytes(&sent) < 512 * 1024);
+        let words = words(&sent);
         assert!(words.contains(&"+name of config large7".to_owned()) && words.contains(&"+secret s".to_owned()));
         assert!(words.contains(&"+config".to_owned()), "small ones need no question");
         assert_eq!(words.len(), 1142);
-        assert!(bytes(&sent(false)) > 140_000_000, "an agent of an older version cannot ask");
+        let one = Assignments { configs: [config("large".into(), 1_000_000)].into(), ..set(&[], &[]) };
+        assert!(
+            bytes(&Sent::default().message(one, 1, true).unwrap()) > 1_000_000,
+            "an agent of an older version cannot ask"
+        );
     }
 
     #[test]

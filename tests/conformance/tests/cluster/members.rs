@@ -6,7 +6,7 @@ use crate::swarm::{
 };
 use anyhow::{Context, Result, ensure};
 use skep_conformance::{Lab, Options, wait};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 pub(crate) const SCENARIOS: &[Scenario] = &[
     Scenario {
@@ -203,15 +203,13 @@ fn a_lost_node_is_replaced_and_comes_back(lab: &mut Lab) -> Result<()> {
     let manager = lab.node(1);
     create(manager, "web", &["--replicas", "6", "busybox", "sleep", "100000"])?;
     let before = settled(manager, "web", 6)?;
-    let begin = Instant::now();
     lab.node(3).power_off()?;
-    wait::until("the tasks to run elsewhere", || {
+    wait::within(DEAD_TIME + REPLACED_WITHIN, "the tasks to run elsewhere", || {
         let placed = running(manager, "web")?;
         let elsewhere = placed.iter().filter(|task| task.node != "h3").count();
         ensure!(elsewhere == 6, "{placed:?}");
         Ok(())
     })?;
-    ensure!(begin.elapsed() < DEAD_TIME + REPLACED_WITHIN, "only after {:?}", begin.elapsed());
     ensure!(nodes(manager)?.contains(&"h3 Down Active".to_owned()), "{:?}", nodes(manager)?);
 
     lab.node(3).power_on()?;
