@@ -386,17 +386,6 @@ impl Node {
         format!("--- {}:\n{}\n--- netd of {}:\n{}", self.name, tail(self.log_path()), self.name, tail(netd))
     }
 
-    /// Waits for a line of the daemon's log that contains `text`, and returns it.
-    ///
-    /// # Errors
-    /// When none comes.
-    pub fn wait_for_log(&self, text: &str) -> Result<String> {
-        wait::until(&format!("{text:?} in the log of {}", self.name), || {
-            let log = fs::read_to_string(self.log_path())?;
-            log.lines().find(|line| line.contains(text)).map(str::to_owned).context("no such line")
-        })
-    }
-
     /// Where the daemon's output goes, through all its starts.
     #[must_use]
     pub fn log_path(&self) -> PathBuf {

@@ -91,27 +91,18 @@ impl Engine {
     }
 
     /// `NotModified` when it runs already.
-    pub fn start<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<()>> {
-        Box::pin(async move {
-            let inner = self.inner.clone();
-            let name = name.to_owned();
-            self.inner.run(async move { inner.start(&name).await }).await
-        })
+    pub async fn start(&self, name: &str) -> Result<()> {
+        let inner = self.inner.clone();
+        let name = name.to_owned();
+        self.inner.run(async move { inner.start(&name).await }).await
     }
 
     /// Signal, wait, SIGKILL. `timeout_s`: `None` is the container's own, -1 waits for ever.
-    pub fn stop<'a>(
-        &'a self,
-        name: &'a str,
-        timeout_s: Option<i64>,
-        signal: Option<&'a str>,
-    ) -> BoxFuture<'a, Result<()>> {
-        Box::pin(async move {
-            let inner = self.inner.clone();
-            let name = name.to_owned();
-            let signal = signal.map(str::to_owned);
-            self.inner.run(async move { inner.stop(&name, timeout_s, signal.as_deref()).await }).await
-        })
+    pub async fn stop(&self, name: &str, timeout_s: Option<i64>, signal: Option<&str>) -> Result<()> {
+        let inner = self.inner.clone();
+        let name = name.to_owned();
+        let signal = signal.map(str::to_owned);
+        self.inner.run(async move { inner.stop(&name, timeout_s, signal.as_deref()).await }).await
     }
 
     pub async fn restart(&self, name: &str, timeout_s: Option<i64>, signal: Option<&str>) -> Result<()> {
@@ -140,12 +131,10 @@ impl Engine {
         self.inner.run(async move { inner.unpause(&name).await }).await
     }
 
-    pub fn remove<'a>(&'a self, name: &'a str, options: RemoveOptions) -> BoxFuture<'a, Result<()>> {
-        Box::pin(async move {
-            let inner = self.inner.clone();
-            let name = name.to_owned();
-            self.inner.run(async move { inner.remove(&name, options).await }).await
-        })
+    pub async fn remove(&self, name: &str, options: RemoveOptions) -> Result<()> {
+        let inner = self.inner.clone();
+        let name = name.to_owned();
+        self.inner.run(async move { inner.remove(&name, options).await }).await
     }
 
     pub async fn rename(&self, name: &str, new_name: &str) -> Result<()> {

@@ -1,7 +1,7 @@
 //! Machines that get another address, and clients whose address a node has too.
 
 use crate::Scenario;
-use crate::swarm::{all_ready, create, formed, ids_beside, nodes_become, on_all, settled};
+use crate::swarm::{all_ready, create, formed, ids_beside, logged, nodes_become, on_all, settled};
 use anyhow::{Result, ensure};
 use skep_conformance::{Client, Lab, Node, Options, wait};
 use std::collections::BTreeSet;
@@ -158,7 +158,7 @@ fn the_manager_is_copied(lab: &mut Lab) -> Result<()> {
     original.start_daemon()?;
     knows_manager(original, &original.address())?;
     copy.start_daemon()?;
-    copy.wait_for_log("a manager answers at this node's former address").map(drop)
+    logged(copy, "a manager answers at this node's former address").map(drop)
 }
 
 /// h1 has a second network, whose range h2 knows nothing of and takes for `docker_gwbridge`.

@@ -1,7 +1,7 @@
 //! A machine without a battery for its clock, before its time service has answered.
 
 use crate::Scenario;
-use crate::swarm::{all_ready, create_patiently, formed, settled};
+use crate::swarm::{all_ready, create_patiently, formed, logged, settled};
 use anyhow::{Result, ensure};
 use skep_conformance::client::environment;
 use skep_conformance::{Lab, Options};
@@ -30,7 +30,7 @@ fn wrong_year(lab: &mut Lab) -> Result<()> {
         node.stop_daemon()?;
         fs::write(&clock, format!("@{year}-05-02 12:00:00"))?;
         node.start_daemon()?;
-        let line = node.wait_for_log(&format!("this machine's clock says {year}-05-0"))?;
+        let line = logged(node, &format!("this machine's clock says {year}-05-0"))?;
         ensure!(line.contains("'s says 20") && line.contains("set it"), "{line}");
 
         fs::write(&clock, "+0")?;

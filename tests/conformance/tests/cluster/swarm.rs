@@ -156,3 +156,11 @@ pub(crate) fn create_patiently(node: &Node, name: &str, args: &[&str]) -> Result
         Ok(_) => Ok(()),
     })
 }
+
+/// Waits for a line of the daemon's log that contains `text`, and returns it.
+pub(crate) fn logged(node: &Node, text: &str) -> Result<String> {
+    wait::until(&format!("{text:?} in the log of {}", node.name()), || {
+        let log = std::fs::read_to_string(node.log_path())?;
+        log.lines().find(|line| line.contains(text)).map(str::to_owned).context("no such line")
+    })
+}
