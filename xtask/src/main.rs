@@ -77,6 +77,8 @@ enum Command {
     },
     /// Check formatting, lints, licences and the rules of the tree; writes nothing
     Lint,
+    /// Check the rules of the tree alone, which compiles nothing
+    Tidy,
     /// Everything the build farm checks: lint, then test; writes nothing
     Verify,
     /// Repair what can be repaired without a person: formatting and simple lints
@@ -159,6 +161,7 @@ fn run(command: Command) -> Result<ExitCode> {
         Command::Clients { filter } => test::clients(filter.as_deref(), true),
         Command::Clusters { filter } => test::clusters(filter.as_deref(), true),
         Command::StockKernel { filter } => test::on_stock_kernel(filter.as_deref(), true),
+        Command::Tidy => tidy::run(),
         Command::Lint => lint::run(),
         Command::Release(options) => release::run_with(&options),
         Command::Verify => lint::run().and_then(|()| test::run(None, false)),

@@ -2,6 +2,10 @@
 //! pure crates may not name, file sizes, licences, dependencies that nothing uses, and that the docs list
 //! every crate.
 
+mod circles;
+mod imports;
+mod words;
+
 use crate::sh::{cmd, output, root};
 use anyhow::{Context, Result, bail};
 use serde::Deserialize;
@@ -12,8 +16,15 @@ use std::path::{Path, PathBuf};
 /// Lines of non-test code a source file may have.
 const FILE_LINES_MAX: usize = 500;
 
-/// Who may use whom among our own crates; everything not listed is refused.
-const ALLOWED: [(&str, &[&str]); 25] = [
+/// Crates that decide and do no IO.
+const PURE: [&str; 5] = ["skep-model", "skep-cluster", "skep-compose", "skep-gotemplate", "skep-units"];
+/// Helpers that need no entry in [`ALLOWED`]; a pure crate may use pure ones only.
+const HELPERS: [&str; 3] = ["skep-os", "skep-recurring", "skep-units"];
+
+/// Dependencies between our own crates; everything not listed is refused.
+const ALLOWED: [(&str, &[&str]); 27] = [
+    ("skep-os", &["skep-model"]),
+    ("skep-units", &[]),
     ("base2histogram", &[]),
     ("rust-criu", &[]),
     ("skep-model", &[]),
@@ -24,14 +35,11 @@ const ALLOWED: [(&str, &[&str]); 25] = [
     ("skep-recurring", &[]),
     ("skep-cgroup", &[]),
     ("skep-tls", &["skep-model"]),
-    ("skep-engine", &["skep-cgroup", "skep-recurring", "skep-tls", "skep-model"]),
+    ("skep-engine", &["skep-cgroup", "skep-tls", "skep-model"]),
     ("skep-shim", &["skep-cgroup", "skep-model"]),
     ("skep-netd", &["skep-proto", "skep-model"]),
-    ("skep-manager", &["skep-cluster", "skep-identity", "skep-proto", "skep-records", "skep-recurring", "skep-model"]),
-    (
-        "skep-agent",
-        &["skep-engine", "skep-netd", "skep-identity", "skep-proto", "skep-records", "skep-recurring", "skep-model"],
-    ),
+    ("skep-manager", &["skep-cluster", "skep-identity", "skep-proto", "skep-records", "skep-model"]),
+    ("skep-agent", &["skep-engine", "skep-netd", "skep-identity", "skep-proto", "skep-records", "skep-model"]),
     ("skep-buildkit", &["skep-engine", "skep-model"]),
     ("skep-api", &["skep-buildkit", "skep-engine", "skep-manager", "skep-model"]),
     ("skep-compose", &[]),
@@ -99,6 +107,7 @@ pub(crate) fn run() -> Result<()> {
     problems.extend(documented(&ours)?);
     for package in &ours {
         problems.extend(sources(package)?);
+        problems.extend(circles::problems(&package.manifest_path.with_file_name("src"))?);
         problems.extend(unused_dependencies(package)?);
     }
     if problems.is_empty() {
@@ -121,7 +130,9 @@ fn crate_graph(ours: &[&Package]) -> Vec<String> {
         };
         let uses = package.dependencies.iter().filter(|d| d.kind.as_deref() != Some("dev"));
         for dependency in uses.filter(|d| ours.iter().any(|p| p.name == d.name)) {
-            if !may_use.contains(&dependency.name.as_str()) {
+            let name = dependency.name.as_str();
+            let helps = HELPERS.contains(&name) && (PURE.contains(&name) || !PURE.contains(&package.name.as_str()));
+            if !helps && !may_use.contains(&name) {
                 problems.push(format!("{} must not use {}", package.name, dependency.name));
             }
         }
@@ -194,12 +205,16 @@ fn documented(ours: &[&Package]) -> Result<Vec<String>> {
 
 fn sources(package: &Package) -> Result<Vec<String>> {
     let folder = package.manifest_path.parent().context("a manifest has a folder")?;
-    let pure = matches!(package.name.as_str(), "skep-model" | "skep-cluster" | "skep-compose");
+    let pure = PURE.contains(&package.name.as_str());
     let mut problems = Vec::new();
     for path in rust_files(&folder.join("src"))? {
         let text = fs::read_to_string(&path)?;
         let shown = path.strip_prefix(root()).unwrap_or(&path).display().to_string();
         problems.extend(source_problems(&shown, &text, pure, package.name == "xtask"));
+    }
+    for path in rust_files(folder)? {
+        let shown = path.strip_prefix(root()).unwrap_or(&path).display().to_string();
+        problems.extend(words::problems(&shown, &fs::read_to_string(&path)?));
     }
     Ok(problems)
 }

@@ -1,6 +1,9 @@
-//! What fails again and again: in the log at once, then ever more seldom, so that a fault that
-//! lasts for days neither fills the disk nor hides what else happens.
+//! Failures that recur: when to try again, and when to log. The first is logged at once, later ones ever more
+//! seldom, so that a fault that lasts for days neither fills the disk nor hides other events.
 
+mod backoff;
+
+pub use backoff::Backoff;
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};

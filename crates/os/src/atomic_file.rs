@@ -1,0 +1,116 @@
+//! Replaces a file by rename(2), so that readers and crashes find the old content or the new one.
+//!
+//! The temporary file has a fixed name. With the random names of `tempfile` and its kin, each `kill -9` would
+//! leave another one.
+
+use std::ffi::OsString;
+use std::fs::{self, File, OpenOptions};
+use std::io::{self, Write};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+
+/// Guarantee for a power cut after the write.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Durability {
+    /// None: for files that a reboot removes or outdates.
+    Volatile,
+    /// The file is whole, but may be the old one.
+    Whole,
+    /// The file is the new one.
+    Durable,
+}
+
+/// A pending replacement: private to its owner and durable, unless told otherwise.
+#[derive(Debug)]
+#[must_use]
+pub struct AtomicFile<'a> {
+    path: &'a Path,
+    suffix: String,
+    mode: u32,
+    durability: Durability,
+}
+
+impl<'a> AtomicFile<'a> {
+    /// Prepares to replace `path`, which has one writer at a time.
+    pub fn new(path: &'a Path) -> Self {
+        Self { path, suffix: ".tmp".into(), mode: 0o600, durability: Durability::Durable }
+    }
+
+    /// Sets the permissions, less the umask.
+    pub fn mode(self, mode: u32) -> Self {
+        Self { mode, ..self }
+    }
+
+    /// Trades the guarantee for fewer waits for the disk.
+    pub fn durability(self, durability: Durability) -> Self {
+        Self { durability, ..self }
+    }
+
+    /// Lets several processes write at once; the last one wins.
+    pub fn shared(self) -> Self {
+        Self { suffix: format!(".{}.tmp", std::process::id()), ..self }
+    }
+
+    /// Writes `.NAME.tmp` beside the file and renames it.
+    ///
+    /// # Errors
+    /// The file system's. No temporary file stays.
+    pub fn write(self, bytes: &[u8]) -> io::Result<()> {
+        let temporary = self.temporary();
+        if let Err(error) = self.fill(&temporary, bytes).and_then(|()| fs::rename(&temporary, self.path)) {
+            let _ = fs::remove_file(temporary);
+            return Err(error);
+        }
+        if self.durability == Durability::Durable {
+            File::open(self.path.with_file_name("."))?.sync_all()?;
+        }
+        Ok(())
+    }
+
+    fn temporary(&self) -> PathBuf {
+        let mut name = OsString::from(".");
+        name.extend([self.path.file_name().unwrap_or_default(), self.suffix.as_ref()]);
+        self.path.with_file_name(name)
+    }
+
+    fn fill(&self, temporary: &Path, bytes: &[u8]) -> io::Result<()> {
+        // A leftover would pass on its mode, or lead elsewhere as a link.
+        let create = || OpenOptions::new().write(true).create_new(true).mode(self.mode).open(temporary);
+        let mut file = match create() {
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
+                fs::remove_file(temporary)?;
+                create()?
+            }
+            created => created?,
+        };
+        file.write_all(bytes)?;
+        if self.durability == Durability::Volatile { Ok(()) } else { file.sync_data() }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::os::unix::fs::MetadataExt;
+
+    #[test]
+    fn a_leftover_of_a_crash_is_replaced_and_not_followed() {
+        let folder = tempfile::tempdir().unwrap();
+        let (key, other) = (folder.path().join("key"), folder.path().join("other"));
+        fs::write(&other, "kept").unwrap();
+        std::os::unix::fs::symlink(&other, folder.path().join(".key.tmp")).unwrap();
+        AtomicFile::new(&key).write(b"new").unwrap();
+        assert_eq!([&key, &other].map(|path| fs::read_to_string(path).unwrap()), ["new", "kept"]);
+        assert_eq!(fs::metadata(&key).unwrap().mode() & 0o777, 0o600);
+        assert_eq!(fs::read_dir(&folder).unwrap().count(), 2);
+    }
+
+    #[test]
+    fn a_failed_write_leaves_nothing() {
+        let folder = tempfile::tempdir().unwrap();
+        let taken = folder.path().join("taken");
+        fs::create_dir(&taken).unwrap();
+        assert!(AtomicFile::new(&taken).write(b"new").is_err());
+        assert_eq!(fs::read_dir(&folder).unwrap().count(), 1);
+    }
+}
