@@ -3,6 +3,7 @@
 //! every crate.
 
 mod circles;
+mod defaults;
 mod imports;
 mod words;
 
@@ -22,12 +23,13 @@ const PURE: [&str; 5] = ["skep-model", "skep-cluster", "skep-compose", "skep-got
 const HELPERS: [&str; 3] = ["skep-os", "skep-recurring", "skep-units"];
 
 /// Dependencies between our own crates; everything not listed is refused.
-const ALLOWED: [(&str, &[&str]); 27] = [
+const ALLOWED: [(&str, &[&str]); 28] = [
+    ("skep-derive", &[]),
     ("skep-os", &["skep-model"]),
     ("skep-units", &[]),
     ("base2histogram", &[]),
     ("rust-criu", &[]),
-    ("skep-model", &[]),
+    ("skep-model", &["skep-derive"]),
     ("skep-cluster", &["skep-model"]),
     ("skep-proto", &["skep-model"]),
     ("skep-identity", &["skep-model"]),
@@ -91,7 +93,7 @@ struct Dependency {
     kind: Option<String>,
     /// Its name in this package, if it has another one here.
     rename: Option<String>,
-    /// Of some builds only.
+    /// The `cfg` that it is limited to.
     target: Option<String>,
 }
 
@@ -210,6 +212,7 @@ fn sources(package: &Package) -> Result<Vec<String>> {
     for path in rust_files(&folder.join("src"))? {
         let text = fs::read_to_string(&path)?;
         let shown = path.strip_prefix(root()).unwrap_or(&path).display().to_string();
+        problems.extend(defaults::problems(&shown, &text)?);
         problems.extend(source_problems(&shown, &text, pure, package.name == "xtask"));
     }
     for path in rust_files(folder)? {
@@ -219,7 +222,7 @@ fn sources(package: &Package) -> Result<Vec<String>> {
     Ok(problems)
 }
 
-/// Whoever builds skep compiles them all.
+/// Lists dependencies that no source names: every build would compile them.
 fn unused_dependencies(package: &Package) -> Result<Vec<String>> {
     let folder = package.manifest_path.parent().context("a manifest has a folder")?;
     if !folder.starts_with(root().join("crates")) {

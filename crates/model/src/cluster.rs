@@ -1,6 +1,8 @@
 //! The swarm itself: its one settings object, and what every stored object carries.
 
 use crate::id::{ClusterId, NodeId};
+use crate::level::Level;
+use crate::stored::{Stored, Unknown};
 use crate::time::Timestamp;
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
@@ -8,18 +10,17 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// Version and times of a stored object.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[serde(default)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
 pub struct Meta {
     /// Raft index of the last change; updates must name it.
     pub version: u64,
     pub created_at: Timestamp,
     pub updated_at: Timestamp,
+    pub unknown: Unknown,
 }
 
 /// Settings of the swarm, changed by `swarm update`.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-#[serde(default)]
+#[derive(Debug, Clone, PartialEq, Stored)]
 pub struct ClusterSpec {
     /// Always `default`.
     pub name: String,
@@ -42,8 +43,9 @@ pub struct ClusterSpec {
     /// Root certificate that the user gave; its key, if any, is in [`RootCa`] only.
     pub signing_ca_cert: String,
     /// Its key, PEM. Only in a request: it is never stored here.
-    #[serde(skip)]
+    #[stored(skip)]
     pub signing_ca_key: SecretBytes,
+    pub unknown: Unknown,
 }
 
 impl Default for ClusterSpec {
@@ -64,13 +66,13 @@ impl Default for ClusterSpec {
             external_cas: Vec::new(),
             signing_ca_cert: String::new(),
             signing_ca_key: SecretBytes::default(),
+            unknown: Unknown::NONE,
         }
     }
 }
 
 /// An endpoint outside of the swarm that signs nodes' certificates, by the protocol of CFSSL.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[serde(default)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
 pub struct ExternalCa {
     /// `https://host[:port]/path` of its `sign` call.
     pub url: String,
@@ -78,11 +80,11 @@ pub struct ExternalCa {
     pub options: BTreeMap<String, String>,
     /// The root certificate (PEM) that it signs for; empty: the swarm's present one.
     pub ca_cert: String,
+    pub unknown: Unknown,
 }
 
 /// The root certificate and the tokens that let nodes join.
-#[derive(Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[serde(default)]
+#[derive(Clone, PartialEq, Eq, Default, Stored)]
 pub struct RootCa {
     pub cert_pem: String,
     /// PKCS#8; only managers ever hold it. Empty when external CAs alone sign.
@@ -95,6 +97,7 @@ pub struct RootCa {
     pub rotation: Option<RootRotation>,
     /// `ClusterSpec::ca_force_rotate` that was last obeyed.
     pub last_forced_rotation: u64,
+    pub unknown: Unknown,
 }
 
 impl RootCa {
@@ -113,7 +116,7 @@ impl RootCa {
         self.rotation.as_ref().map_or(&self.key_pem, |rotation| &rotation.key_pem)
     }
 
-    /// What nodes are to trust: the root, and with it the one that is to replace it.
+    /// Returns the roots that nodes trust: the present one, and during a rotation its successor.
     pub fn trust_pem(&self) -> String {
         match &self.rotation {
             Some(rotation) => format!("{}\n{}", self.cert_pem.trim_end(), rotation.cert_pem),
@@ -139,14 +142,14 @@ impl std::fmt::Debug for RootCa {
 
 /// A root certificate on its way to replace the present one. New certificates are signed by
 /// it already; who trusts only the present one is convinced by `cross_signed_pem`.
-#[derive(Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[serde(default)]
+#[derive(Clone, PartialEq, Eq, Default, Stored)]
 pub struct RootRotation {
     pub cert_pem: String,
     pub key_pem: String,
     pub digest: String,
     /// The new root's name and key, certified by the present root.
     pub cross_signed_pem: String,
+    pub unknown: Unknown,
 }
 
 impl std::fmt::Debug for RootRotation {
@@ -160,23 +163,24 @@ impl std::fmt::Debug for RootRotation {
 #[serde(transparent)]
 pub struct SecretBytes(pub Vec<u8>);
 
+impl Stored for SecretBytes {}
+
 impl std::fmt::Debug for SecretBytes {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("SecretBytes { .. }")
     }
 }
 
-/// What the keys of encrypted overlays are made from.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[serde(default)]
+/// A seed of the keys of encrypted overlays.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
 pub struct OverlayKey {
     pub made_at: Timestamp,
     pub key: SecretBytes,
+    pub unknown: Unknown,
 }
 
 /// The one cluster object.
-#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
-#[serde(default)]
+#[derive(Debug, Clone, PartialEq, Default, Stored)]
 pub struct Cluster {
     pub id: ClusterId,
     pub meta: Meta,
@@ -195,4 +199,8 @@ pub struct Cluster {
     pub overlay_keys: Vec<OverlayKey>,
     /// Nodes that were removed, until no certificate of theirs can still hold.
     pub removed_nodes: BTreeMap<NodeId, Timestamp>,
+    /// Highest level whose features were ever used. An older manager could not read the log.
+    #[stored(sparse)]
+    pub level_in_use: Level,
+    pub unknown: Unknown,
 }

@@ -7,6 +7,7 @@ mod unreadable;
 
 use crate::id::{AttachmentId, ContainerId, EndpointId, NetworkId};
 use crate::network::{PortBinding, PortKey};
+use crate::stored::{Stored, Unknown};
 use crate::time::Timestamp;
 pub use devices::{DeviceMapping, DeviceRate, DeviceRequest, RateKind};
 pub use injected::InjectedFile;
@@ -18,8 +19,7 @@ use std::time::Duration;
 pub use unreadable::Unreadable;
 
 /// The portable half of a container's wish: what also lives in an image's config.
-#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
-#[serde(default)]
+#[derive(Debug, Clone, PartialEq, Default, Stored)]
 pub struct ContainerConfig {
     pub hostname: String,
     pub domainname: String,
@@ -52,11 +52,11 @@ pub struct ContainerConfig {
     pub on_build: Vec<String>,
     pub network_disabled: bool,
     pub mac_address: String,
+    pub unknown: Unknown,
 }
 
 /// A health probe. Zero durations and retries mean "inherit, else the default".
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[serde(default)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
 pub struct HealthConfig {
     /// `[]` inherits, `["NONE"]` disables, `["CMD", ...]` or `["CMD-SHELL", line]` probes.
     pub test: Vec<String>,
@@ -65,17 +65,17 @@ pub struct HealthConfig {
     pub start_period: Duration,
     pub start_interval: Duration,
     pub retries: u32,
+    pub unknown: Unknown,
 }
 
 /// The half that depends on the machine it runs on.
-#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
-#[serde(default)]
+#[derive(Debug, Clone, PartialEq, Default, Stored)]
 pub struct HostConfig {
     /// `source:target[:options]`, source a path or a volume name.
     pub binds: Vec<String>,
     pub mounts: Vec<Mount>,
     /// Stacked directories of this machine, shown as one.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[stored(sparse)]
     pub overlays: Vec<OverlayPoint>,
     /// Target to mount options.
     pub tmpfs: BTreeMap<String, String>,
@@ -113,12 +113,12 @@ pub struct HostConfig {
     pub devices: Vec<DeviceMapping>,
     pub device_cgroup_rules: Vec<String>,
     /// `--gpus`, and devices by name.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[stored(sparse)]
     pub device_requests: Vec<DeviceRequest>,
     pub cgroup_parent: String,
     pub volumes_from: Vec<String>,
-    /// Of volumes whose driver is not named with them; empty is `local`.
-    #[serde(skip_serializing_if = "String::is_empty")]
+    /// Driver of volumes that name none; empty is `local`.
+    #[stored(sparse)]
     pub volume_driver: String,
     /// `None` is the default list; an empty list masks nothing.
     pub masked_paths: Option<Vec<String>>,
@@ -126,14 +126,15 @@ pub struct HostConfig {
     pub annotations: BTreeMap<String, String>,
     pub runtime: String,
     /// `default` or empty, as the client wrote it.
+    #[stored(sparse)]
     pub isolation: String,
     /// Height and width of the terminal at creation.
     pub console_size: (u16, u16),
+    pub unknown: Unknown,
 }
 
 /// Resource limits; zero means unlimited throughout.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[serde(default)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
 pub struct Resources {
     pub memory_bytes: i64,
     /// Memory plus swap; -1 is unlimited swap, 0 is twice the memory.
@@ -150,35 +151,37 @@ pub struct Resources {
     pub pids_limit: i64,
     pub oom_kill_disable: bool,
     pub blkio_weight: u16,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[stored(sparse)]
     pub device_rates: Vec<DeviceRate>,
     /// How gladly the kernel swaps, 0 to 100; only cgroup v1 has it.
-    #[serde(skip_serializing_if = "Option::is_none")]
+    #[stored(sparse)]
     pub memory_swappiness: Option<u8>,
+    pub unknown: Unknown,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
 pub struct Ulimit {
     pub name: String,
     pub soft: i64,
     pub hard: i64,
+    pub unknown: Unknown,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
+#[derive(Debug, Clone, PartialEq, Eq, Stored)]
 pub struct LogConfig {
     /// `json-file`, `none`, ...
     pub driver: String,
     pub options: BTreeMap<String, String>,
+    pub unknown: Unknown,
 }
 
 impl Default for LogConfig {
     fn default() -> Self {
-        Self { driver: "json-file".into(), options: BTreeMap::new() }
+        Self { driver: "json-file".into(), options: BTreeMap::new(), unknown: Unknown::NONE }
     }
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, Stored)]
 #[serde(rename_all = "kebab-case")]
 pub enum RestartMode {
     #[default]
@@ -188,17 +191,16 @@ pub enum RestartMode {
     OnFailure,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[serde(default)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
 pub struct RestartPolicy {
     pub mode: RestartMode,
     /// Only for `OnFailure`; 0 is unlimited.
     pub maximum_retry_count: u32,
+    pub unknown: Unknown,
 }
 
-/// What the user wants of one network leg.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[serde(default)]
+/// The user's settings for one network endpoint.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
 pub struct EndpointConfig {
     pub aliases: Vec<String>,
     pub links: Vec<String>,
@@ -206,11 +208,13 @@ pub struct EndpointConfig {
     pub ipv6_address: Option<IpAddr>,
     pub mac_address: String,
     pub driver_opts: BTreeMap<String, String>,
-    /// Of several networks that lead out, the one with the highest is taken.
+    /// `gw-priority`: the network with the highest carries the default route.
+    #[stored(sparse)]
     pub gateway_priority: i64,
     /// That of the container to a network of the swarm, whose managers chose the addresses;
     /// empty on networks of this machine and for tasks.
     pub attachment: AttachmentId,
+    pub unknown: Unknown,
 }
 
 /// Everything `create` needs.
@@ -233,7 +237,7 @@ pub struct ContainerSpec {
     pub files: Vec<InjectedFile>,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, Stored)]
 #[serde(rename_all = "lowercase")]
 pub enum ContainerStatus {
     #[default]
@@ -271,7 +275,7 @@ impl ContainerStatus {
     }
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, Stored)]
 #[serde(rename_all = "lowercase")]
 pub enum HealthStatus {
     #[default]
@@ -281,26 +285,25 @@ pub enum HealthStatus {
     Unhealthy,
 }
 
-#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
-#[serde(default)]
+#[derive(Debug, Clone, PartialEq, Default, Stored)]
 pub struct Health {
     pub status: HealthStatus,
     pub failing_streak: u32,
     /// Newest last, at most five.
     pub log: Vec<HealthProbe>,
+    pub unknown: Unknown,
 }
 
-#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
-#[serde(default)]
+#[derive(Debug, Clone, PartialEq, Default, Stored)]
 pub struct HealthProbe {
     pub start: Timestamp,
     pub end: Timestamp,
     pub exit_code: i32,
     pub output: String,
+    pub unknown: Unknown,
 }
 
-#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
-#[serde(default)]
+#[derive(Debug, Clone, PartialEq, Default, Stored)]
 pub struct ContainerState {
     pub status: ContainerStatus,
     pub oom_killed: bool,
@@ -311,11 +314,11 @@ pub struct ContainerState {
     pub started_at: Timestamp,
     pub finished_at: Timestamp,
     pub health: Option<Health>,
+    pub unknown: Unknown,
 }
 
 /// One network leg as it is.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[serde(default)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
 pub struct EndpointInfo {
     pub network_id: NetworkId,
     pub endpoint_id: EndpointId,
@@ -326,22 +329,22 @@ pub struct EndpointInfo {
     pub ipv6_address: Option<IpAddr>,
     pub ipv6_prefix_len: u8,
     pub mac_address: String,
-    /// What the user asked for on this leg.
+    /// The user's settings.
     pub config: EndpointConfig,
     /// Names that resolve to this leg on its network.
     pub dns_names: Vec<String>,
+    pub unknown: Unknown,
 }
 
 /// All that is known of a container; the engine's answer to `inspect`, and its record on disk.
-#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
-#[serde(default)]
+#[derive(Debug, Clone, PartialEq, Default, Stored)]
 pub struct ContainerInfo {
     pub id: ContainerId,
     /// Set when the record cannot be read. The other fields are then what could be found out.
-    #[serde(skip)]
+    #[stored(skip)]
     pub unreadable: Option<Unreadable>,
     /// The managed plugin that runs in it; empty for containers of users.
-    #[serde(skip_serializing_if = "String::is_empty")]
+    #[stored(sparse)]
     pub plugin: String,
     /// Without the leading slash.
     pub name: String,
@@ -373,9 +376,10 @@ pub struct ContainerInfo {
     pub merged_dir: String,
     pub upper_dir: String,
     pub work_dir: String,
+    pub unknown: Unknown,
 }
 
-/// What `exec` runs inside a running container.
+/// A process that `exec` runs in a container.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ExecConfig {

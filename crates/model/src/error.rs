@@ -4,7 +4,7 @@
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-/// What went wrong, in terms a client can act on.
+/// The class of an error, in terms a client can act on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ErrorKind {
@@ -24,7 +24,8 @@ pub enum ErrorKind {
     Unavailable,
     /// A known feature that skep does not provide (501).
     NotImplemented,
-    /// Anything else (500).
+    /// Anything else (500), a newer version's kinds included.
+    #[serde(other)]
     Internal,
 }
 
@@ -33,7 +34,7 @@ pub enum ErrorKind {
 pub struct Error {
     pub kind: ErrorKind,
     pub message: String,
-    /// What a command ended with whose failure this is.
+    /// Exit code of the command that failed.
     pub exit_code: Option<i32>,
 }
 

@@ -23,6 +23,8 @@ macro_rules! id_types {
             }
         }
 
+        impl crate::stored::Stored for $name {}
+
         impl fmt::Display for $name {
             fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
                 f.write_str(&self.0)
@@ -66,7 +68,7 @@ id_types! {
     ConfigId,
     /// A container on this machine.
     ContainerId,
-    /// What a container of no task has on a network of the swarm, as its node named it.
+    /// A standalone container's attachment to a network of the swarm; its node chooses the id.
     AttachmentId,
     /// One container's leg on one network.
     EndpointId,
@@ -76,7 +78,7 @@ pub const SWARM_ID_LENGTH: usize = 25;
 const SHORT_ID_LENGTH: usize = 12;
 
 impl ContainerId {
-    /// What people and others on its networks may call the container.
+    /// Returns the short id, which is also a DNS name of the container.
     pub fn short(&self) -> &str {
         self.0.get(..SHORT_ID_LENGTH).unwrap_or(&self.0)
     }

@@ -2,8 +2,10 @@
 //! nodes *are*, and which transitions are legal.
 //!
 //! Invariants: nothing here does IO, reads a clock or draws a random number;
-//! time and ids are always arguments. Every crate may use this one, and this
-//! one uses none of ours.
+//! time and ids are always arguments. Every crate may use this one.
+
+// Lets derived code name this crate the same inside and outside.
+extern crate self as skep_model;
 
 pub mod cluster;
 pub mod container;
@@ -12,6 +14,7 @@ pub mod hash;
 pub mod id;
 pub mod ignore;
 pub mod image;
+pub mod level;
 pub mod net_trace;
 pub mod netstate;
 pub mod network;
@@ -21,6 +24,7 @@ pub mod resolv_conf;
 pub mod secret;
 pub mod service;
 pub mod shim;
+pub mod stored;
 pub mod syslog;
 pub mod task;
 pub mod time;

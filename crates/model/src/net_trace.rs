@@ -35,7 +35,7 @@ pub struct NetworkTrace {
     /// Frames of tasks here that posed as another.
     pub forged_frames: u64,
     pub backends: Vec<BackendTrace>,
-    /// What is not as wanted in the namespace, a line each.
+    /// Differences from the desired state in the namespace, a line each.
     pub problems: Vec<String>,
 }
 
@@ -76,11 +76,11 @@ pub struct PortTrace {
     /// The tunnel to other nodes.
     pub links: BTreeMap<String, LinkCounters>,
     pub backends: Vec<BackendTrace>,
-    /// What is not as wanted on the host, a line each.
+    /// Differences from the desired state on the host, a line each.
     pub problems: Vec<String>,
 }
 
-/// What a link has carried, as its own end counts it.
+/// Traffic of a link, counted at its own end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct LinkCounters {

@@ -11,6 +11,7 @@
 use crate::cluster::SecretBytes;
 use crate::id::{ContainerId, EndpointId, NetworkId, ServiceId, TaskId};
 use crate::network::Protocol;
+use crate::stored::known_items;
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -145,14 +146,14 @@ pub struct DesiredEndpoint {
     pub dns_names: Vec<String>,
     /// Ports published through this leg.
     pub ports: Vec<DesiredPort>,
-    /// Of which service the container is a task.
+    /// The service that the container is a task of.
     #[serde(default)]
     pub service: Option<ServiceId>,
     /// `net.*` sysctls to set inside the namespace.
     pub sysctls: BTreeMap<String, String>,
 }
 
-/// What others call endpoints from now on.
+/// New DNS names of endpoints.
 pub type EndpointNames = BTreeMap<EndpointId, Vec<String>>;
 
 /// The embedded resolver of one namespace (127.0.0.11), present when any leg's network has `dns`.
@@ -163,7 +164,7 @@ pub struct ResolverConfig {
     pub upstream: Vec<IpAddr>,
     /// The namespace belongs to a container's own users: the kernel lets no rule there write into packets.
     pub is_foreign: bool,
-    /// What this container alone calls others (`--link`), with their own names.
+    /// Aliases of `--link`, each to the linked container's name.
     pub links: BTreeMap<String, String>,
 }
 
@@ -238,12 +239,13 @@ pub enum IngressBackend {
 pub struct DesiredIngress {
     pub service: ServiceId,
     pub published_port: u16,
-    /// Of the tasks that do not say another.
+    /// Default for backends without a port of their own.
     pub target_port: u16,
     pub protocol: Protocol,
     /// All connections of one client go to one backend, for as long as that is there.
     #[serde(default)]
     pub by_source: bool,
+    #[serde(deserialize_with = "known_items")]
     pub backends: Vec<IngressBackend>,
 }
 
@@ -268,16 +270,18 @@ pub struct ClusterNetState {
     pub generation: u64,
     /// Where this node's end of every tunnel is; `None` leaves it to the kernel.
     pub data_path_address: Option<IpAddr>,
+    #[serde(deserialize_with = "known_items")]
     pub networks: Vec<DesiredNetwork>,
-    /// What is on other nodes, of the networks above.
+    /// Endpoints of those networks on other nodes.
     pub remotes: BTreeMap<NetworkId, Vec<RemoteEndpoint>>,
     /// This node's own address on each overlay, where its balancer answers.
     pub load_balancer_addresses: BTreeMap<NetworkId, IpNet>,
     /// The same of networks with IPv6.
     pub load_balancer_addresses_ipv6: BTreeMap<NetworkId, IpNet>,
-    /// Of the other nodes of the mesh, whose own connections may be led back to them.
+    /// Addresses of the mesh's other nodes, whose own connections may be balanced back to them.
     pub node_addresses: BTreeSet<IpAddr>,
     pub services: Vec<DesiredService>,
+    #[serde(deserialize_with = "known_items")]
     pub ingress: Vec<DesiredIngress>,
     /// For each node that shares an encrypted network with this one, by its end of the tunnels:
     /// keys that only these two have, oldest first.
@@ -298,7 +302,7 @@ pub struct LocalNetState {
     pub leaves_filters: bool,
 }
 
-/// What netd is and how it fares.
+/// netd's identity and health.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct NetdStatus {
@@ -313,7 +317,7 @@ pub struct NetdStatus {
     pub counters: NetdCounters,
 }
 
-/// What containers asked, and what they were kept from doing to others.
+/// Counts of DNS queries and of dropped packets.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct NetdCounters {

@@ -2,6 +2,7 @@
 
 use crate::error::{Error, Result};
 use crate::id::{ContainerId, EndpointId, NetworkId};
+use crate::stored::{Stored, Unknown};
 use crate::time::Timestamp;
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
@@ -10,7 +11,7 @@ use std::fmt;
 use std::net::IpAddr;
 use std::str::FromStr;
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize, Stored)]
 #[serde(rename_all = "lowercase")]
 pub enum Protocol {
     #[default]
@@ -50,6 +51,8 @@ pub struct PortKey {
     pub protocol: Protocol,
 }
 
+impl Stored for PortKey {}
+
 impl fmt::Display for PortKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}/{}", self.port, self.protocol.as_str())
@@ -81,8 +84,7 @@ impl From<PortKey> for String {
 }
 
 /// Where on the host a container port is published.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[serde(default)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
 pub struct PortBinding {
     /// `None` is every address.
     pub host_ip: Option<IpAddr>,
@@ -90,22 +92,22 @@ pub struct PortBinding {
     pub host_port: u16,
     /// Last port of a range to choose from; 0 when a single port was given.
     pub host_port_end: u16,
+    pub unknown: Unknown,
 }
 
 /// One address range of a network.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
 pub struct IpamConfig {
     pub subnet: Option<IpNet>,
     pub ip_range: Option<IpNet>,
     pub gateway: Option<IpAddr>,
     /// Name to reserved address.
-    #[serde(default)]
     pub aux_addresses: BTreeMap<String, IpAddr>,
+    pub unknown: Unknown,
 }
 
-/// What the user wants of a network, local or of the swarm.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[serde(default)]
+/// The user's settings for a network, local or of the swarm.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
 pub struct NetworkSpec {
     pub name: String,
     pub labels: BTreeMap<String, String>,
@@ -117,17 +119,21 @@ pub struct NetworkSpec {
     pub ingress: bool,
     pub enable_ipv6: bool,
     /// The opposite of the API's `EnableIPv4`, which most leave out.
+    #[stored(sparse)]
     pub disable_ipv4: bool,
     /// No network, but what others are made like.
+    #[stored(sparse)]
     pub config_only: bool,
     /// Name of the network that this one is like.
+    #[stored(sparse)]
     pub config_from: String,
     pub ipam_driver: String,
     pub ipam_options: BTreeMap<String, String>,
     pub ipam: Vec<IpamConfig>,
+    pub unknown: Unknown,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, Stored)]
 #[serde(rename_all = "lowercase")]
 pub enum NetworkScope {
     #[default]
@@ -136,8 +142,7 @@ pub enum NetworkScope {
 }
 
 /// A network on this machine, as `inspect` shows it.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[serde(default)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
 pub struct NetworkInfo {
     pub id: NetworkId,
     pub created: Timestamp,
@@ -154,16 +159,17 @@ pub struct NetworkInfo {
     pub balancer: Option<NetworkContainer>,
     /// Nodes that take part in a network of the swarm, by their data-path address.
     pub peers: Vec<IpAddr>,
+    pub unknown: Unknown,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[serde(default)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
 pub struct NetworkContainer {
     pub name: String,
     pub endpoint_id: EndpointId,
     pub mac_address: String,
     pub ipv4: Option<IpNet>,
     pub ipv6: Option<IpNet>,
+    pub unknown: Unknown,
 }
 
 /// The locally administered MAC address Docker derives from an IPv4 address.

@@ -3,13 +3,15 @@
 use crate::cluster::Meta;
 use crate::error::Error;
 use crate::id::{AttachmentId, NetworkId, NodeId};
+use crate::level::Level;
+use crate::stored::{Stored, Unknown};
 use crate::time::Timestamp;
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize, Stored)]
 #[serde(rename_all = "lowercase")]
 pub enum Role {
     #[default]
@@ -34,7 +36,7 @@ impl Role {
     }
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, Stored)]
 #[serde(rename_all = "lowercase")]
 pub enum Availability {
     #[default]
@@ -45,7 +47,7 @@ pub enum Availability {
     Drain,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, Stored)]
 #[serde(rename_all = "lowercase")]
 pub enum NodeState {
     /// Not heard of since the leader changed.
@@ -56,29 +58,28 @@ pub enum NodeState {
     Disconnected,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[serde(default)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
 pub struct NodeSpec {
     pub name: String,
     pub labels: BTreeMap<String, String>,
     pub role: Role,
     pub availability: Availability,
+    pub unknown: Unknown,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[serde(default)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
 pub struct Platform {
     /// `x86_64`
     pub architecture: String,
     pub os: String,
+    pub unknown: Unknown,
 }
 
-/// What a node names among its plugins when its kernel can encrypt overlays.
+/// The plugin that a node lists when its kernel can encrypt overlays.
 pub const ENCRYPTION_PLUGIN: (&str, &str) = ("Network", "encrypted-overlay");
 
-/// What the node tells of itself.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[serde(default)]
+/// Facts that a node reports about itself.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
 pub struct NodeDescription {
     pub hostname: String,
     pub platform: Platform,
@@ -90,9 +91,13 @@ pub struct NodeDescription {
     /// either counted or named.
     pub named_resources: BTreeMap<String, BTreeSet<String>>,
     pub engine_version: String,
-    /// Those of its links that others may know it by, of both families.
+    /// Its [`Level::OLDEST_PEER`].
+    #[stored(sparse)]
+    pub oldest_peer: Level,
+    /// IPv4 and IPv6 addresses of its links at which others may reach it.
     pub addresses: BTreeSet<IpAddr>,
     /// Ranges of those links, which no overlay should have.
+    #[stored(sparse)]
     pub subnets: BTreeSet<IpNet>,
     pub engine_labels: BTreeMap<String, String>,
     /// (type, name), e.g. `("Volume", "local")`.
@@ -101,10 +106,10 @@ pub struct NodeDescription {
     pub trust_root_pem: String,
     pub cert_issuer_subject_der: Vec<u8>,
     pub cert_issuer_public_key_der: Vec<u8>,
+    pub unknown: Unknown,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[serde(default)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
 pub struct NodeStatus {
     pub state: NodeState,
     pub message: String,
@@ -112,10 +117,10 @@ pub struct NodeStatus {
     pub address: String,
     /// When `state` last changed. Set by the store.
     pub since: Timestamp,
+    pub unknown: Unknown,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[serde(default)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
 pub struct ManagerStatus {
     pub raft_id: u64,
     /// `host:port`
@@ -124,11 +129,11 @@ pub struct ManagerStatus {
     pub reachable: bool,
     /// It does not vote (yet): it still has to be reached, or to catch up.
     pub learner: bool,
+    pub unknown: Unknown,
 }
 
-/// What the managers know of the certificate they gave a node last.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[serde(default)]
+/// The managers' record of a node's newest certificate.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
 pub struct NodeCertificate {
     /// Digest of the root that signed it.
     pub issuer: String,
@@ -137,31 +142,32 @@ pub struct NodeCertificate {
     pub not_after: Timestamp,
     /// The node is to ask for another one now.
     pub renewal_due: bool,
+    pub unknown: Unknown,
 }
 
-/// What a container that belongs to no task has on an attachable network.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[serde(default)]
+/// Addresses and names of a standalone container on an attachable network.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
 pub struct ContainerAttachment {
     pub network: NetworkId,
     /// One of each family that the network has.
     pub addresses: Vec<IpNet>,
-    /// What others on the network may call it, the container's name first. None while it does not run.
+    /// DNS names, the container's name first; empty while it does not run.
     pub names: Vec<String>,
+    pub unknown: Unknown,
 }
 
-/// What a node wants for such a container.
+/// A node's request for a [`ContainerAttachment`].
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct AttachmentWish {
     /// Name or id.
     pub network: String,
-    /// Those it must have, at most one of each family; the managers choose the others.
+    /// Fixed addresses, at most one of each family; the managers choose the others.
     pub addresses: Vec<IpAddr>,
     pub names: Vec<String>,
 }
 
-/// What became of a node's wishes.
+/// The managers' answer to a node's wishes.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Attached {
@@ -170,8 +176,7 @@ pub struct Attached {
     pub refused: BTreeMap<AttachmentId, Error>,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[serde(default)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
 pub struct Node {
     pub id: NodeId,
     pub meta: Meta,
@@ -185,9 +190,17 @@ pub struct Node {
     pub attachments: BTreeMap<NetworkId, IpNet>,
     /// The same of those with IPv6, beside the IPv4 address.
     pub attachments_ipv6: BTreeMap<NetworkId, IpNet>,
-    /// Of this node's containers that belong to no task.
+    /// Attachments of this node's standalone containers.
     pub container_attachments: BTreeMap<AttachmentId, ContainerAttachment>,
     /// `host` part of the address peers reach its data path at.
     pub data_path_address: String,
     pub certificate: NodeCertificate,
+    pub unknown: Unknown,
+}
+
+impl Node {
+    /// Returns its feature level, once it has had a session.
+    pub fn level(&self) -> Option<Level> {
+        Level::parse(&self.description.engine_version)
+    }
 }

@@ -4,7 +4,7 @@
 use std::fmt;
 use std::net::IpAddr;
 
-/// What a machine says of how it resolves names.
+/// The settings of resolv.conf(5).
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ResolvConf {
     /// In the order in which they are asked.

@@ -2,11 +2,10 @@
 
 use crate::cluster::Meta;
 use crate::id::{ConfigId, SecretId};
-use serde::{Deserialize, Serialize};
+use crate::stored::{Stored, Unknown};
 use std::collections::BTreeMap;
 
-#[derive(Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[serde(default)]
+#[derive(Clone, PartialEq, Eq, Default, Stored)]
 pub struct SecretSpec {
     pub name: String,
     pub labels: BTreeMap<String, String>,
@@ -14,6 +13,7 @@ pub struct SecretSpec {
     pub data: Vec<u8>,
     /// `golang`: `data` is a template that each task's node fills in. Empty: it is not.
     pub template_driver: String,
+    pub unknown: Unknown,
 }
 
 impl std::fmt::Debug for SecretSpec {
@@ -22,19 +22,18 @@ impl std::fmt::Debug for SecretSpec {
     }
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[serde(default)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
 pub struct Secret {
     pub id: SecretId,
     pub meta: Meta,
     pub spec: SecretSpec,
-    /// Of content that was replaced or removed, and stays for services that may be rolled back to it: the secret
-    /// that had it.
+    /// The secret that had this content, if it was replaced or removed and is kept for a rollback.
+    #[stored(sparse)]
     pub former_of: Option<SecretId>,
+    pub unknown: Unknown,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[serde(default)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
 pub struct ConfigSpec {
     pub name: String,
     pub labels: BTreeMap<String, String>,
@@ -42,14 +41,16 @@ pub struct ConfigSpec {
     pub data: Vec<u8>,
     /// `golang`: `data` is a template that each task's node fills in. Empty: it is not.
     pub template_driver: String,
+    pub unknown: Unknown,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[serde(default)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
 pub struct Config {
     pub id: ConfigId,
     pub meta: Meta,
     pub spec: ConfigSpec,
     /// As [`Secret::former_of`].
+    #[stored(sparse)]
     pub former_of: Option<ConfigId>,
+    pub unknown: Unknown,
 }

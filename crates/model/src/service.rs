@@ -3,16 +3,17 @@
 use crate::cluster::Meta;
 use crate::container::{HealthConfig, Mount, Ulimit};
 use crate::id::{ConfigId, NetworkId, SecretId, ServiceId};
+use crate::level::Level;
 use crate::network::{NetworkSpec, Protocol};
 use crate::node::Platform;
+use crate::stored::{Stored, Unknown};
 use crate::time::Timestamp;
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
-#[serde(default)]
+#[derive(Debug, Clone, PartialEq, Default, Stored)]
 pub struct ServiceSpec {
     pub name: String,
     pub labels: BTreeMap<String, String>,
@@ -22,7 +23,9 @@ pub struct ServiceSpec {
     pub rollback: Option<UpdateConfig>,
     pub endpoint: EndpointSpec,
     /// Parts of the API's form that the client did not send; what they stand for is in the fields above.
+    #[stored(sparse)]
     pub left_out: BTreeSet<String>,
+    pub unknown: Unknown,
 }
 
 /// Label of a service whose clients each stay with one of its tasks; the API has no field for it.
@@ -37,8 +40,8 @@ impl ServiceSpec {
     }
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Stored)]
+#[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum ServiceMode {
     Replicated { replicas: u64 },
     Global,
@@ -65,15 +68,15 @@ impl ServiceMode {
 }
 
 /// How often a job was started.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[serde(default)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
 pub struct JobStatus {
     /// Raised by every update: all tasks run again. Tasks carry it.
     pub iteration: u64,
     pub last_execution: Timestamp,
+    pub unknown: Unknown,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, Stored)]
 #[serde(rename_all = "lowercase")]
 pub enum FailureAction {
     #[default]
@@ -82,7 +85,7 @@ pub enum FailureAction {
     Rollback,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, Stored)]
 #[serde(rename_all = "kebab-case")]
 pub enum UpdateOrder {
     #[default]
@@ -90,8 +93,7 @@ pub enum UpdateOrder {
     StartFirst,
 }
 
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-#[serde(default)]
+#[derive(Debug, Clone, PartialEq, Stored)]
 pub struct UpdateConfig {
     /// Slots changed at a time; 0 is all.
     pub parallelism: u64,
@@ -100,6 +102,7 @@ pub struct UpdateConfig {
     pub monitor: Duration,
     pub max_failure_ratio: f32,
     pub order: UpdateOrder,
+    pub unknown: Unknown,
 }
 
 impl Default for UpdateConfig {
@@ -111,11 +114,12 @@ impl Default for UpdateConfig {
             monitor: Duration::from_secs(5),
             max_failure_ratio: 0.0,
             order: UpdateOrder::StopFirst,
+            unknown: Unknown::NONE,
         }
     }
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, Stored)]
 #[serde(rename_all = "lowercase")]
 pub enum EndpointMode {
     #[default]
@@ -123,7 +127,7 @@ pub enum EndpointMode {
     DnsRr,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize, Stored)]
 #[serde(rename_all = "lowercase")]
 pub enum PublishMode {
     /// On every node, balanced over all tasks.
@@ -133,8 +137,7 @@ pub enum PublishMode {
     Host,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
-#[serde(default)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Default, Stored)]
 pub struct PortConfig {
     pub name: String,
     pub protocol: Protocol,
@@ -142,33 +145,35 @@ pub struct PortConfig {
     /// 0 in a spec lets the swarm choose from 30000-32767.
     pub published_port: u16,
     pub publish_mode: PublishMode,
+    pub unknown: Unknown,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[serde(default)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
 pub struct EndpointSpec {
     pub mode: EndpointMode,
     pub ports: Vec<PortConfig>,
+    pub unknown: Unknown,
 }
 
-/// What the allocator gave a service.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[serde(default)]
+/// Ports and VIPs allocated to a service.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
 pub struct ServiceEndpoint {
     /// The spec this was allocated for.
     pub spec: EndpointSpec,
     /// With published ports filled in.
     pub ports: Vec<PortConfig>,
     pub virtual_ips: Vec<VirtualIp>,
+    pub unknown: Unknown,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
 pub struct VirtualIp {
     pub network: NetworkId,
     pub address: IpNet,
+    pub unknown: Unknown,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, Stored)]
 #[serde(rename_all = "snake_case")]
 pub enum UpdateState {
     #[default]
@@ -180,18 +185,17 @@ pub enum UpdateState {
     RollbackCompleted,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[serde(default)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
 pub struct UpdateStatus {
     pub state: UpdateState,
     pub started_at: Timestamp,
     pub completed_at: Timestamp,
     pub message: String,
+    pub unknown: Unknown,
 }
 
 /// A service as stored.
-#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
-#[serde(default)]
+#[derive(Debug, Clone, PartialEq, Default, Stored)]
 pub struct Service {
     pub id: ServiceId,
     pub meta: Meta,
@@ -208,10 +212,13 @@ pub struct Service {
     /// Restarts made per slot (or node, for global), with their times: the facts
     /// that `max_attempts` and `window` count, kept over a change of leader.
     pub restarts: BTreeMap<String, Vec<Timestamp>>,
+    /// Lowest level that understands `spec`. An older manager leaves the service as it is.
+    #[stored(sparse)]
+    pub level: Level,
+    pub unknown: Unknown,
 }
 
-#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
-#[serde(default)]
+#[derive(Debug, Clone, PartialEq, Default, Stored)]
 pub struct TaskSpec {
     pub container: TaskContainer,
     pub resources: TaskResources,
@@ -222,6 +229,7 @@ pub struct TaskSpec {
     pub log_driver: Option<(String, BTreeMap<String, String>)>,
     /// Raised to replace every task without any other change.
     pub force_update: u64,
+    pub unknown: Unknown,
 }
 
 impl TaskSpec {
@@ -232,8 +240,7 @@ impl TaskSpec {
 }
 
 /// The container of a task: the fields a service may set.
-#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
-#[serde(default)]
+#[derive(Debug, Clone, PartialEq, Default, Stored)]
 pub struct TaskContainer {
     pub image: String,
     pub labels: BTreeMap<String, String>,
@@ -270,18 +277,19 @@ pub struct TaskContainer {
     pub security_opt: Vec<String>,
     /// How nodes log in to pull the image; nothing else of the task depends on it.
     pub pull_auth: PullAuth,
+    pub unknown: Unknown,
 }
 
 /// Credentials for an image's registry. They live in the replicated store and in agents'
 /// memory, and are in no answer and no error. Two are always equal: a service whose
 /// password changed is the same service, and its tasks go on.
-#[derive(Clone, Default, Serialize, Deserialize)]
-#[serde(default)]
+#[derive(Clone, Default, Stored)]
 pub struct PullAuth {
     pub username: String,
     pub password: String,
     /// In place of a password.
     pub identity_token: String,
+    pub unknown: Unknown,
 }
 
 impl PullAuth {
@@ -289,10 +297,11 @@ impl PullAuth {
         self.username.is_empty() && self.password.is_empty() && self.identity_token.is_empty()
     }
 
-    /// What equality leaves out.
+    /// Compares the credentials, which `==` ignores.
     pub fn is_same(&self, other: &Self) -> bool {
-        let Self { username, password, identity_token } = other;
-        self.username == *username && self.password == *password && self.identity_token == *identity_token
+        let Self { username, password, identity_token, unknown } = other;
+        (&self.username, &self.password, &self.identity_token, &self.unknown)
+            == (username, password, identity_token, unknown)
     }
 }
 
@@ -310,34 +319,33 @@ impl std::fmt::Debug for PullAuth {
     }
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[serde(default)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
 pub struct FileTarget {
     /// Relative names go below /run/secrets (secrets) or / (configs).
     pub name: String,
     pub uid: String,
     pub gid: String,
     pub mode: u32,
+    pub unknown: Unknown,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[serde(default)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
 pub struct SecretReference {
     pub secret_id: SecretId,
     pub secret_name: String,
     pub file: FileTarget,
+    pub unknown: Unknown,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[serde(default)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
 pub struct ConfigReference {
     pub config_id: ConfigId,
     pub config_name: String,
     pub file: FileTarget,
+    pub unknown: Unknown,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[serde(default)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
 pub struct TaskResources {
     pub limit_nano_cpus: i64,
     pub limit_memory_bytes: i64,
@@ -345,9 +353,10 @@ pub struct TaskResources {
     pub reserve_nano_cpus: i64,
     pub reserve_memory_bytes: i64,
     pub reserve_generic: BTreeMap<String, i64>,
+    pub unknown: Unknown,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, Stored)]
 #[serde(rename_all = "kebab-case")]
 pub enum RestartCondition {
     None,
@@ -356,8 +365,7 @@ pub enum RestartCondition {
     Any,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
+#[derive(Debug, Clone, PartialEq, Eq, Stored)]
 pub struct RestartConfig {
     pub condition: RestartCondition,
     pub delay: Duration,
@@ -365,6 +373,7 @@ pub struct RestartConfig {
     pub max_attempts: u64,
     /// Attempts older than this do not count; zero counts all.
     pub window: Duration,
+    pub unknown: Unknown,
 }
 
 impl Default for RestartConfig {
@@ -374,12 +383,12 @@ impl Default for RestartConfig {
             delay: Duration::from_secs(5),
             max_attempts: 0,
             window: Duration::ZERO,
+            unknown: Unknown::NONE,
         }
     }
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[serde(default)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
 pub struct Placement {
     /// `node.labels.disk == ssd`
     pub constraints: Vec<String>,
@@ -388,20 +397,20 @@ pub struct Placement {
     /// 0 is unlimited.
     pub max_replicas_per_node: u64,
     pub platforms: Vec<Platform>,
+    pub unknown: Unknown,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[serde(default)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
 pub struct NetworkAttachmentConfig {
     /// Network id once stored; name or id in a request.
     pub target: String,
     pub aliases: Vec<String>,
     pub driver_opts: BTreeMap<String, String>,
+    pub unknown: Unknown,
 }
 
 /// A network of the swarm as stored.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[serde(default)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
 pub struct ClusterNetwork {
     pub id: NetworkId,
     pub meta: Meta,
@@ -416,4 +425,5 @@ pub struct ClusterNetwork {
     pub last_address: Option<std::net::IpAddr>,
     /// The same for IPv6.
     pub last_address_ipv6: Option<std::net::IpAddr>,
+    pub unknown: Unknown,
 }

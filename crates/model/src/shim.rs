@@ -132,7 +132,7 @@ pub struct ShimUsers {
     pub namespace: Option<PathBuf>,
     /// Where the shim shows the container's files to them: a folder that nobody else uses in its mounts.
     pub place: PathBuf,
-    /// What is mounted from here belongs to the container's users; all else to the host's.
+    /// Folder below which mount sources belong to the container's users; all others belong to the host's.
     pub own_files: PathBuf,
 }
 
@@ -183,7 +183,7 @@ pub fn takes_layers_one_by_one(release: &str) -> bool {
     (numbers.next().unwrap_or(0), numbers.next().unwrap_or(0)) >= (6, 5)
 }
 
-/// What the shim says while starting.
+/// The shim's messages during a start.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "type", rename_all = "snake_case")]
 pub enum StartReport {
@@ -192,7 +192,7 @@ pub enum StartReport {
     Failed(ExitRecord),
 }
 
-/// What the engine says while starting.
+/// The engine's message during a start.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "type", rename_all = "snake_case")]
 pub enum StartCommand {
@@ -240,7 +240,7 @@ pub enum LogAddress {
 /// How a line of syslog begins.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SyslogFormat {
-    /// What `/dev/log` expects: RFC 3164 without a host name.
+    /// RFC 3164 without a host name, as `/dev/log` expects it.
     Local,
     Rfc3164,
     Rfc5424,

@@ -8,7 +8,7 @@ use std::fmt::Display;
 /// Longer names are cut, as RFC 5424 has it.
 const APP_NAME_LENGTH_MAX: usize = 48;
 
-/// What stands before the text of each line of one program.
+/// The header of one program's syslog lines.
 #[derive(Debug, Clone, Copy)]
 pub struct SyslogHead<'a> {
     pub format: SyslogFormat,

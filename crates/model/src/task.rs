@@ -3,6 +3,7 @@
 use crate::cluster::Meta;
 use crate::id::{ContainerId, NetworkId, NodeId, ServiceId, TaskId};
 use crate::service::{PortConfig, ServiceEndpoint, TaskSpec};
+use crate::stored::{Stored, Unknown};
 use crate::time::Timestamp;
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
@@ -11,7 +12,7 @@ use std::sync::Arc;
 
 /// The ladder a task climbs. It never goes down. The numbers are the reference's,
 /// with gaps on purpose.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize, Stored)]
 #[serde(rename_all = "lowercase")]
 pub enum TaskState {
     /// Made by an orchestrator, waits for addresses and ports.
@@ -71,12 +72,11 @@ impl TaskState {
     }
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[serde(default)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
 pub struct TaskStatus {
     pub state: TaskState,
     pub timestamp: Timestamp,
-    /// What it is doing (`started`, `preparing`).
+    /// The present step (`started`, `preparing`).
     pub message: String,
     /// Why it waits or ended, empty if all is well.
     pub err: String,
@@ -85,10 +85,10 @@ pub struct TaskStatus {
     pub ports: Vec<PortConfig>,
     /// Its node is going to stop it, and it must get no new connections.
     pub draining: bool,
+    pub unknown: Unknown,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[serde(default)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
 pub struct TaskContainerStatus {
     pub container_id: ContainerId,
     /// By which others on its networks may find it.
@@ -97,14 +97,14 @@ pub struct TaskContainerStatus {
     /// Published ports may lead to it over IPv6.
     pub ipv6: bool,
     pub exit_code: i32,
+    pub unknown: Unknown,
 }
 
 /// On a task's container: its service.
 pub const SERVICE_ID_LABEL: &str = "com.docker.swarm.service.id";
 
 /// A leg that the allocator gave the task.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[serde(default)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
 pub struct TaskAttachment {
     pub network: NetworkId,
     /// Empty for a network that every node has by itself (`host`, `bridge`).
@@ -112,18 +112,18 @@ pub struct TaskAttachment {
     pub aliases: Vec<String>,
     /// How users call it: the only name under which a node finds a network of its own.
     pub network_name: String,
+    pub unknown: Unknown,
 }
 
 /// A part of a node's generic resources.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, Stored)]
 #[serde(rename_all = "snake_case")]
 pub enum AssignedResource {
     Count(i64),
     Named(BTreeSet<String>),
 }
 
-#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
-#[serde(default)]
+#[derive(Debug, Clone, PartialEq, Default, Stored)]
 pub struct Task {
     pub id: TaskId,
     pub meta: Meta,
@@ -137,7 +137,7 @@ pub struct Task {
     pub spec_version: u64,
     /// From 1 for replicated services, 0 for global ones.
     pub slot: u64,
-    /// Of a job's task: the iteration it belongs to.
+    /// The job's iteration that it belongs to.
     pub job_iteration: Option<u64>,
     /// Empty until scheduled; preset for global services. Never changes once set.
     pub node_id: NodeId,
@@ -161,6 +161,7 @@ pub struct Task {
     pub running_at: Timestamp,
     /// When the store first saw it ended. Set by the store.
     pub ended_at: Timestamp,
+    pub unknown: Unknown,
 }
 
 impl TaskStatus {
@@ -189,7 +190,7 @@ impl Task {
         format!("{}.{}", self.slot_name(), self.id)
     }
 
-    /// What a task that is ready waits for, until the managers let it start.
+    /// Explains why the managers do not let a ready task start yet.
     pub fn held_reason(&self, now: Timestamp) -> Option<String> {
         if (self.status.state, self.desired_state) != (TaskState::Ready, TaskState::Ready) {
             return None;

@@ -10,6 +10,8 @@ use std::time::Duration;
 #[serde(transparent)]
 pub struct Timestamp(pub i64);
 
+impl crate::stored::Stored for Timestamp {}
+
 impl Timestamp {
     /// The point that stands for "never happened".
     pub const NEVER: Self = Self(0);

@@ -1,12 +1,11 @@
 //! Named storage of a node.
 
 use crate::id::ContainerId;
+use crate::stored::{Stored, Unknown};
 use crate::time::Timestamp;
-use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[serde(default)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
 pub struct VolumeInfo {
     pub name: String,
     /// `local`, `sshfs` or the name of a plugin.
@@ -22,6 +21,7 @@ pub struct VolumeInfo {
     pub anonymous: bool,
     /// The container it was made for and lives no longer than; empty for every other volume.
     pub made_for: ContainerId,
+    pub unknown: Unknown,
 }
 
 impl VolumeInfo {

@@ -1,9 +1,11 @@
-//! Model values as bytes, on the wire and in the Raft log: MessagePack with field
-//! names. A field that a reader does not know is skipped, one that a writer did not
-//! know takes its default, so neighbouring versions of skep understand each other.
+//! Model values as bytes, on the wire and in the Raft log: MessagePack with field names.
+//! [`skep_model::stored`] says how versions of skep read each other's.
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+
+/// Levels of nesting: several times the model's, and few enough for a thread's stack.
+const DEPTH_MAX: usize = 64;
 
 /// Bytes that are not what they should be.
 #[derive(Debug, thiserror::Error)]
@@ -29,7 +31,9 @@ pub fn encode<T: Serialize>(value: &T) -> Vec<u8> {
 /// # Errors
 /// When the bytes are malformed or of another type.
 pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
-    rmp_serde::from_slice(bytes).map_err(|source| DecodeError { what: std::any::type_name::<T>(), source })
+    let mut reader = rmp_serde::Deserializer::from_read_ref(bytes);
+    reader.set_max_depth(DEPTH_MAX);
+    T::deserialize(&mut reader).map_err(|source| DecodeError { what: std::any::type_name::<T>(), source })
 }
 
 impl From<DecodeError> for tonic::Status {
@@ -49,5 +53,7 @@ mod tests {
         assert_eq!(decode::<Task>(&encode(&task)).unwrap(), task);
         assert!(decode::<Task>(b"\xff\x00garbage").is_err());
         assert!(decode::<Task>(b"").is_err());
+        let nested = |depth| [b"\x81\xa1x".repeat(depth), vec![0]].concat();
+        assert!(decode::<Task>(&nested(DEPTH_MAX - 1)).is_ok() && decode::<Task>(&nested(100_000)).is_err());
     }
 }

@@ -1,5 +1,5 @@
-//! What must hold of every write, in release builds too: a planner's mistake is refused
-//! here instead of becoming replicated state.
+//! Invariants of every write, in release builds too: a planner's mistake is refused here instead of becoming replicated
+//! state.
 
 use super::index::{network_in_use_name, node_addresses, service_addresses, service_ports, task_addresses};
 use super::{Holder, Store};
@@ -59,6 +59,7 @@ impl Store {
                 let named = self.config_by_name(&config.spec.name);
                 unless(named.is_some_and(|named| named.id != config.id), || taken("config", &config.spec.name))
             }
+            Object::Unknown(_) => Ok(()),
         }
     }
 
@@ -77,7 +78,9 @@ impl Store {
                     |service: &Service| service.spec.task.container.configs.iter().any(|c| c.config_id == config.id);
                 unless(!self.services_where(uses).is_empty(), || format!("config {} is in use", config.spec.name))
             }
-            Object::Network(_) | Object::Cluster(_) | Object::Node(_) | Object::Service(_) => Ok(()),
+            Object::Network(_) | Object::Cluster(_) | Object::Node(_) | Object::Service(_) | Object::Unknown(_) => {
+                Ok(())
+            }
         }
     }
 

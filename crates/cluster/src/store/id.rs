@@ -12,7 +12,7 @@ pub(super) struct Id {
     /// The first bytes as a big-endian number, which nearly always decides. Zero padded.
     start: u64,
     middle: [u8; MIDDLE_BYTES],
-    /// What a longer id has beyond the head.
+    /// The rest of an id that is longer than the head.
     tail: Option<Box<[u8]>>,
     /// Bytes in the head, since an id may end in zeros.
     len: u8,

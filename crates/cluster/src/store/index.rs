@@ -1,5 +1,4 @@
-//! What can be derived from the tables and is asked for often: who belongs to whom, who
-//! is called what, and who holds which address, port or VNI. Never stored.
+//! Indices of the tables: tasks by owner, objects by name, and holders of addresses, ports and VNIs. Never stored.
 
 use super::id::Id;
 use super::names::Names;
@@ -13,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
-/// Who has an address.
+/// The holder of an address.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Holder {
     Task(Arc<str>),

@@ -8,18 +8,18 @@ mod names;
 mod recent;
 mod snapshot;
 mod table;
+mod tables;
 mod wishes;
 mod working;
 
 pub use index::Holder;
 
-use crate::command::{Command, Key, Kind, Object, Write};
-use id::Id;
+use crate::command::{Command, Key, Object, Write};
 use index::Indices;
 use recent::Recent;
 use serde::{Deserialize, Serialize};
 use skep_model::Timestamp;
-use skep_model::cluster::{Cluster, Meta};
+use skep_model::cluster::Cluster;
 use skep_model::network::Protocol;
 use skep_model::node::Node;
 use skep_model::secret::{Config, Secret};
@@ -28,10 +28,10 @@ use skep_model::task::{Task, TaskState};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
-use table::Table;
+use tables::Tables;
 use wishes::Wishes;
 
-/// Why a command changed nothing.
+/// The reason that a command changed nothing. Snapshots hold it, so a new reason is an `Invariant`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum Rejection {
     #[error("update out of sequence")]
@@ -42,8 +42,9 @@ pub enum Rejection {
     Invariant(String),
 }
 
-/// What `apply` did.
+/// The outcome of [`Store::apply`].
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
+#[serde(default)]
 pub struct Applied {
     /// Keys that changed, in order; removed ones included.
     pub changed: Vec<Key>,
@@ -57,13 +58,7 @@ pub struct Applied {
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Store {
     index: u64,
-    cluster: Option<Arc<Cluster>>,
-    nodes: Table<Node>,
-    services: Table<Service>,
-    tasks: Table<Task>,
-    networks: Table<ClusterNetwork>,
-    secrets: Table<Secret>,
-    configs: Table<Config>,
+    tables: Tables,
     recent: Recent,
     indices: Indices,
     wishes: Wishes,
@@ -137,7 +132,7 @@ impl Store {
                     return Err(Rejection::OutOfSequence(key));
                 }
                 let object = stamped(object.clone(), old.as_ref(), self.index, at);
-                self.check_put(old.as_ref(), &object).map_err(Rejection::Invariant)?;
+                verdict(self.check_put(old.as_ref(), &object), &object)?;
                 self.wishes.note(old.as_ref(), &object);
                 self.replace(old.as_ref(), object);
             }
@@ -146,7 +141,7 @@ impl Store {
                 if version != *expected {
                     return Err(Rejection::OutOfSequence(key));
                 }
-                self.check_remove(&old).map_err(Rejection::Invariant)?;
+                verdict(self.check_remove(&old), &old)?;
                 self.forget(&old);
             }
         }
@@ -176,19 +171,10 @@ impl Store {
             self.share_parts(Arc::make_mut(task));
         }
         self.indices.change(old, Some(&new));
-        match new {
-            Object::Cluster(cluster) => self.cluster = Some(Arc::new(cluster)),
-            Object::Node(node) => self.nodes.insert(Id::of(node.id.as_str()), node),
-            Object::Service(service) => self.services.insert(Id::of(service.id.as_str()), service),
-            Object::Task(task) => self.tasks.insert(Id::of(task.id.as_str()), task),
-            Object::Network(network) => self.networks.insert(Id::of(network.id.as_str()), Arc::new(network)),
-            Object::Secret(secret) => self.secrets.insert(Id::of(secret.id.as_str()), Arc::new(secret)),
-            Object::Config(config) => self.configs.insert(Id::of(config.id.as_str()), Arc::new(config)),
-        }
+        self.tables.insert(new);
     }
 
-    /// What comes from a log or a snapshot has a spec and labels of its own, though they are the
-    /// same as those of what was there before, or else of some other task of the service.
+    /// Shares a decoded task's spec and labels with its former version or a sibling, where they are equal.
     fn share_parts(&self, task: &mut Task) {
         let before = self.task(task.id.as_str());
         let Some(known) = before.or_else(|| self.tasks_of_service(task.service_id.as_str()).next()) else { return };
@@ -203,15 +189,7 @@ impl Store {
     fn forget(&mut self, old: &Object) {
         self.indices.change(Some(old), None);
         self.wishes.forget(old);
-        match old {
-            Object::Cluster(_) => self.cluster = None,
-            Object::Node(node) => self.nodes.remove(node.id.as_str()),
-            Object::Service(service) => self.services.remove(service.id.as_str()),
-            Object::Task(task) => self.tasks.remove(task.id.as_str()),
-            Object::Network(network) => self.networks.remove(network.id.as_str()),
-            Object::Secret(secret) => self.secrets.remove(secret.id.as_str()),
-            Object::Config(config) => self.configs.remove(config.id.as_str()),
-        }
+        self.tables.remove(&old.key());
     }
 
     /// Raft index of the last applied command.
@@ -232,30 +210,26 @@ impl Store {
 
     /// A copy of any object.
     pub fn get(&self, key: &Key) -> Option<Object> {
-        let id = key.id.as_str();
-        match key.kind {
-            Kind::Cluster => self.cluster().filter(|c| c.id.as_str() == id).map(|c| Object::Cluster((**c).clone())),
-            Kind::Node => self.node(id).map(|node| Object::Node(Arc::clone(node))),
-            Kind::Service => self.service(id).map(|service| Object::Service(Arc::clone(service))),
-            Kind::Task => self.task(id).map(|task| Object::Task(Arc::clone(task))),
-            Kind::Network => self.network(id).map(|network| Object::Network((**network).clone())),
-            Kind::Secret => self.secret(id).map(|secret| Object::Secret((**secret).clone())),
-            Kind::Config => self.config(id).map(|config| Object::Config((**config).clone())),
-        }
+        self.tables.get(key)
+    }
+
+    /// Lists all objects, kind by kind.
+    pub fn objects(&self) -> Vec<Object> {
+        self.tables.objects()
     }
 
     /// The cluster object; `None` before the first command.
     pub fn cluster(&self) -> Option<&Arc<Cluster>> {
-        self.cluster.as_ref()
+        self.tables.clusters.values().next()
     }
 
     pub fn node(&self, id: &str) -> Option<&Arc<Node>> {
-        self.nodes.get(id)
+        self.tables.nodes.get(id)
     }
 
     /// In the order of ids, as all lists here.
     pub fn nodes(&self) -> impl Iterator<Item = &Arc<Node>> {
-        self.nodes.values()
+        self.tables.nodes.values()
     }
 
     /// A node that was certified for the public key with this digest.
@@ -269,12 +243,12 @@ impl Store {
     }
 
     pub fn service(&self, id: &str) -> Option<&Arc<Service>> {
-        self.services.get(id)
+        self.tables.services.get(id)
     }
 
     /// Includes those being removed (`pending_delete`), which users should not be shown.
     pub fn services(&self) -> impl Iterator<Item = &Arc<Service>> {
-        self.services.values()
+        self.tables.services.values()
     }
 
     /// A service by name, unless it is being removed.
@@ -283,20 +257,20 @@ impl Store {
     }
 
     pub fn task(&self, id: &str) -> Option<&Arc<Task>> {
-        self.tasks.get(id)
+        self.tables.tasks.get(id)
     }
 
     pub fn tasks(&self) -> impl Iterator<Item = &Arc<Task>> {
-        self.tasks.values()
+        self.tables.tasks.values()
     }
 
     pub fn task_count(&self) -> usize {
-        self.tasks.len()
+        self.tables.tasks.len()
     }
 
     pub fn tasks_of_service(&self, service: &str) -> impl Iterator<Item = &Arc<Task>> {
         let ids = self.indices.tasks_of_service.get(service);
-        ids.into_iter().flat_map(|ids| ids.iter()).filter_map(|id| self.tasks.find(id))
+        ids.into_iter().flat_map(|ids| ids.iter()).filter_map(|id| self.tables.tasks.find(id))
     }
 
     /// How many tasks a service has, ended ones included.
@@ -307,7 +281,7 @@ impl Store {
     /// Tasks that were assigned to the node, ended ones included.
     pub fn tasks_of_node(&self, node: &str) -> impl Iterator<Item = &Arc<Task>> {
         let ids = self.indices.tasks_of_node.get(node);
-        ids.into_iter().flat_map(|ids| ids.iter()).filter_map(|id| self.tasks.find(id))
+        ids.into_iter().flat_map(|ids| ids.iter()).filter_map(|id| self.tables.tasks.find(id))
     }
 
     /// Tasks that wait for addresses or a node.
@@ -316,12 +290,12 @@ impl Store {
     }
 
     pub fn network(&self, id: &str) -> Option<&Arc<ClusterNetwork>> {
-        self.networks.get(id)
+        self.tables.networks.get(id)
     }
 
     /// Includes those being removed (`pending_delete`), which users should not be shown.
     pub fn networks(&self) -> impl Iterator<Item = &Arc<ClusterNetwork>> {
-        self.networks.values()
+        self.tables.networks.values()
     }
 
     /// A network by name, unless it is being removed.
@@ -335,11 +309,11 @@ impl Store {
     }
 
     pub fn secret(&self, id: &str) -> Option<&Arc<Secret>> {
-        self.secrets.get(id)
+        self.tables.secrets.get(id)
     }
 
     pub fn secrets(&self) -> impl Iterator<Item = &Arc<Secret>> {
-        self.secrets.values()
+        self.tables.secrets.values()
     }
 
     pub fn secret_by_name(&self, name: &str) -> Option<&Arc<Secret>> {
@@ -347,11 +321,11 @@ impl Store {
     }
 
     pub fn config(&self, id: &str) -> Option<&Arc<Config>> {
-        self.configs.get(id)
+        self.tables.configs.get(id)
     }
 
     pub fn configs(&self) -> impl Iterator<Item = &Arc<Config>> {
-        self.configs.values()
+        self.tables.configs.values()
     }
 
     pub fn config_by_name(&self, name: &str) -> Option<&Arc<Config>> {
@@ -393,10 +367,17 @@ impl Store {
     }
 }
 
+/// Overrules a check that has judged a default in the place of a newer version's variant: the managers that know
+/// the variant take the write.
+fn verdict(check: Result<(), String>, object: &Object) -> Result<(), Rejection> {
+    check.or_else(|reason| object.unknown_variant().map(drop).ok_or(Rejection::Invariant(reason)))
+}
+
 /// Sets what only the store knows: versions and the times at which it saw things happen.
 fn stamped(mut object: Object, old: Option<&Object>, index: u64, at: Timestamp) -> Object {
     let created_at = old.map_or(at, |old| old.meta().created_at);
-    *object.meta_mut() = Meta { version: index, created_at, updated_at: at };
+    let meta = object.meta_mut();
+    (meta.version, meta.created_at, meta.updated_at) = (index, created_at, at);
     match (&mut object, old) {
         (Object::Service(service), Some(Object::Service(old))) => {
             let same = service.spec.task == old.spec.task && service.spec.endpoint == old.spec.endpoint;

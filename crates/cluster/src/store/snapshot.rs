@@ -1,43 +1,15 @@
 //! The store as bytes. Indices are derived again on reading.
 
+use super::tables::Tables;
 use super::{Rejection, Store};
-use crate::command::Object;
+use crate::object::{Object, UnknownObject};
+use serde::de::{Error, MapAccess, Visitor};
+use serde::ser::SerializeMap;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use sha2::{Digest, Sha256};
-use skep_model::cluster::Cluster;
-use skep_model::node::Node;
-use skep_model::secret::{Config, Secret};
-use skep_model::service::{ClusterNetwork, Service};
-use skep_model::task::Task;
+use skep_model::stored::Raw;
+use std::collections::BTreeMap;
 use std::sync::Arc;
-
-/// What is written.
-#[derive(Serialize)]
-struct SnapshotRef<'a> {
-    index: u64,
-    cluster: Option<&'a Cluster>,
-    nodes: Vec<&'a Node>,
-    services: Vec<&'a Service>,
-    tasks: Vec<&'a Task>,
-    networks: Vec<&'a ClusterNetwork>,
-    secrets: Vec<&'a Secret>,
-    configs: Vec<&'a Config>,
-    recent: Vec<(&'a str, &'a Option<Rejection>)>,
-}
-
-/// What is read.
-#[derive(Deserialize)]
-struct Snapshot {
-    index: u64,
-    cluster: Option<Cluster>,
-    nodes: Vec<Node>,
-    services: Vec<Service>,
-    tasks: Vec<Task>,
-    networks: Vec<ClusterNetwork>,
-    secrets: Vec<Secret>,
-    configs: Vec<Config>,
-    recent: Vec<(String, Option<Rejection>)>,
-}
 
 impl Store {
     /// Equal on every manager at equal index.
@@ -47,7 +19,7 @@ impl Store {
 
     /// Snapshot bytes. They hold the CA key and secrets: encrypt them at rest.
     pub fn to_bytes(&self) -> Vec<u8> {
-        rmp_serde::to_vec_named(&self.snapshot()).expect("plain data always serialises to memory")
+        rmp_serde::to_vec_named(self).expect("plain data always serialises to memory")
     }
 
     /// Reads what `to_bytes` wrote.
@@ -55,48 +27,67 @@ impl Store {
     /// # Errors
     /// The bytes are not a snapshot.
     pub fn from_bytes(bytes: &[u8]) -> Result<Self, rmp_serde::decode::Error> {
-        rmp_serde::from_slice::<Snapshot>(bytes).map(Self::restored)
+        rmp_serde::from_slice(bytes)
     }
 
-    fn snapshot(&self) -> SnapshotRef<'_> {
-        SnapshotRef {
-            index: self.index,
-            cluster: self.cluster.as_deref(),
-            nodes: self.nodes.values().map(Arc::as_ref).collect(),
-            services: self.services.values().map(Arc::as_ref).collect(),
-            tasks: self.tasks.values().map(Arc::as_ref).collect(),
-            networks: self.networks.values().map(Arc::as_ref).collect(),
-            secrets: self.secrets.values().map(Arc::as_ref).collect(),
-            configs: self.configs.values().map(Arc::as_ref).collect(),
-            recent: self.recent.entries().collect(),
+    /// Takes in an entry of a newer version's snapshot. One that lists no objects is a cache, like `recent`,
+    /// which this version could not keep up to date.
+    fn restore_unknown(&mut self, name: &str, value: &Raw) {
+        let Some((kind, objects)) = name.strip_suffix('s').zip(value.parse::<Vec<UnknownObject>>()) else { return };
+        for object in objects.into_iter().filter(|object| object.meta.version > 0) {
+            self.replace(None, Object::Unknown(Arc::new(UnknownObject { kind: kind.to_owned(), ..object })));
         }
-    }
-
-    fn restored(snapshot: Snapshot) -> Self {
-        let mut store = Self { index: snapshot.index, ..Self::default() };
-        let objects = (snapshot.cluster.into_iter().map(Object::Cluster))
-            .chain(snapshot.nodes.into_iter().map(|node| Object::Node(Arc::new(node))))
-            .chain(snapshot.services.into_iter().map(|service| Object::Service(Arc::new(service))))
-            .chain(snapshot.tasks.into_iter().map(|task| Object::Task(Arc::new(task))))
-            .chain(snapshot.networks.into_iter().map(Object::Network))
-            .chain(snapshot.secrets.into_iter().map(Object::Secret))
-            .chain(snapshot.configs.into_iter().map(Object::Config));
-        objects.for_each(|object| store.replace(None, object));
-        for (id, outcome) in snapshot.recent {
-            store.recent.remember(&id, outcome);
-        }
-        store
     }
 }
 
 impl Serialize for Store {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        self.snapshot().serialize(serializer)
+        let mut unknown: BTreeMap<&str, Vec<&UnknownObject>> = BTreeMap::new();
+        for object in self.tables.unknown.values() {
+            unknown.entry(&object.kind).or_default().push(object);
+        }
+        let mut map = serializer.serialize_map(Some(Tables::COUNT + unknown.len() + 2))?;
+        map.serialize_entry("index", &self.index)?;
+        self.tables.write(&mut map)?;
+        for (kind, objects) in unknown {
+            map.serialize_entry(&format!("{kind}s"), &objects)?;
+        }
+        map.serialize_entry("recent", &self.recent.entries().collect::<Vec<_>>())?;
+        map.end()
     }
 }
 
 impl<'de> Deserialize<'de> for Store {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        Snapshot::deserialize(deserializer).map(Self::restored)
+        deserializer.deserialize_map(SnapshotVisitor)
+    }
+}
+
+struct SnapshotVisitor;
+
+impl<'de> Visitor<'de> for SnapshotVisitor {
+    type Value = Store;
+
+    fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("a snapshot")
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Store, A::Error> {
+        let (mut store, mut index) = (Store::default(), None);
+        while let Some(name) = map.next_key::<String>()? {
+            match name.as_str() {
+                "index" => index = Some(map.next_value()?),
+                "recent" => {
+                    for (id, outcome) in map.next_value::<Vec<(String, Option<Rejection>)>>()? {
+                        store.recent.remember(&id, outcome);
+                    }
+                }
+                _ => match Tables::read(&name, &mut map)? {
+                    Some(objects) => objects.into_iter().for_each(|object| store.replace(None, object)),
+                    None => store.restore_unknown(&name, &map.next_value()?),
+                },
+            }
+        }
+        Ok(Store { index: index.ok_or_else(|| A::Error::missing_field("index"))?, ..store })
     }
 }

@@ -61,7 +61,7 @@ impl<T: ?Sized> Table<T> {
         }
     }
 
-    /// What is there, or `new`, to be changed in place.
+    /// Returns the object for a change in place, inserting `new` if there is none.
     pub(super) fn entry(&mut self, id: &Id, new: impl FnOnce() -> Arc<T>) -> &mut Arc<T> {
         let buckets = Arc::make_mut(&mut self.buckets);
         let bucket = Arc::make_mut(buckets.entry(id.prefix()).or_default());

@@ -45,7 +45,7 @@ impl Wishes {
     }
 }
 
-/// Of those that both users and managers write to.
+/// Returns the id of a node or service, the kinds that both users and managers write.
 fn id_of(object: &Object) -> Option<Id> {
     match object {
         Object::Node(node) => Some(Id::of(node.id.as_str())),

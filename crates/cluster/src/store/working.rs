@@ -12,13 +12,13 @@ impl Store {
     /// Adds a task that is not there yet.
     pub(crate) fn insert_task_unchecked(&mut self, task: Task) {
         self.indices.change_task(None, Some(&task));
-        self.tasks.insert(Id::of(task.id.as_str()), Arc::new(task));
+        self.tables.tasks.insert(Id::of(task.id.as_str()), Arc::new(task));
     }
 
     /// Changes a task where it is, copying it only when a snapshot shares it. What it is
     /// (service and id) must stay.
     pub(crate) fn change_task_unchecked(&mut self, id: &str, change: impl FnOnce(&mut Task)) -> Option<&Task> {
-        let task = Arc::make_mut(self.tasks.get_mut(id)?);
+        let task = Arc::make_mut(self.tables.tasks.get_mut(id)?);
         let unassigned = node_key(task).is_empty();
         let addresses = task_addresses(task);
         change(task);
@@ -34,7 +34,7 @@ impl Store {
 
     /// Takes a task out of the table, leaving the indices behind: the copy is used up.
     pub(crate) fn take_task_unchecked(&mut self, id: &str) -> Option<Arc<Task>> {
-        self.tasks.take(id)
+        self.tables.tasks.take(id)
     }
 
     /// Whether one of the writes wants an address, port or identifier that something else
@@ -61,7 +61,7 @@ impl Store {
             }
             Object::Network(network) => network_claims(network)
                 .is_some_and(|vni| self.vni_holder(vni).is_some_and(|id| id != network.id.as_str())),
-            Object::Cluster(_) | Object::Secret(_) | Object::Config(_) => false,
+            Object::Cluster(_) | Object::Secret(_) | Object::Config(_) | Object::Unknown(_) => false,
         }
     }
 

@@ -1,10 +1,11 @@
 //! Mounts of containers and services: as wished, and as they are.
 
+use crate::stored::{Stored, Unknown};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, Stored)]
 #[serde(rename_all = "lowercase")]
 pub enum MountKind {
     #[default]
@@ -24,8 +25,7 @@ impl MountKind {
 }
 
 /// One mount in the long form (`--mount`), also used by services.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[serde(default)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
 pub struct Mount {
     pub kind: MountKind,
     /// Host path, image or volume name; empty makes an anonymous volume.
@@ -45,14 +45,15 @@ pub struct Mount {
     /// 0 is 1777.
     pub tmpfs_mode: u32,
     /// More options of a tmpfs, as mount(8) takes them.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[stored(sparse)]
     pub tmpfs_options: Vec<String>,
-    #[serde(skip_serializing_if = "is_whole")]
+    #[stored(sparse)]
     pub reach: BindReach,
+    pub unknown: Unknown,
 }
 
-/// What a bind mount does with the mounts below its source.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+/// Treatment of the mounts below a bind mount's source.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, Stored)]
 #[serde(rename_all = "snake_case")]
 pub enum BindReach {
     /// They come along, and are read-only if it is.
@@ -64,14 +65,9 @@ pub enum BindReach {
     Alone,
 }
 
-#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde calls it with a reference")]
-fn is_whole(reach: &BindReach) -> bool {
-    *reach == BindReach::Whole
-}
-
 /// Stacked directories, shown as one; the steps of builds have them. Only for kernels that
 /// take layers one by one, and paths of at most 255 bytes.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
 pub struct OverlayPoint {
     /// Absolute path inside the container.
     pub target: String,
@@ -79,11 +75,11 @@ pub struct OverlayPoint {
     pub lower: Vec<PathBuf>,
     /// Where changes go, and an empty directory beside; `None` is read-only.
     pub writable: Option<(PathBuf, PathBuf)>,
+    pub unknown: Unknown,
 }
 
 /// A mount as it is, for `inspect`.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[serde(default)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
 pub struct MountPoint {
     pub kind: MountKind,
     /// Volume name, else empty.
@@ -95,17 +91,19 @@ pub struct MountPoint {
     pub mode: String,
     pub rw: bool,
     pub propagation: String,
-    #[serde(skip_serializing_if = "is_whole")]
+    #[stored(sparse)]
     pub reach: BindReach,
-    /// What `source` named when the container was created, if that is an image.
-    #[serde(skip_serializing_if = "Option::is_none")]
+    /// The image that `source` named when the container was created.
+    #[stored(sparse)]
     pub image: Option<ImagePart>,
+    pub unknown: Unknown,
 }
 
 /// Files of an image that a container mounts.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
 pub struct ImagePart {
     pub id: String,
     /// Below the image's root, with no links on the way; empty for all of it.
     pub path: PathBuf,
+    pub unknown: Unknown,
 }

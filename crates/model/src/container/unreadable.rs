@@ -1,6 +1,6 @@
 //! Containers of which little is known.
 
-/// What is wrong with a container whose record on disk cannot be read.
+/// The fault of a container whose record cannot be read.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Unreadable {
     /// The file, and what is wrong with it.

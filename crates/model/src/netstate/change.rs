@@ -6,12 +6,14 @@
 use super::{Backend, ClusterNetState, DesiredIngress, DesiredService, IngressBackend, RemoteEndpoint};
 use crate::error::{Error, Result};
 use crate::id::NetworkId;
+use crate::stored::known_items;
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-/// What turns the state of one generation into that of a later one.
+/// The difference between the state of one generation and a later one.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ClusterNetChange {
@@ -28,16 +30,22 @@ pub struct ClusterNetChange {
 
 /// Members that go and members that come.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(bound(deserialize = "T: DeserializeOwned"))]
 pub struct ListChange<T> {
+    #[serde(deserialize_with = "known_items")]
     pub gone: Vec<T>,
+    #[serde(deserialize_with = "known_items")]
     pub new: Vec<T>,
 }
 
-/// Of things that have backends: which go, and which come or change.
+/// Services or ports that go, and those that come or change with their backends.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(bound(deserialize = "T: DeserializeOwned, B: DeserializeOwned"))]
 pub struct BalancedChange<T, B> {
     /// Without their backends.
+    #[serde(deserialize_with = "known_items")]
     pub gone: Vec<T>,
+    #[serde(deserialize_with = "known_items")]
     pub changed: Vec<(T, ListChange<B>)>,
 }
 
@@ -230,7 +238,7 @@ impl<T: Balanced> BalancedChange<T, T::Backend> {
 }
 
 impl ClusterNetChange {
-    /// What leads from one state to a later one; both are in order.
+    /// Computes the difference of two sorted states.
     pub fn between(before: &ClusterNetState, after: &ClusterNetState) -> Self {
         let ids: BTreeSet<&NetworkId> = before.remotes.keys().chain(after.remotes.keys()).collect();
         let remotes = ids.into_iter().filter_map(|id| {
@@ -260,7 +268,7 @@ impl ClusterNetState {
         self.ingress.iter_mut().for_each(|port| port.backends.sort_unstable());
     }
 
-    /// What is on other nodes, of one network.
+    /// Lists a network's endpoints on other nodes.
     pub fn remotes_on(&self, network: &NetworkId) -> &[RemoteEndpoint] {
         self.remotes.get(network).map(Vec::as_slice).unwrap_or_default()
     }

@@ -1,0 +1,161 @@
+//! Feature levels: a swarm uses a feature only once all its nodes have it.
+
+use crate::command::{Object, Write};
+use crate::store::Store;
+use skep_model::cluster::Cluster;
+use skep_model::container::MountKind;
+use skep_model::level::Level;
+use skep_model::node::Node;
+use skep_model::service::{Service, ServiceSpec};
+use skep_model::stored::Stored;
+use std::sync::Arc;
+
+/// Nodes that one message names.
+const NODES_NAMED_MAX: usize = 10;
+
+/// A setting of services that older versions cannot read, or would ignore.
+struct Feature {
+    name: &'static str,
+    since: Level,
+    is_used: fn(&ServiceSpec) -> bool,
+}
+
+const FEATURES: &[Feature] = &[Feature {
+    name: "an image mount",
+    since: Level(0, 2),
+    is_used: |spec| spec.task.container.mounts.iter().any(|mount| mount.kind == MountKind::Image),
+}];
+
+/// Returns the swarm's level: that of its oldest node, up or down.
+pub fn of_swarm(store: &Store) -> Level {
+    store.nodes().filter_map(|node| node.level()).min().unwrap_or(Level::OWN)
+}
+
+fn in_use(store: &Store) -> Level {
+    store.cluster().map_or(Level::FIRST, |cluster| cluster.level_in_use)
+}
+
+/// Stamps a service with the level that its spec needs. Returns the write that records a level's first use.
+///
+/// # Errors
+/// Some nodes lack that level.
+pub(crate) fn stamp(store: &Store, service: &mut Service) -> Result<Option<Write>, String> {
+    let newest = FEATURES.iter().filter(|feature| (feature.is_used)(&service.spec)).max_by_key(|feature| feature.since);
+    let Some(Feature { name, since, .. }) = newest else { return Ok(None) };
+    // It never sinks: the previous spec and old tasks keep the feature.
+    service.level = service.level.max(*since);
+    let Some(cluster) = store.cluster().filter(|cluster| cluster.level_in_use < *since) else { return Ok(None) };
+    if let Some(old) = nodes_below(store, *since) {
+        return Err(format!(
+            "service {}: {name} needs skep {since} on every node: upgrade or remove {old}",
+            service.spec.name
+        ));
+    }
+    Ok(Some(Write::put(Object::Cluster(Arc::new(Cluster { level_in_use: *since, ..Cluster::clone(cluster) })))))
+}
+
+fn nodes_below(store: &Store, level: Level) -> Option<String> {
+    let named = |node: &Arc<Node>| {
+        node.level().filter(|own| *own < level).map(|own| format!("{} ({own})", node.description.hostname))
+    };
+    let mut names: Vec<String> = store.nodes().filter_map(named).collect();
+    names.sort();
+    if names.len() > NODES_NAMED_MAX {
+        let more = names.split_off(NODES_NAMED_MAX).len();
+        names.push(format!("{more} more"));
+    }
+    (!names.is_empty()).then(|| names.join(", "))
+}
+
+/// Says why a node of this `level` does not fit into the swarm.
+pub fn misfit(store: &Store, level: Level, oldest_peer: Level) -> Option<String> {
+    let needed = in_use(store).max(Level::OLDEST_PEER);
+    if level < needed {
+        return Some(format!("skep {level} is too old for this swarm, which needs {needed}: upgrade the node"));
+    }
+    let old = (oldest_peer > Level::FIRST).then(|| nodes_below(store, oldest_peer))??;
+    Some(format!("skep {level} is too new for this swarm: first upgrade {old} to {oldest_peer}"))
+}
+
+/// Says the same of a node that has described itself.
+pub(crate) fn misfit_of(store: &Store, node: &Node) -> Option<String> {
+    misfit(store, node.level()?, node.description.oldest_peer)
+}
+
+/// Says why this version must neither plan nor change a service: it would misread the spec.
+pub(crate) fn too_new(service: &Service) -> Option<String> {
+    (service.level > Level::OWN || service.unknown_variant().is_some()).then(|| {
+        format!("service {}: it has settings of a newer skep than this manager's {}: upgrade the manager", service.spec.name, Level::OWN)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::{World, spec};
+    use crate::{edit, plan};
+    use skep_model::container::Mount;
+    use skep_model::node::{NodeDescription, NodeSpec, Role};
+    use skep_model::service::ServiceMode;
+
+    fn runs(world: &mut World, name: &str, version: &str) -> Arc<Node> {
+        let known = world.store.node(name).unwrap().description.clone();
+        let description = NodeDescription { engine_version: format!("28.2.2+skep-{version}"), ..known };
+        world.apply(edit::node_ready(&world.store, &name.into(), description, "", "").unwrap()).unwrap();
+        world.store.node(name).unwrap().clone()
+    }
+
+    fn modern() -> ServiceSpec {
+        let mut spec = spec("web", 2);
+        let mount = Mount { kind: MountKind::Image, source: "tools".into(), target: "/t".into(), ..Mount::default() };
+        spec.task.container.mounts.push(mount);
+        spec
+    }
+
+    #[test]
+    fn a_feature_waits_for_the_last_node_and_then_keeps_old_ones_out() {
+        let mut world = World::with_nodes(2);
+        runs(&mut world, "n1", "0.2.0");
+        assert_eq!(runs(&mut world, "n2", "0.1.0").status.message, "");
+        assert_eq!(of_swarm(&world.store), Level(0, 1));
+        let refusal = world.try_create(modern()).unwrap_err().message;
+        assert!(refusal.ends_with("an image mount needs skep 0.2 on every node: upgrade or remove n2 (0.1)"), "{refusal}");
+
+        runs(&mut world, "n2", "0.2.1");
+        let id = world.create(modern());
+        let back = runs(&mut world, "n2", "0.1.0");
+        assert!(back.status.message.starts_with("skep 0.1 is too old"));
+        let promoted = NodeSpec { role: Role::Manager, ..back.spec.clone() };
+        assert!(edit::update_node(&world.store, &back.id, back.meta.version, promoted).is_err());
+        world.settle();
+        assert_eq!(world.tasks(&id).iter().map(|task| task.node_id.as_str()).collect::<Vec<_>>(), ["n1", "n1"]);
+    }
+
+    #[test]
+    fn a_node_too_new_while_another_is_below_its_oldest_peer() {
+        let mut world = World::with_nodes(1);
+        runs(&mut world, "n1", "0.2.0");
+        assert_eq!(misfit(&world.store, Level(1, 0), Level(0, 2)), None);
+        let told = misfit(&world.store, Level(1, 0), Level(0, 5)).unwrap();
+        assert_eq!(told, "skep 1.0 is too new for this swarm: first upgrade n1 (0.2) to 0.5");
+    }
+
+    #[test]
+    fn a_service_of_a_newer_level_keeps_its_tasks_and_can_only_be_removed() {
+        let mut world = World::with_nodes(1);
+        let id = world.create(spec("web", 3));
+        world.work();
+        let mut newer = Service { level: Level(9, 0), ..Service::clone(world.store.service(id.as_str()).unwrap()) };
+        newer.spec.mode = ServiceMode::default();
+        world.apply(vec![Write::put(Object::Service(newer.into()))]).unwrap();
+        world.work();
+        assert_eq!(world.running(&id).len(), 3);
+
+        let stored = world.store.service(id.as_str()).unwrap();
+        assert!(plan::why(&world.store, stored, world.now).waiting[0].ends_with("upgrade the manager"));
+        assert!(edit::update_service(&world.store, &id, stored.meta.version, spec("web", 5), false, world.now).is_err());
+        world.remove(&id);
+        world.work();
+        assert_eq!(world.running(&id).len(), 0);
+    }
+}

@@ -1,0 +1,194 @@
+//! The kinds of stored objects. [`with_kinds`] is their one list: [`Object`], [`Kind`], the store's tables and
+//! the snapshot are made of it, and the Raft dump and the watch of changes go by those.
+
+use serde::de::{Error, MapAccess, Visitor};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use skep_model::cluster::Meta;
+use skep_model::stored::{Stored, Unknown};
+use std::sync::Arc;
+
+/// Calls a macro with each kind as `Variant(Type) name table`. A table's name is the plural with `s`: by that
+/// rule an older manager finds a new kind in a snapshot.
+macro_rules! with_kinds {
+    ($make:ident) => {
+        $make! {
+            Cluster(skep_model::cluster::Cluster) cluster clusters,
+            Node(skep_model::node::Node) node nodes,
+            Service(skep_model::service::Service) service services,
+            Task(skep_model::task::Task) task tasks,
+            Network(skep_model::service::ClusterNetwork) network networks,
+            Secret(skep_model::secret::Secret) secret secrets,
+            Config(skep_model::secret::Config) config configs,
+        }
+    };
+}
+pub(crate) use with_kinds;
+
+/// An object of a kind that a newer version added. It is stored, versioned and passed on.
+#[derive(Debug, Clone, PartialEq, Default, Stored)]
+pub struct UnknownObject {
+    #[stored(skip)]
+    pub kind: String,
+    pub id: String,
+    pub meta: Meta,
+    pub unknown: Unknown,
+}
+
+macro_rules! objects {
+    ($($kind:ident($type:ty) $name:ident $table:ident,)*) => {
+        /// A stored object of any kind.
+        #[derive(Debug, Clone, PartialEq)]
+        pub enum Object {
+            $($kind(Arc<$type>),)*
+            Unknown(Arc<UnknownObject>),
+        }
+
+        #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+        pub enum Kind {
+            $($kind,)*
+            Unknown,
+        }
+
+        impl Kind {
+            /// Returns the word for it in the log and in events.
+            pub fn name(self) -> &'static str {
+                match self {
+                    $(Self::$kind => stringify!($name),)*
+                    Self::Unknown => "unknown",
+                }
+            }
+
+            fn named(name: &str) -> Option<Self> {
+                [$(Self::$kind),*].into_iter().find(|kind| kind.name() == name)
+            }
+        }
+
+        impl Object {
+            pub fn key(&self) -> Key {
+                match self {
+                    $(Self::$kind(object) => Key::new(Kind::$kind, object.id.as_str()),)*
+                    Self::Unknown(object) => Key::unknown(&object.kind, &object.id),
+                }
+            }
+
+            pub fn meta(&self) -> &Meta {
+                match self {
+                    $(Self::$kind(object) => &object.meta,)*
+                    Self::Unknown(object) => &object.meta,
+                }
+            }
+
+            pub(crate) fn meta_mut(&mut self) -> &mut Meta {
+                match self {
+                    $(Self::$kind(object) => &mut Arc::make_mut(object).meta,)*
+                    Self::Unknown(object) => &mut Arc::make_mut(object).meta,
+                }
+            }
+
+            /// See [`Stored::unknown_variant`].
+            pub fn unknown_variant(&self) -> Option<&'static str> {
+                match self {
+                    $(Self::$kind(object) => object.unknown_variant(),)*
+                    Self::Unknown(_) => None,
+                }
+            }
+
+            /// See [`Stored::forget_unknown`].
+            pub fn forget_unknown(&mut self) {
+                match self {
+                    $(Self::$kind(object) => object.forget_unknown(),)*
+                    Self::Unknown(object) => object.forget_unknown(),
+                }
+            }
+
+            fn read<'de, A: MapAccess<'de>>(kind: String, map: &mut A) -> Result<Self, A::Error> {
+                Ok(match kind.as_str() {
+                    $(stringify!($name) => Self::$kind(map.next_value()?),)*
+                    _ => Self::Unknown(Arc::new(UnknownObject { kind, ..map.next_value()? })),
+                })
+            }
+        }
+
+        /// Writes `{kind: object}`.
+        impl Serialize for Object {
+            fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+                match self {
+                    $(Self::$kind(object) => serializer.collect_map([(stringify!($name), object)]),)*
+                    Self::Unknown(object) => serializer.collect_map([(&object.kind, object)]),
+                }
+            }
+        }
+    };
+}
+with_kinds!(objects);
+
+impl Object {
+    /// Returns the Raft index of its last change, 0 before it is stored.
+    pub fn version(&self) -> u64 {
+        self.meta().version
+    }
+}
+
+impl<'de> Deserialize<'de> for Object {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_map(ObjectVisitor)
+    }
+}
+
+struct ObjectVisitor;
+
+impl<'de> Visitor<'de> for ObjectVisitor {
+    type Value = Object;
+
+    fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("an object under the name of its kind")
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Object, A::Error> {
+        Object::read(map.next_key()?.ok_or_else(|| A::Error::invalid_length(0, &self))?, &mut map)
+    }
+}
+
+/// Names an object.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(from = "WrittenKey", into = "WrittenKey")]
+pub struct Key {
+    pub kind: Kind,
+    /// `kind/id` for an unknown kind.
+    pub id: String,
+}
+
+impl Key {
+    pub fn new(kind: Kind, id: &str) -> Self {
+        Self { kind, id: id.to_owned() }
+    }
+
+    pub(crate) fn unknown(kind: &str, id: &str) -> Self {
+        Self { kind: Kind::Unknown, id: format!("{kind}/{id}") }
+    }
+}
+
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+struct WrittenKey {
+    kind: String,
+    id: String,
+}
+
+impl From<WrittenKey> for Key {
+    fn from(WrittenKey { kind, id }: WrittenKey) -> Self {
+        match Kind::named(&kind) {
+            Some(kind) => Self { kind, id },
+            None => Self::unknown(&kind, &id),
+        }
+    }
+}
+
+impl From<Key> for WrittenKey {
+    fn from(Key { kind, id }: Key) -> Self {
+        match id.split_once('/').filter(|_| kind == Kind::Unknown) {
+            Some((kind, id)) => Self { kind: kind.into(), id: id.into() },
+            None => Self { kind: kind.name().into(), id },
+        }
+    }
+}

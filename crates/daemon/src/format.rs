@@ -1,0 +1,41 @@
+//! The data root's format stamp. CONTRIBUTING.md lists the formats.
+
+use anyhow::{Context, Result, bail};
+use skep_os::AtomicFile;
+use std::io::ErrorKind;
+use std::path::Path;
+
+const FILE: &str = "format";
+/// The format that this version writes.
+const FORMAT: u32 = 1;
+
+/// Refuses a data root of a later format. It only reads, so call it before anything writes.
+pub(crate) fn check(data_root: &Path) -> Result<()> {
+    match read(data_root)? {
+        Some(format) if format > FORMAT => bail!(
+            "data root {} has format {format}, and skep {} reads up to format {FORMAT}; nothing was changed: \
+             install the newer skep again, or give another --data-root",
+            data_root.display(),
+            env!("CARGO_PKG_VERSION")
+        ),
+        _ => Ok(()),
+    }
+}
+
+/// Stamps a data root that is new, is the first release's, or has a damaged stamp.
+pub(crate) fn stamp(data_root: &Path) -> Result<()> {
+    if read(data_root)?.is_none() {
+        AtomicFile::new(&data_root.join(FILE)).write(format!("{FORMAT}\n").as_bytes())?;
+    }
+    Ok(())
+}
+
+/// Reads the first word, in whichever encoding an editor has saved it.
+fn read(data_root: &Path) -> Result<Option<u32>> {
+    let path = data_root.join(FILE);
+    let bytes = match std::fs::read(&path) {
+        Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => return Ok(None),
+        other => other.with_context(|| path.display().to_string())?,
+    };
+    Ok(crate::config::decode(&bytes).ok().and_then(|text| text.split_whitespace().next()?.parse().ok()))
+}

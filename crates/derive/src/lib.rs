@@ -1,0 +1,103 @@
+//! `#[derive(Stored)]`, documented and tested in `skep_model::stored`.
+
+use proc_macro2::TokenStream;
+use quote::quote;
+use syn::{Data, DeriveInput, Error, Fields, Ident};
+
+/// Implements `Stored`; for a struct also `Serialize` and `Deserialize`.
+#[proc_macro_derive(Stored, attributes(stored))]
+pub fn stored(input: proc_macro::TokenStream) -> proc_macro::TokenStream {
+    let DeriveInput { ident, data, .. } = syn::parse_macro_input!(input);
+    let code = match data {
+        Data::Struct(data) => fields(&data.fields).map(|fields| for_struct(&ident, &fields)),
+        Data::Enum(_) => Ok(for_enum(&ident)),
+        Data::Union(_) => Err(Error::new(ident.span(), "a union cannot be stored")),
+    };
+    code.unwrap_or_else(Error::into_compile_error).into()
+}
+
+struct Field {
+    name: Ident,
+    sparse: bool,
+}
+
+/// Lists the fields that are written under their own name.
+fn fields(all: &Fields) -> syn::Result<Vec<Field>> {
+    let mut found = Vec::new();
+    for field in all {
+        let name = field.ident.clone().ok_or_else(|| Error::new_spanned(field, "stored fields have names"))?;
+        let option = field.attrs.iter().find(|attribute| attribute.path().is_ident("stored"));
+        match option.map(syn::Attribute::parse_args::<Ident>).transpose()? {
+            None if name == "unknown" => {}
+            None => found.push(Field { name, sparse: false }),
+            Some(option) if option == "sparse" => found.push(Field { name, sparse: true }),
+            Some(option) if option == "skip" => {}
+            Some(option) => return Err(Error::new(option.span(), "expected `sparse` or `skip`")),
+        }
+    }
+    Ok(found)
+}
+
+fn for_enum(name: &Ident) -> TokenStream {
+    quote! {
+        impl ::skep_model::stored::Stored for #name {
+            const HAS_VARIANTS: bool = true;
+        }
+    }
+}
+
+fn for_struct(name: &Ident, fields: &[Field]) -> TokenStream {
+    let idents: Vec<&Ident> = fields.iter().map(|field| &field.name).collect();
+    let names: Vec<String> = idents.iter().map(ToString::to_string).collect();
+    let indices: Vec<usize> = (0..fields.len()).collect();
+    let written = fields.iter().zip(&names).map(|(Field { name: ident, sparse }, name)| {
+        if *sparse { quote!(self.unknown.is_worth_writing(#name, &self.#ident)) } else { quote!(true) }
+    });
+    quote! {
+        const _: () = {
+            use ::skep_model::stored::{Stored, Unknown, derived};
+
+            impl Stored for #name {
+                fn unknown_variant(&self) -> Option<&'static str> {
+                    self.unknown.variant() #(.or(self.#idents.unknown_variant()))*
+                }
+
+                fn forget_unknown(&mut self) {
+                    self.unknown = Unknown::NONE;
+                    #(self.#idents.forget_unknown();)*
+                }
+            }
+
+            impl ::serde::Serialize for #name {
+                fn serialize<S: ::serde::Serializer>(&self, serializer: S) -> ::std::result::Result<S::Ok, S::Error> {
+                    let written = [#(#written),*];
+                    let mut writer = derived::Writer::new(serializer, &written, &self.unknown)?;
+                    #(if written[#indices] { writer.field(#names, &self.#idents)?; })*
+                    writer.end()
+                }
+            }
+
+            impl derived::Fields for #name {
+                const NAMES: &'static [&'static str] = &[#(#names),*];
+
+                fn read<'de, A: ::serde::de::MapAccess<'de>>(
+                    &mut self,
+                    reader: &mut derived::Reader<A>,
+                ) -> ::std::result::Result<(), A::Error> {
+                    loop {
+                        match reader.next_known(&mut self.unknown)? {
+                            #(Some(#indices) => reader.value(&mut self.#idents, &mut self.unknown),)*
+                            _ => return Ok(()),
+                        }?;
+                    }
+                }
+            }
+
+            impl<'de> ::serde::Deserialize<'de> for #name {
+                fn deserialize<D: ::serde::Deserializer<'de>>(from: D) -> ::std::result::Result<Self, D::Error> {
+                    derived::deserialize(stringify!(#name), from)
+                }
+            }
+        };
+    }
+}

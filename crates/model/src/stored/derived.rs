@@ -1,0 +1,153 @@
+//! The code that `#[derive(Stored)]` calls. It is compiled once for each type of field, not once for each field.
+
+use super::{Raw, Stored, Unknown};
+use serde::de::{DeserializeOwned, DeserializeSeed, MapAccess, Visitor};
+use serde::ser::SerializeMap;
+use serde::{Deserializer, Serialize, Serializer};
+use std::fmt;
+use std::marker::PhantomData;
+
+/// A struct being written.
+pub struct Writer<'a, M> {
+    map: M,
+    unknown: &'a Unknown,
+}
+
+impl<'a, M: SerializeMap> Writer<'a, M> {
+    /// Begins a map with the fields that are `written`, and the unknown ones.
+    pub fn new<S>(serializer: S, written: &[bool], unknown: &'a Unknown) -> Result<Self, S::Error>
+    where
+        S: Serializer<SerializeMap = M>,
+    {
+        let length = written.iter().filter(|written| **written).count() + unknown.fields().len();
+        Ok(Self { map: serializer.serialize_map(Some(length))?, unknown })
+    }
+
+    #[inline(never)]
+    pub fn field<T: Stored + Serialize + Default + PartialEq>(
+        &mut self,
+        name: &str,
+        value: &T,
+    ) -> Result<(), M::Error> {
+        match self.unknown.behind(name, value) {
+            Some(variant) => self.map.serialize_entry(name, variant),
+            None => self.map.serialize_entry(name, value),
+        }
+    }
+
+    pub fn end(mut self) -> Result<M::Ok, M::Error> {
+        for (name, value) in self.unknown.fields() {
+            self.map.serialize_entry(name.as_str(), value)?;
+        }
+        self.map.end()
+    }
+}
+
+/// A struct that is filled in field by field.
+pub trait Fields: Default {
+    const NAMES: &'static [&'static str];
+
+    fn read<'de, A: MapAccess<'de>>(&mut self, reader: &mut Reader<A>) -> Result<(), A::Error>;
+}
+
+/// Reads a struct over its default.
+pub fn deserialize<'de, T: Fields, D: Deserializer<'de>>(name: &'static str, from: D) -> Result<T, D::Error> {
+    let visitor = StructVisitor { name, keeps_variants: !from.is_human_readable(), value: PhantomData };
+    from.deserialize_struct(name, T::NAMES, visitor)
+}
+
+struct StructVisitor<T> {
+    name: &'static str,
+    keeps_variants: bool,
+    value: PhantomData<T>,
+}
+
+impl<'de, T: Fields> Visitor<'de> for StructVisitor<T> {
+    type Value = T;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "struct {}", self.name)
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, map: A) -> Result<T, A::Error> {
+        let mut value = T::default();
+        value.read(&mut Reader {
+            map,
+            lookup: Lookup { names: T::NAMES, at: 0 },
+            keeps_variants: self.keeps_variants,
+        })?;
+        Ok(value)
+    }
+}
+
+/// A struct being read.
+pub struct Reader<A> {
+    map: A,
+    lookup: Lookup,
+    keeps_variants: bool,
+}
+
+impl<'de, A: MapAccess<'de>> Reader<A> {
+    /// Returns the index of the next known field, and keeps the unknown ones before it.
+    #[inline(never)]
+    pub fn next_known(&mut self, unknown: &mut Unknown) -> Result<Option<usize>, A::Error> {
+        loop {
+            match self.map.next_key_seed(self.lookup)? {
+                None => return Ok(None),
+                Some(Err(name)) => unknown.keep_field(name, self.map.next_value()?),
+                Some(Ok(index)) => {
+                    self.lookup.at = index;
+                    return Ok(Some(index));
+                }
+            }
+        }
+    }
+
+    /// Reads the value of that field.
+    #[inline(never)]
+    pub fn value<T>(&mut self, field: &mut T, unknown: &mut Unknown) -> Result<(), A::Error>
+    where
+        T: Stored + DeserializeOwned + Default,
+    {
+        *field = if T::HAS_VARIANTS && self.keeps_variants {
+            let raw: Raw = self.map.next_value()?;
+            raw.parse().unwrap_or_else(|| {
+                unknown.keep_variant(self.lookup.names[self.lookup.at], raw);
+                T::default()
+            })
+        } else {
+            self.map.next_value()?
+        };
+        Ok(())
+    }
+}
+
+/// Finds a name's index, trying the one after the last first, as fields come in order.
+#[derive(Clone, Copy)]
+struct Lookup {
+    names: &'static [&'static str],
+    at: usize,
+}
+
+impl<'de> DeserializeSeed<'de> for Lookup {
+    type Value = Result<usize, String>;
+
+    fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<Self::Value, D::Error> {
+        deserializer.deserialize_identifier(self)
+    }
+}
+
+impl Visitor<'_> for Lookup {
+    type Value = Result<usize, String>;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a field's name")
+    }
+
+    fn visit_str<E>(self, name: &str) -> Result<Self::Value, E> {
+        if self.names.get(self.at + 1) == Some(&name) {
+            return Ok(Ok(self.at + 1));
+        }
+        Ok(self.names.iter().position(|known| *known == name).ok_or_else(|| name.to_owned()))
+    }
+}

@@ -1,0 +1,48 @@
+//! The part of a struct that a newer version added.
+
+use super::{Raw, Stored};
+use std::collections::BTreeMap;
+
+/// Fields and variants that this version lacks. One word while there are none.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Default)]
+pub struct Unknown(Option<Box<Kept>>);
+
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Default)]
+struct Kept {
+    fields: BTreeMap<String, Raw>,
+    /// Values of known fields.
+    variants: BTreeMap<&'static str, Raw>,
+}
+
+impl Unknown {
+    /// The value of a struct that this version makes.
+    pub const NONE: Self = Self(None);
+
+    /// Names a field that has an unknown variant.
+    pub fn variant(&self) -> Option<&'static str> {
+        self.0.as_ref()?.variants.keys().next().copied()
+    }
+
+    /// Decides whether a sparse field is written.
+    pub fn is_worth_writing<T: Stored + Default + PartialEq>(&self, name: &str, value: &T) -> bool {
+        *value != T::default() || self.behind(name, value).is_some()
+    }
+
+    /// Returns the unknown variant that `value` stands in for, unless the field was set since.
+    pub(super) fn behind<T: Stored + Default + PartialEq>(&self, name: &str, value: &T) -> Option<&Raw> {
+        if T::HAS_VARIANTS { self.0.as_ref()?.variants.get(name).filter(|_| *value == T::default()) } else { None }
+    }
+
+    pub(super) fn fields(&self) -> &BTreeMap<String, Raw> {
+        const EMPTY: &BTreeMap<String, Raw> = &BTreeMap::new();
+        self.0.as_ref().map_or(EMPTY, |kept| &kept.fields)
+    }
+
+    pub(super) fn keep_field(&mut self, name: String, value: Raw) {
+        self.0.get_or_insert_default().fields.insert(name, value);
+    }
+
+    pub(super) fn keep_variant(&mut self, name: &'static str, value: Raw) {
+        self.0.get_or_insert_default().variants.insert(name, value);
+    }
+}
