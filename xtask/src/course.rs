@@ -32,7 +32,7 @@ const LEFT_OUT: [&str; 17] = [
 const DOCUMENTS: [&str; 5] =
     ["usr/share/doc", "usr/share/man", "usr/share/locale", "usr/share/javascript", "usr/share/lintian"];
 
-/// What the course installs with pip, from the Python Package Index.
+/// Packages that the course installs with pip.
 const PYTHON_PACKAGES: [&str; 2] = ["flask==3.1.3", "redis==8.2.1"];
 /// Builds have no way to the index, so the image brings what pip is to find there.
 const PIP_CONF: &str = "[global]\n\

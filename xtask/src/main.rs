@@ -14,6 +14,7 @@ mod lint;
 mod nightly;
 mod programs;
 mod release;
+mod released;
 mod sdk;
 mod setup;
 mod sh;
@@ -95,7 +96,7 @@ enum Command {
     Nightly,
     /// Run real managers on a simulated network: `--seeds N`, `--seed N --show`, `--twice`, `--planted`
     Turmoil {
-        /// What the program is told
+        /// Arguments of the program
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         words: Vec<String>,
     },

@@ -17,10 +17,10 @@ const CONTAINERS_AT_ONCE: u32 = 200;
 /// Quiet points, each after six events: more than ten minutes of storm.
 const STORM_ROUNDS: u32 = 100;
 const FUZZ_SECONDS: u32 = 120;
-/// Of each kind, more than 10,000 of all.
+/// Tries of each kind; more than 10,000 in all.
 const ATTACKS: u32 = 2_000;
 
-/// What runs, in this order.
+/// A named part of the run.
 type Part = (String, Box<dyn Fn() -> Result<()>>);
 
 pub(crate) fn run() -> Result<()> {

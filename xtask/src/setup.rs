@@ -1,14 +1,14 @@
-//! What a fresh Debian machine lacks. Only packages of the distribution are used, and
-//! none that starts a daemon.
+//! Installs packages that a fresh Debian lacks. Only packages of the distribution are used, and none that starts a
+//! daemon.
 
 use crate::sh::{cmd, output, run, say};
 use anyhow::{Context, Result, bail};
 use std::path::{Path, PathBuf};
 
-/// What building needs: package, and the file that shows it is there.
+/// Packages for building, each with the file that shows it is there.
 const BUILD: [(&str, &str); 3] =
     [("gcc", "/usr/bin/gcc"), ("pkg-config", "/usr/bin/pkg-config"), ("libseccomp-dev", "/usr/include/seccomp.h")];
-/// What testing needs besides.
+/// Further packages for testing.
 const TESTS: [(&str, &str); 22] = [
     ("busybox-static", "/bin/busybox"),
     ("curl", "/usr/bin/curl"),

@@ -4,7 +4,7 @@
 use crate::fixtures::{self, Fixtures};
 use crate::sh::{cmd, output, say, target};
 use crate::times::Times;
-use crate::{programs, release, setup, vm};
+use crate::{programs, release, released, setup, vm};
 use anyhow::{Context, Result, bail};
 use std::time::Duration;
 
@@ -20,6 +20,9 @@ const STOCK_KERNEL_MEMORY_MIB: u32 = 6144;
 const STOCK_KERNEL_TIMEOUT: Duration = Duration::from_secs(3600);
 /// The package whose tests want a daemon.
 const SCENARIOS: &str = "skep-conformance";
+/// Scenarios that need the first release built.
+const UPGRADE_SCENARIOS: [&str; 2] =
+    ["docker_20_10::first_release_upgraded_leader_first", "docker_20_10::first_release_upgraded_leader_last"];
 /// Containers on cgroup v2 and a service balanced by IPVS.
 const STOCK_KERNEL_SHORT_SCRIPT: &str = "exec \"$@\"";
 /// The same, encryption, then IPVS: netd's own tests on one host and on several, the take-over from Docker,
@@ -101,7 +104,10 @@ pub(crate) fn clients(filter: Option<&str>, all: bool) -> Result<()> {
 
 /// Clusters of several machines.
 pub(crate) fn clusters(filter: Option<&str>, all: bool) -> Result<()> {
-    conformance("cluster", "clusters of machines", (filter, all), Build::Debug, &[])
+    let upgrades = filter.map_or(all, |filter| UPGRADE_SCENARIOS.iter().any(|name| name.contains(filter)));
+    let released = upgrades.then(released::program).transpose()?;
+    let more = released.map(|program| ("SKEP_TEST_RELEASED", program.display().to_string()));
+    conformance("cluster", "clusters of machines", (filter, all), Build::Debug, more.as_slice())
 }
 
 /// One scenario of `test`, clients or clusters, its fault repeated so often. One failure in so many
@@ -152,7 +158,7 @@ fn with_skep(build: Build) -> Result<Fixtures> {
     Ok(fixtures)
 }
 
-/// What differs on Debian's own kernel, in a virtual machine.
+/// Runs the tests for Debian's own kernel, in a virtual machine.
 pub(crate) fn on_stock_kernel(filter: Option<&str>, all: bool) -> Result<()> {
     if let Err(error) = vm::prepare() {
         say(&format!("SKIPPED: tests on Debian's stock kernel, for want of a virtual machine: {error:#}"));

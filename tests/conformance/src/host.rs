@@ -14,7 +14,7 @@ use std::time::Instant;
 use tempfile::TempDir;
 
 static NEXT: AtomicU32 = AtomicU32::new(1);
-/// What killed runs left is removed before the first machine is made.
+/// Guards the sweep of killed runs' leftovers, before the first machine is made.
 static ABANDONED: Once = Once::new();
 
 /// Address of the host on its uplink.
@@ -40,7 +40,7 @@ pub struct Host {
     cli: Cli,
 }
 
-/// What is asked of a host is mostly asked of its daemon with a client.
+/// Lends the host its client's verbs.
 impl Deref for Host {
     type Target = Cli;
 

@@ -1,4 +1,4 @@
-//! What must not remain, read from the kernel.
+//! Leftovers of containers, read from the kernel.
 
 use crate::Host;
 use anyhow::{Result, ensure};

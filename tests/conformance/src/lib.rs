@@ -9,6 +9,7 @@ pub mod docker;
 pub mod host;
 pub mod leftovers;
 mod machine;
+pub mod manual;
 mod second_try;
 pub mod terminal;
 pub mod trials;

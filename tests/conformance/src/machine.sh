@@ -15,7 +15,7 @@ mount -t proc proc proc
 mount -t sysfs -o ro sysfs sys
 # Containers' files lie on an overlay of their own, which cannot be put on another one.
 mkdir -p var/lib/skep
-for folder in dev run var/lib/skep; do mount -t tmpfs -o mode=755 tmpfs "$folder"; done
+for folder in dev run srv var/lib/skep; do mount -t tmpfs -o mode=755 tmpfs "$folder"; done
 cp -a /dev/null /dev/zero /dev/full /dev/random /dev/urandom /dev/tty dev
 if [ -e /sys/fs/cgroup/cgroup.procs ]; then
     mount --bind /sys/fs/cgroup sys/fs/cgroup

@@ -8,7 +8,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-/// What machines keep their files on.
+/// The storage of the machines' files.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Disk {
     /// A folder of the machine that runs the lab. Cheap; cannot lose what was not synced.

@@ -35,7 +35,7 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(100);
 #[derive(Debug, Clone, Copy)]
 pub struct Distance {
     pub round_trip: Duration,
-    /// Of a thousand frames, in each direction.
+    /// Frames lost, in each direction.
     pub lost_per_thousand: u32,
 }
 

@@ -19,7 +19,7 @@ const NODES_MAX: usize = 200;
 
 static NEXT: AtomicU32 = AtomicU32::new(1);
 
-/// What a lab is made of.
+/// The machines and settings of a lab.
 #[derive(Debug, Clone)]
 pub struct Options {
     /// Beginning of every name taken on this machine; short, since link names are.
@@ -27,7 +27,7 @@ pub struct Options {
     /// Host names of the machines.
     pub hosts: Vec<String>,
     pub disk: Disk,
-    /// What verbs run with.
+    /// The client that runs verbs.
     pub client: Client,
     /// The program `skep`.
     pub program: PathBuf,

@@ -7,7 +7,7 @@
 //! ([`Lab::cut`], [`Lab::part`]), kill -9 of a daemon, a frozen machine, a power cut that
 //! drops what was not synced ([`Node::power_off`]).
 //!
-//! What is said about the lab is said by the kernel and by clients nobody here wrote.
+//! Tests learn the lab's state from the kernel and from stock clients.
 
 mod cgroups;
 pub mod cli;

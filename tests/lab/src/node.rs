@@ -24,7 +24,7 @@ const LOG_LINES: usize = 40;
 const JOIN_GROUP: &str = "for d in /sys/fs/cgroup /sys/fs/cgroup/*; do if [ -e $d/cgroup.procs ]; then \
      if [ -e $d/system ]; then d=$d/system; fi; echo 0 > $d/cgroup.procs; fi; done; exec \"$@\"";
 
-/// What all machines of a lab have in common.
+/// Settings common to all machines of a lab.
 #[derive(Debug, Clone)]
 pub(crate) struct Site {
     /// Name of the lab, the beginning of every name it takes on this machine.
@@ -58,7 +58,7 @@ struct State {
     program: PathBuf,
 }
 
-/// What is asked of a machine is mostly asked of its daemon with a client.
+/// Lends the machine its client's verbs.
 impl Deref for Node {
     type Target = Cli;
 
@@ -164,7 +164,7 @@ impl Node {
         Ok(())
     }
 
-    /// What process 1 does before it sleeps for good.
+    /// Returns the script that process 1 runs before it sleeps for good.
     fn start_script(&self) -> String {
         let (disk, run) = (self.disk.folder().display(), self.run.display());
         let mut lines = vec![

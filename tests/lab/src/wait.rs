@@ -18,7 +18,7 @@ const REST_MAX: Duration = Duration::from_secs(2);
 /// Calls `fact` until it holds.
 ///
 /// # Errors
-/// What `fact` said last, after [`DEADLINE`].
+/// The last error of `fact`, after [`DEADLINE`].
 pub fn until<T>(what: &str, fact: impl FnMut() -> Result<T>) -> Result<T> {
     within(DEADLINE, what, fact)
 }
@@ -33,13 +33,12 @@ pub fn patience() -> u32 {
     *PATIENCE
 }
 
-/// What this machine's processors could not do, as its own host had them do something else: the
-/// average since its start. Deadlines are about a machine that runs.
+/// Reads the steal time since boot, per processor. Deadlines count only time in which the machine runs.
 fn stolen() -> Duration {
     std::fs::read_to_string("/proc/stat").ok().and_then(|text| stolen_of(&text)).unwrap_or_default()
 }
 
-/// Of `/proc/stat`: the eighth number of all processors together, in hundredths of a second (proc(5)).
+/// Parses `/proc/stat`: the eighth number of all processors together, in hundredths of a second (proc(5)).
 fn stolen_of(text: &str) -> Option<Duration> {
     let processors = text.lines().skip(1).take_while(|line| line.starts_with("cpu")).count();
     let hundredths: u64 = text.lines().next()?.split_whitespace().nth(8)?.parse().ok()?;
@@ -49,7 +48,7 @@ fn stolen_of(text: &str) -> Option<Duration> {
 /// The same with another deadline, which a fact that holds at last must have met too.
 ///
 /// # Errors
-/// What `fact` said last, after `deadline`.
+/// The last error of `fact`, after `deadline`.
 pub fn within<T>(deadline: Duration, what: &str, mut fact: impl FnMut() -> Result<T>) -> Result<T> {
     let (begin, deadline, before) = (Instant::now(), deadline * patience(), stolen());
     loop {

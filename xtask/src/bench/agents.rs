@@ -37,7 +37,7 @@ const TASKS_POLL: Duration = Duration::from_millis(500);
 /// The kernel's unit for processor time.
 const TICKS_PER_SECOND: f64 = 100.0;
 
-/// What the example `many_agents` says when so many agents have a session.
+/// The report of the example `many_agents` once the agents have their sessions.
 #[derive(Deserialize)]
 struct Ready {
     agents: u64,

@@ -1,4 +1,4 @@
-//! What a node's network daemon makes of one changed endpoint among thousands.
+//! netd's cost of one changed endpoint among thousands.
 
 use super::table::{exponent, number, plain};
 use crate::sh::{cmd, output, run, say, target};
@@ -6,7 +6,7 @@ use anyhow::{Context, Result};
 use serde::Deserialize;
 use std::path::Path;
 
-/// What the example `endpoint_table` says of one size.
+/// The report of the example `endpoint_table` for one size.
 #[derive(Deserialize)]
 struct Told {
     services: f64,

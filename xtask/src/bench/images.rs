@@ -1,4 +1,4 @@
-//! What people wait for besides `run`: builds, images, and many containers at once.
+//! Benchmarks of builds, images, and many containers at once.
 
 use super::api::Api;
 use super::scenario::{Bed, Scenario};

@@ -23,7 +23,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use table::{Column, Line};
 
-/// What is measured together and stands in one table.
+/// Benchmarks that are measured together and share a table.
 #[derive(Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub(crate) enum Group {
     /// Containers and services on one node
@@ -96,7 +96,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     Ok(())
 }
 
-/// What all groups need.
+/// Settings common to all groups.
 struct Run<'a> {
     options: &'a Options,
     cli: PathBuf,

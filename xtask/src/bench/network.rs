@@ -198,7 +198,7 @@ fn iperf([server, client]: [&Node; 2], [to, from]: [&[&str]; 2], address: &str) 
     })
 }
 
-/// What an administrator would write to lead a port to the task: nothing but the translation.
+/// Forwards a port to the task as an administrator would: by DNAT alone.
 fn forward_by_hand(lab: &Lab, tasks: &Tasks) -> Result<()> {
     let node = lab.node(2);
     let legs = node.inside_ok(&["nsenter", "-t", &tasks.serving, "-n", "ip", "-4", "-o", "address"])?;

@@ -5,7 +5,7 @@ use crate::sh::{cmd, output, run, say, target};
 use anyhow::{Context, Result};
 use serde::Deserialize;
 
-/// What the example `plan_speed` says of one size.
+/// The report of the example `plan_speed` for one size.
 #[derive(Deserialize)]
 struct Planned {
     tasks: f64,

@@ -1,4 +1,4 @@
-//! What is measured, and the bed it is measured in.
+//! The measured operations and their test bed.
 
 use super::engine::Engine;
 use super::table::{Line, Measured};

@@ -1,4 +1,4 @@
-//! What is measured, and how it is written down.
+//! Results as tables.
 
 use anyhow::{Result, ensure};
 use std::fmt::Write as _;
@@ -42,7 +42,7 @@ pub(crate) fn exponent(before: (f64, f64), after: (f64, f64)) -> String {
     if exponent.is_finite() { format!("{exponent:.2}") } else { "-".into() }
 }
 
-/// What one line of a comparison is called, and its floor and aim as a ratio to Docker.
+/// Name of one line of a comparison, with its floor and aim as a ratio to Docker.
 #[derive(Clone, Copy)]
 pub(crate) struct Line {
     pub(crate) name: &'static str,
@@ -51,7 +51,7 @@ pub(crate) struct Line {
     pub(crate) aim: &'static str,
 }
 
-/// What one engine measured, by the names of lines.
+/// One engine's results, by the names of lines.
 pub(crate) struct Column {
     pub(crate) label: &'static str,
     pub(crate) values: Vec<(&'static str, Measured)>,

@@ -1,5 +1,5 @@
-//! What a machine boots from: Debian's kernel for clouds, unpacked and not installed,
-//! and a first file system that finds this machine's files.
+//! The boot files: Debian's kernel for clouds, unpacked and not installed, and a first file system that finds this
+//! machine's files.
 
 use crate::sh::{cmd, output, run, say, target};
 use anyhow::{Context, Result};

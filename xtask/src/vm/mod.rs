@@ -34,7 +34,7 @@ pub(crate) const SCRATCH: &str = "/mnt";
 /// Lines of the console that an error shows.
 const CONSOLE_LINES: usize = 30;
 
-/// What is asked of a machine.
+/// A command and the machine to run it on.
 pub(crate) struct Job<'a> {
     /// Program and arguments, as they would be run here from the workspace's root.
     pub(crate) command: &'a [String],

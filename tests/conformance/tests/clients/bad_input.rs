@@ -1,5 +1,4 @@
-//! What users and hostile files get wrong: the reference's text, nothing half-made,
-//! and a daemon that still answers.
+//! Mistakes of users and hostile files: the reference's text, nothing half-made, and a daemon that still answers.
 
 use crate::Scenario;
 use anyhow::{Result, ensure};

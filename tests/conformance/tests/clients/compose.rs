@@ -77,7 +77,7 @@ impl<'h> Project<'h> {
         success(&self.skep_command(args).output()?).with_context(|| format!("skep compose {}", args.join(" ")))
     }
 
-    /// What it said when it failed.
+    /// Returns the error text of a command that must fail.
     fn refused(&self, args: &[&str]) -> Result<String> {
         let output = self.skep_command(args).output()?;
         ensure!(!output.status.success(), "skep compose {} succeeded", args.join(" "));

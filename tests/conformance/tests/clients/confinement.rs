@@ -1,5 +1,5 @@
-//! What an ordinary container is denied: the system calls, socket families and files that Docker's
-//! default profile denies, and nothing else.
+//! Confinement of an ordinary container: it is denied the system calls, socket families and files that Docker's default
+//! profile denies, and nothing else.
 
 use crate::Scenario;
 use anyhow::{Result, ensure};

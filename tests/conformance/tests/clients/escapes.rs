@@ -1,4 +1,4 @@
-//! What a hostile image or container tries: none of it reaches a file of the machine.
+//! Escapes that a hostile image or container tries: none reaches a file of the machine.
 
 use crate::Scenario;
 use anyhow::{Context, Result, ensure};
@@ -14,7 +14,7 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
     ("devices_in_layers_are_out_of_reach", devices_in_layers_are_out_of_reach),
 ];
 
-/// What is in the machine's file, and must never be seen.
+/// Content of the machine's file, which must never be seen.
 const MARKER: &str = "a-file-of-the-machine";
 /// Descriptors to be tried as working directories.
 const DESCRIPTORS: std::ops::Range<u32> = 3..24;

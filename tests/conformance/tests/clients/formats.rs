@@ -8,12 +8,9 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-pub(crate) const SCENARIOS: &[Scenario] = &[("format_1_opens_whole", format_1)];
+pub(crate) const SCENARIOS: &[Scenario] = &[("format_1_opens_whole", format_1), ("a_later_format_is_left_alone", later_format)];
 
-/// Where the fixtures' data root was.
-const ORIGIN: &str = "/var/lib/skep/data";
-
-/// Puts a fixture in the place of the data root.
+/// Puts a fixture in the place of the data root, which is not the path that it was made at.
 fn open(host: &mut Host, fixture: &str) -> Result<()> {
     host.stop_daemon()?;
     let data = host.scratch().join("lib");
@@ -23,12 +20,6 @@ fn open(host: &mut Host, fixture: &str) -> Result<()> {
     let options = ["--strip-components=1", "--numeric-owner", "-xzf"];
     let unpacked = Command::new("tar").args(options).arg(&file).arg("-C").arg(&data).status()?;
     ensure!(unpacked.success(), "cannot unpack {}", file.display());
-    for folder in ["containers", "volumes"] {
-        for entry in fs::read_dir(data.join(folder))? {
-            let record = entry?.path().join(if folder == "volumes" { "volume.json" } else { "container.json" });
-            fs::write(&record, fs::read_to_string(&record)?.replace(ORIGIN, &data.to_string_lossy()))?;
-        }
-    }
     host.start_daemon()
 }
 
@@ -68,5 +59,22 @@ fn format_1(host: &mut Host) -> Result<()> {
     }
     let logged = host.ok(&["logs", "ended"])?;
     ensure!(!logged.is_empty(), "its log is lost");
+    for args in [["inspect", "ended"], ["inspect", "restarts"], ["inspect", "data1"]] {
+        let shown = host.ok(&args)?;
+        ensure!(!shown.contains("/var/lib/skep/data"), "{shown}");
+    }
+    Ok(())
+}
+
+fn later_format(host: &mut Host) -> Result<()> {
+    ensure!(fs::read_to_string(host.scratch().join("lib/format"))? == "1\n");
+    let (data, run) = (host.scratch().join("later"), host.scratch().join("later-run"));
+    fs::create_dir(&data)?;
+    fs::write(data.join("format"), "2\nand more\n")?;
+    let skep = skep_conformance::client::environment("SKEP_TEST_SKEP");
+    let mut daemon = host.inside(&["timeout", "60", &skep.to_string_lossy(), "daemon", "--data-root"]);
+    let refusal = skep_conformance::client::failure(&daemon.arg(&data).arg("--exec-root").arg(&run).output()?)?;
+    ensure!(refusal.contains("has format 2") && refusal.contains("install the newer skep"), "{refusal}");
+    ensure!(fs::read_dir(&data)?.count() == 1 && !run.exists(), "something was written");
     Ok(())
 }

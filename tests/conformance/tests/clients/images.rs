@@ -10,6 +10,7 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
     ("import_build_history", import_build_history),
     ("build_in_stages_with_cache", build_in_stages_with_cache),
     ("save_and_load", save_and_load),
+    ("private_root_folder", private_root_folder),
     ("push_and_pull", push_and_pull),
 ];
 
@@ -96,6 +97,17 @@ pub(crate) fn start_registry(host: &Host, port: u16, more: &str) -> Result<Endin
     let url = format!("http://127.0.0.1:{port}/v2/");
     wait::until("the registry", || host.inside_ok(&["curl", "--silent", &url]))?;
     Ok(registry)
+}
+
+/// Packs an image in a folder of `mktemp -d`, whose mode 0700 must not become that of `/`.
+fn private_root_folder(host: &mut Host) -> Result<()> {
+    let script = r#"cd "$1"; mkdir tree; tar -xf "$2" -C tree; chmod 700 tree; tar -cf private.tar -C tree ."#;
+    let busybox = skep_conformance::client::environment("SKEP_TEST_BUSYBOX_TAR");
+    host.inside_ok(&["sh", "-ec", script, "sh", &host.scratch().to_string_lossy(), &busybox.to_string_lossy()])?;
+    host.ok(&["import", &host.scratch().join("private.tar").to_string_lossy(), "private"])?;
+    let listed = host.ok(&["run", "--rm", "--user", "1000", "private", "ls", "/"])?;
+    ensure!(listed.contains("bin"), "{listed}");
+    Ok(())
 }
 
 fn push_and_pull(host: &mut Host) -> Result<()> {

@@ -40,7 +40,7 @@ impl Dice {
     }
 }
 
-/// What a client knows of a container: it is there, it is gone, or nobody answered.
+/// A client's knowledge of a container: it is there, it is gone, or nobody answered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Known {
     Present,

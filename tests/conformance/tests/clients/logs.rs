@@ -16,7 +16,7 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
 ];
 
 const CERTIFICATES: &str = include_str!("remote/certificates.sh");
-/// What each container says.
+/// The script of each container.
 const WORDS: &str = "echo one; echo two >&2; echo three";
 
 /// A service whose output goes to a file.

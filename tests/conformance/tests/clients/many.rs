@@ -15,7 +15,7 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
     ("clients_that_stop_reading_hold_up_nobody", clients_that_stop_reading),
 ];
 
-/// Of each kind; more than a daemon has threads for its files.
+/// Clients of each kind; more than a daemon has threads for file work.
 const STOPPED_CLIENTS: usize = 80;
 
 /// Containers at once in a normal run; `SKEP_TEST_ROUNDS` asks for more.
@@ -29,7 +29,7 @@ const CLIENTS: usize = 4;
 const PATIENCE: Duration = Duration::from_secs(60);
 /// Connections that are kept for the next caller.
 const DESCRIPTORS_MORE_MAX: usize = 16;
-/// What allocators keep. Thousands of cycles may not need more than hundreds.
+/// Growth allowed for memory that allocators keep. Thousands of cycles may not need more than hundreds.
 const MEMORY_MORE_KIB_MAX: u64 = 8 * 1024;
 
 fn many_containers_leave_nothing(host: &mut Host) -> Result<()> {
@@ -78,7 +78,7 @@ fn clients_that_stop_reading(host: &mut Host) -> Result<()> {
     host.ok(&["rm", "--force", "talks"]).map(drop)
 }
 
-/// What the daemon and its network daemon hold.
+/// Resources that the daemon and netd hold.
 #[derive(Debug)]
 struct Held {
     descriptors: usize,

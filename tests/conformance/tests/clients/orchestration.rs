@@ -15,7 +15,7 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
     ("what_happens_in_the_swarm_is_told", what_happens_in_the_swarm_is_told),
 ];
 
-/// What only our own command line has.
+/// Scenarios for skep's own command line.
 pub(crate) const OWN: &[Scenario] = &[("why_rebalance_and_renew", why_rebalance_and_renew)];
 
 fn start(host: &Host) -> Result<()> {

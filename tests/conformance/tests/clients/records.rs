@@ -1,5 +1,4 @@
-//! What becomes of containers, images and volumes when a file of the data root is damaged, and who
-//! may look into the data root.
+//! Damaged files in the data root, and its permissions.
 
 use crate::{Scenario, say};
 use anyhow::{Context, Result, ensure};
@@ -15,7 +14,7 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
     ("damaged_lists_cost_only_what_they_said", damaged_lists_cost_only_what_they_said),
 ];
 
-/// What does not depend on the client.
+/// Scenarios that do not depend on the client.
 pub(crate) const ONCE: &[Scenario] = &[
     ("other_users_read_nothing", other_users_read_nothing),
     ("a_damaged_file_of_the_swarm_costs_nothing_else", damaged_swarm_files),
@@ -103,7 +102,7 @@ fn damaged_lists_cost_only_what_they_said(host: &mut Host) -> Result<()> {
 
 type Damage = fn(&Path) -> Result<()>;
 
-/// What becomes of each file, one after the other.
+/// Damages done to each file in turn.
 const DAMAGES: [(&str, Damage); 5] = [
     ("missing", |path| Ok(fs::remove_file(path)?)),
     ("empty", |path| Ok(fs::write(path, "")?)),
@@ -180,7 +179,7 @@ fn damaged_swarm_files(host: &mut Host) -> Result<()> {
     wait::until("the swarm to be back", || host.ok(&["config", "inspect", "kept"])).map(drop)
 }
 
-/// What `nobody` can read of these places and all below them, by paths that root knows.
+/// Lists the files at or below `places` that `nobody` can read, given their paths.
 fn readable_by_nobody(host: &Host, places: &[&Path]) -> Result<Vec<PathBuf>> {
     let list = "find \"$@\" -print0 | setpriv --reuid 65534 --regid 65534 --clear-groups xargs -0 -n 100 sh -c '
         for path; do if [ -r \"$path\" ]; then echo \"$path\"; fi; done' sh";

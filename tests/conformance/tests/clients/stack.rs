@@ -18,7 +18,7 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
     ("secret_and_config_verbs", secret_and_config_verbs),
 ];
 
-/// What only our own client does.
+/// Scenarios for skep's own command line.
 pub(crate) const OWN: &[Scenario] = &[
     ("the_same_file_gives_the_same_objects", the_same_file_gives_the_same_objects),
     ("dependencies_start_first", dependencies_start_first),

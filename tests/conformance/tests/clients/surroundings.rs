@@ -1,5 +1,5 @@
-//! What of the machine must not get into a container, and what of a container must not get out:
-//! control groups, the user's folders, what the daemon was started with, router advertisements.
+//! Isolation between machine and container: control groups, the user's folders, the daemon's environment, router
+//! advertisements.
 
 use crate::{Scenario, specification};
 use anyhow::{Context, Result, ensure};

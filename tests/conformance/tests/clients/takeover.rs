@@ -4,6 +4,7 @@ use crate::Scenario;
 use anyhow::{Context, Result, ensure};
 use skep_conformance::docker::{DOCKER_ADDRESS, Docker};
 use skep_conformance::host::HOST_ADDRESS;
+use skep_conformance::manual::{Step, steps};
 use skep_conformance::{Cli, Host, wait};
 use std::fs;
 use std::process::{Command, Stdio};
@@ -42,6 +43,19 @@ fn deploy_shop(host: &Host, docker: &Docker) -> Result<()> {
     })
 }
 
+/// Types the manual's lines of one verb, with the socket of the test's own Docker as their last word.
+fn follow_manual(host: &Host, docker: &Docker, verb: &str) -> Result<()> {
+    for step in steps("from-docker")? {
+        if let Step::Type { line, .. } = step
+            && line.contains(verb)
+        {
+            let words = line.strip_suffix(" /var/run/docker.sock").context("no socket")?.split(' ').skip(1);
+            host.ok(&words.chain([docker.socket().as_str()]).collect::<Vec<_>>())?;
+        }
+    }
+    Ok(())
+}
+
 fn a_swarm_is_taken_over(host: &mut Host) -> Result<()> {
     host.import_busybox()?;
     let docker = Docker::start(host)?;
@@ -61,7 +75,7 @@ fn a_swarm_is_taken_over(host: &mut Host) -> Result<()> {
     let refusal = host.refused(&["swarm", "import", &docker.socket()])?;
     ensure!(!refusal.contains("made") && host.ok(&["service", "ls", "-q"])?.is_empty(), "without an answer: {refusal}");
 
-    import(&["-y"])?;
+    follow_manual(host, &docker, "swarm import")?;
     let stacks = host.ok(&["stack", "ls", "--format", "{{.Name}} {{.Services}}"])?;
     ensure!(stacks == "shop 1", "{stacks}");
     let container = wait::until("the replicas here", || {
@@ -84,7 +98,7 @@ fn a_swarm_is_taken_over(host: &mut Host) -> Result<()> {
     interrupted(host, &docker)
 }
 
-/// Whoever is ended while a secret is read leaves nothing behind on Docker's side.
+/// Checks that an import interrupted while it reads a secret leaves nothing in Docker.
 fn interrupted(host: &Host, docker: &Docker) -> Result<()> {
     docker.ok_with_input(&["secret", "create", "late", "-"], "x")?;
     let node = docker.ok(&["node", "ls", "-q"])?;
@@ -137,7 +151,7 @@ fn a_machine_is_taken_over(host: &mut Host) -> Result<()> {
     let import = |more: &[&str]| host.ok(&[&["import-docker"], more, &[&docker.socket()]].concat());
     let planned = import(&["--dry-run"])?;
     ensure!(planned.contains("data of volume early") && host.ok(&["image", "ls", "-q"])?.is_empty(), "{planned}");
-    import(&["-y"])?;
+    follow_manual(host, &docker, "import-docker")?;
 
     let ids = |cli: &Cli| cli.ok(&["image", "ls", "--no-trunc", "--format", "{{.Repository}}:{{.Tag}} {{.ID}}"]);
     let sorted = |text: String| text.lines().map(str::to_owned).collect::<std::collections::BTreeSet<_>>();

@@ -1,5 +1,5 @@
-//! What people type and pipe: the same command line with skep and with the stock client prints the same and
-//! ends with the same code.
+//! Typed and piped commands: the same command line with skep and with the stock client prints the same and ends with
+//! the same code.
 
 use crate::Scenario;
 use crate::images::start_registry;
@@ -21,7 +21,7 @@ pub(crate) const OWN: &[Scenario] = &[
     ("lists_of_manifests_are_pushed", manifests),
 ];
 
-/// What one client printed to standard output, and its exit code.
+/// Standard output and exit code of one client.
 type Told = (String, Option<i32>);
 
 /// Runs a line with a client that types one line end and nothing more.

@@ -229,7 +229,7 @@ fn a_daemon_killed_anywhere_leaves_no_half_plugin(host: &mut Host) -> Result<()>
     Ok(())
 }
 
-/// What is there can be used or removed like anything else, and then nothing remains.
+/// Checks that every survivor can be used or removed, and that nothing remains then.
 fn nothing_is_half(host: &Host) -> Result<()> {
     for (list, remove) in [
         (&["ps", "-aq"][..], &["rm", "-f"][..]),

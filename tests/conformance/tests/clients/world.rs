@@ -47,7 +47,7 @@ fn names(host: &mut Host) -> Result<()> {
     Ok(())
 }
 
-/// What a user who is not root may do, and what a folder of the image gives to a mount on it.
+/// Checks the rights of a user other than root, and those that a mount inherits from the image's folder.
 fn rights(host: &mut Host) -> Result<()> {
     host.import_busybox()?;
     let said = |args: &[&str]| host.ok(&[&["run", "--rm"], args].concat());
@@ -65,7 +65,7 @@ fn rights(host: &mut Host) -> Result<()> {
     Ok(())
 }
 
-/// What a container may set, where nothing can be mounted, and what its process 1 shows.
+/// Checks a container's settings, forbidden mount targets, and its process 1.
 fn settings(host: &mut Host) -> Result<()> {
     host.import_busybox()?;
     let said = |args: &[&str]| host.ok(&[&["run", "--rm"], args].concat());
@@ -193,7 +193,7 @@ fn requests(host: &mut Host) -> Result<()> {
     host.ok(&["volume", "create", "-o", "type=", "-o", "device=", "-o", "o=", "blank"]).map(drop)
 }
 
-/// Whoever watches a machine sees what becomes of its images, too.
+/// Checks the events of images.
 fn events(host: &mut Host) -> Result<()> {
     host.import_busybox()?;
     let since = host.inside_ok(&["date", "+%s.%N"])?;

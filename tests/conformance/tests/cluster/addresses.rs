@@ -20,6 +20,12 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         every_client: false,
     },
     Scenario {
+        name: "all_managers_move_at_once",
+        options: || Options::for_test(3),
+        run: all_managers_move,
+        every_client: false,
+    },
+    Scenario {
         name: "a_copy_of_the_manager_calls_no_worker",
         options: || Options::for_test(2),
         run: the_manager_is_copied,
@@ -128,6 +134,24 @@ fn the_only_manager_moves(lab: &Lab) -> Result<()> {
         ensure!(listening.is_empty(), "{listening}");
         Ok(())
     })
+}
+
+/// Takes the manual's way out: neither manager can find the other.
+fn all_managers_move(lab: &mut Lab) -> Result<()> {
+    formed(lab, 2)?;
+    let (first, second) = (lab.node(1), lab.node(2));
+    for (node, address) in [(first, "10.99.0.11"), (second, "10.99.0.22")] {
+        node.stop_daemon()?;
+        move_to(node, address)?;
+    }
+    [first, second].into_iter().try_for_each(Node::start_daemon)?;
+    first.ok(&["swarm", "init", "--force-new-cluster", "--advertise-addr", "10.99.0.11"])?;
+    lab.node(3).with(Client::skep()).ok(&["swarm", "address", "--manager", "10.99.0.11"])?;
+    second.ok(&["swarm", "leave", "--force"])?;
+    first.ok(&["node", "rm", "--force", "h2"])?;
+    second.ok(&["swarm", "join", "--token", &first.ok(&["swarm", "join-token", "-q", "manager"])?, "10.99.0.11"])?;
+    knows_manager(lab.node(3), "10.99.0.22")?;
+    all_ready(lab, 2)
 }
 
 /// Each needs the other's vote to have its new address recorded.

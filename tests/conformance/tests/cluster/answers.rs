@@ -1,4 +1,4 @@
-//! What a manager says of its swarm when something is wrong with it.
+//! A manager's diagnoses of a swarm in trouble.
 
 use crate::Scenario;
 use crate::swarm::formed;
@@ -13,7 +13,7 @@ pub(crate) const SCENARIOS: &[Scenario] = &[Scenario {
     every_client: false,
 }];
 
-/// What the doctor finds on a subject: its level and its words.
+/// Returns level and text of the doctor's finding on a subject.
 fn found(node: &Node, subject: &str) -> Result<(String, String)> {
     let output = node.with(Client::skep()).command(&["system", "doctor", "--format", "json"]).output()?;
     let found: Value = serde_json::from_slice(&output.stdout)?;

@@ -1,5 +1,5 @@
-//! Who gets connections, read from the kernel's tables with the programs that people use, whichever
-//! of the two balancers fills them.
+//! Backends, read from the kernel's tables with the programs that people use, whichever of the two balancers fills
+//! them.
 
 use crate::network_store::{Port, list, text};
 use anyhow::{Context, Result};
@@ -9,10 +9,10 @@ use std::net::IpAddr;
 
 /// Where the mesh's tunnels between nodes begin, of both families.
 const HOPS: [&str; 2] = ["198.18.", "fd73:6b65:702d:6d65:7368:"];
-/// Of the mesh's ports in IPVS, with the protocol's number and the port's behind it.
+/// Firewall mark of the mesh's ports in IPVS; protocol and port fill the low bits.
 const MESH_MARK: u32 = 0x5ce0_0000;
 
-/// What the tests are told, and their daemons with them.
+/// Whether the tests, and so their daemons, were told to use IPVS.
 pub(crate) fn is_by_ipvs() -> bool {
     std::env::var("SKEP_TEST_BALANCER").is_ok_and(|name| name == "ipvs")
 }
@@ -20,7 +20,7 @@ pub(crate) fn is_by_ipvs() -> bool {
 /// IPVS' services: firewall mark and whether it is of IPv4, to destinations with their weights.
 pub(crate) type Services = BTreeMap<(u32, bool), BTreeMap<String, u32>>;
 
-/// Of what `ipvsadm -L -n` prints.
+/// Parses the output of `ipvsadm -L -n`.
 pub(crate) fn ipvs_services(listing: &str) -> Services {
     let mut services = Services::new();
     let mut service = None;
@@ -125,7 +125,7 @@ pub(crate) fn mesh_services(listing: &str) -> BTreeMap<(u32, bool), Shares> {
     ipvs_services(listing).into_iter().map(|(service, to)| (service, of_service(to))).collect()
 }
 
-/// What IPVS knows a published port by.
+/// Returns a published port's key in IPVS.
 pub(crate) fn mesh_service(port: &Port, is_ipv4: bool) -> (u32, bool) {
     let protocol = if port.protocol == "udp" { 1 } else { 0 };
     (MESH_MARK | protocol << 16 | u32::from(port.published), is_ipv4)

@@ -25,7 +25,7 @@ const WORKER_1: &str = "swarm-worker1";
 const WORKER_2: &str = "swarm-worker2";
 /// No command of the course takes longer.
 const COMMAND_SECONDS_MAX: &str = "120";
-/// What the course pings; the outside machine answers to it.
+/// The address that the course pings; the outside machine answers to it.
 const THE_INTERNET: &str = "8.8.8.8";
 
 fn options() -> Options {

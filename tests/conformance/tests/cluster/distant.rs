@@ -34,11 +34,11 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
     },
 ];
 
-/// Of a thousand frames.
+/// Frames lost of a thousand.
 const LOST: u32 = 10;
 /// In which no other manager may come to lead.
 const QUIET: Duration = Duration::from_secs(30);
-/// What the end of a leader may cost at most, on a busy machine too.
+/// Limit for replacing a leader, on a busy machine too.
 const REPLACED_WITHIN: Duration = Duration::from_secs(20);
 
 /// Lines of a machine's log that say who leads, which it writes once a change.
@@ -160,7 +160,7 @@ const CONFIGS: usize = 10;
 const WORKER_MEGABITS: u32 = 2;
 const LONG_QUEUE: Duration = Duration::from_secs(2);
 const DELIVERED_WITHIN: Duration = Duration::from_secs(70);
-/// What needs none of them does not wait for them.
+/// Limit for the start of tasks that need none of the large contents.
 const OTHERS_WITHIN: Duration = Duration::from_secs(15);
 
 fn a_worker_behind_a_slow_line_gets_what_it_needs(lab: &mut Lab) -> Result<()> {

@@ -34,7 +34,7 @@ const ROUNDS: usize = 3;
 const CLIENTS: usize = 4;
 /// Writes between two kills.
 const WRITES: u64 = 40;
-/// What a leader's end may cost at most, and half of the time.
+/// Limits for replacing a leader: the worst case, and the median.
 const WORST: Duration = Duration::from_secs(3);
 const MEDIAN: Duration = Duration::from_secs(1);
 /// From so many leaders on a median says something.

@@ -16,6 +16,7 @@ mod firewalls;
 mod identity;
 mod lab;
 mod load;
+mod manual;
 mod members;
 mod name_servers;
 mod network;
@@ -34,6 +35,7 @@ mod roles;
 mod storm;
 mod swarm;
 mod upgrade;
+mod versions;
 mod writer;
 
 use anyhow::Result;
@@ -43,6 +45,8 @@ use skep_conformance::{Client, Lab, Options, trials};
 /// Scenarios that run with `cargo xtask test --all` or when they are named.
 const LONG: &[&str] = &[
     "hundreds_of_replicas_are_updated_and_removed",
+    "first_release_upgraded_leader_first",
+    "first_release_upgraded_leader_last",
     "a_storm_leaves_no_difference",
     "twenty_services_of_ten_tasks",
     "managers_100_ms_apart_keep_and_replace_their_leader",
@@ -64,8 +68,10 @@ fn main() {
     let (mut trials, mut own_turn) = (Vec::new(), false);
     for scenario in [
         course::SCENARIOS,
+        manual::SCENARIOS,
         network_scale::SCENARIOS,
         storm::SCENARIOS,
+        versions::SCENARIOS,
         upgrade::SCENARIOS,
         failover::SCENARIOS,
         identity::SCENARIOS,

@@ -18,7 +18,7 @@ pub(crate) const SCENARIOS: &[Scenario] = &[Scenario {
 const DELAY: Duration = Duration::from_secs(3);
 const ANSWER: [u8; 4] = [192, 0, 2, 7];
 
-/// What a router announces, and takes as long as a recursive server may.
+/// Uses a name server as routers announce it, as slow as a recursive one may be.
 fn a_slow_name_server_with_a_link_local_address(lab: &mut Lab) -> Result<()> {
     let node = lab.node(1);
     node.import_busybox()?;

@@ -96,7 +96,7 @@ fn every_node_answers_for_every_task(lab: &mut Lab) -> Result<()> {
     verified(lab)
 }
 
-/// What a machine says of a network it takes part in, and how its namespace is entered.
+/// Checks `network inspect` on a machine, and entering the network's namespace.
 fn inspected(node: &Node) -> Result<()> {
     let leg = node.ok(&["network", "inspect", "--format", "{{json (index .Containers \"lb-back\")}}", "back"])?;
     ensure!(leg.contains("\"Name\":\"back-endpoint\"") && leg.contains("\"IPv4Address\":\"10.0.1."), "{leg}");

@@ -1,4 +1,4 @@
-//! What one container, one cable or the managers do must not be noticed by others.
+//! Faults of one container, one cable or the managers, which others must not notice.
 
 use crate::network_store::Store;
 use crate::network_truth::{agrees, mac_of, task_path, verified};
@@ -34,7 +34,7 @@ const UNNOTICED: u32 = 2;
 const FLOOD_MAX: u32 = 60;
 /// Datagrams of a flood to the resolver, at the least.
 const FLOOD: u64 = 5000;
-/// What netd answers one container, if it asks for more.
+/// netd's rate limit for one container.
 const DNS_QUERIES_PER_SECOND_MAX: u64 = 5000;
 
 /// Output of a line in the namespace of a service's only task on a machine, with the machine's programs.

@@ -102,7 +102,7 @@ fn exhausted(manager: &Node) -> Result<()> {
     settled(manager, "many", 2).map(drop)
 }
 
-/// What the machines' link does not carry.
+/// Asks for an MTU that the machines' link does not carry.
 fn too_large(manager: &Node) -> Result<()> {
     let options = ["-o", "com.docker.network.driver.mtu=9000", "--subnet", "10.50.0.0/24"];
     manager.ok(&[&["network", "create", "-d", "overlay"], options.as_slice(), &["jumbo"]].concat())?;

@@ -1,4 +1,4 @@
-//! What the managers' store says of the network, as the API shows it.
+//! The network in the managers' store, as the API shows it.
 
 use anyhow::{Result, ensure};
 use serde_json::Value;
@@ -15,7 +15,7 @@ pub(crate) struct Store {
     pub(crate) tasks: Vec<Task>,
 }
 
-/// What somebody is reached by on one network: IPv4, and IPv6 where the network has it.
+/// Addresses of one endpoint: IPv4, and IPv6 where the network has it.
 pub(crate) type Addresses = BTreeSet<IpAddr>;
 
 #[derive(Debug)]
@@ -65,7 +65,7 @@ pub(crate) fn bare(address: &str) -> &str {
     address.split('/').next().unwrap_or_default()
 }
 
-/// Those that are none are left out.
+/// Collects the values that are addresses.
 pub(crate) fn addresses<'a>(values: impl IntoIterator<Item = &'a Value>) -> Addresses {
     values.into_iter().filter_map(|value| bare(value.as_str()?).parse().ok()).collect()
 }

@@ -22,7 +22,7 @@ find /run/skep/netd/netns /run/skep/netd/overlays -mindepth 1 2> /dev/null
 sysctl -a 2> /dev/null | grep '^net\\.' | grep -v 'nf_conntrack_count\\|stable_secret\\|docker0.accept_ra '
 true";
 
-/// What one machine's kernel has of networks.
+/// Network objects in one machine's kernel.
 pub(crate) type Traces = BTreeSet<String>;
 
 pub(crate) fn traces(node: &Node) -> Result<Traces> {

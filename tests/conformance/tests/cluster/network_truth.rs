@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 
 /// For everything that a quiet cluster still has to tidy up.
 const QUIET_TIMEOUT: Duration = Duration::from_secs(90);
-/// Of what is shown while it is waited for.
+/// Characters of a difference that are shown during a wait.
 const REASON_LENGTH_MAX: usize = 500;
 const SEPARATOR: &str = "#####";
 
@@ -169,7 +169,7 @@ fn overlay_agrees(lab: &Lab, store: &Store, own: &Own, node: &Node, id: &str) ->
     same("who is led where", &balancing::ways(balancer)?, &expect)
 }
 
-/// What others have on a network, with the address of their machine.
+/// Lists a network's endpoints on other machines, each with its machine's address.
 fn elsewhere<'a>(
     lab: &Lab,
     store: &'a Store,
@@ -247,7 +247,7 @@ pub(crate) fn task_path(node: &Node, service: &str) -> Result<String> {
     Ok(format!("/proc/{}/ns/net", node.get(&format!("/containers/{id}/json"))?["State"]["Pid"]))
 }
 
-/// What a task on the machine is told and reaches, for every service of its networks.
+/// Checks that a task resolves and reaches every service of its networks.
 fn names_and_traffic_agree(store: &Store, node: &Node, client: &str) -> Result<()> {
     let Some(service) = store.services.iter().find(|service| service.name == client) else { bail!("no {client}") };
     let own = store.tasks_of(service).find(|task| task.host == node.name());

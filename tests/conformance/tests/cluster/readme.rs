@@ -10,19 +10,21 @@ use std::fs;
 pub(crate) const SCENARIOS: &[Scenario] = &[Scenario {
     name: "the_readme_leads_to_three_servers",
     options: || Options::for_test(4).hosts(&["one", "two", "three", "mirror"]),
-    run: three_servers,
+    run: |lab| on_servers(lab, |servers| install(servers).and_then(|()| form_and_deploy(lab, servers))),
     every_client: false,
 }];
 
 const README: &str = include_str!("../../../../README.md");
-/// Lets in only the ports that the README names, and the stack's.
+/// Lets in only the ports that the README names, and the published ones.
 const FIREWALL: &str = "table inet own { chain in { type filter hook input priority 0; iifname != eth0 accept; \
-                        ct state established,related accept; tcp dport { 80, 2377 } accept; udp dport 4789 accept; drop; }; }";
+                        ct state established,related accept; tcp dport { 80, 8080, 2377 } accept; udp dport 4789 accept; drop; }; }";
 
-fn three_servers(lab: &mut Lab) -> Result<()> {
-    let _mirror = serve_images(lab.node(4))?;
-    let servers = lab.nodes()[..3].iter().map(|node| boot(node, lab.node(4))).collect::<Result<Vec<_>>>()?;
-    install(&servers).and_then(|()| form_and_deploy(lab, &servers)).with_context(|| {
+/// Boots fresh Debians on all machines but the last, which serves images. A failure comes with their journals.
+pub(crate) fn on_servers(lab: &Lab, work: impl FnOnce(&[Machine]) -> Result<()>) -> Result<()> {
+    let (mirror, nodes) = lab.nodes().split_last().context("no machine")?;
+    let _registry = serve_images(mirror)?;
+    let servers = nodes.iter().map(|node| boot(node, mirror)).collect::<Result<Vec<_>>>()?;
+    work(&servers).with_context(|| {
         let journal = |server: &Machine| server.shell("journalctl -u skep -n 30").unwrap_or_default();
         servers.iter().map(journal).collect::<Vec<_>>().join("\n")
     })

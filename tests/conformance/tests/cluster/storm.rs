@@ -20,7 +20,7 @@ pub(crate) const SCENARIOS: &[Scenario] = &[Scenario {
 /// Quiet points in a normal run, and on an emulated machine.
 const ROUNDS: usize = 3;
 const ROUNDS_EMULATED: usize = 1;
-/// What happens between two quiet points.
+/// Events between two quiet points.
 const EVENTS: usize = 6;
 const REPLICAS_MAX: usize = 6;
 /// The longest pause between two events.
@@ -59,7 +59,7 @@ struct Storm<'a> {
     replicas: [usize; SERVICES.len()],
     guest: bool,
     version: usize,
-    /// What happened since the last quiet point.
+    /// Events since the last quiet point.
     events: Vec<String>,
 }
 

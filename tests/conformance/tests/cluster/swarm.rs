@@ -1,4 +1,4 @@
-//! What scenarios ask about nodes, services and tasks.
+//! Queries and waits for nodes, services and tasks.
 
 use anyhow::{Context, Result, bail, ensure};
 use skep_conformance::{Lab, Node, wait};

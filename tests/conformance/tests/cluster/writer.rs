@@ -21,14 +21,14 @@ const RETRY: Duration = Duration::from_millis(5);
 const NUMBER_LABEL: &str = "number";
 /// Replicas follow the number, below this; none is ever placed.
 const REPLICAS_END: u64 = 5;
-/// What a write at an old version is told, with status 500.
+/// The answer to a write at an old version, with status 500.
 const OUT_OF_SEQUENCE: &str = "update out of sequence";
 /// Beginning of the names of the clients' services.
 pub(crate) const PREFIX: &str = "writer";
 /// Services a client keeps at once.
 const KEPT: usize = 5;
 
-/// What is known of one service of a client.
+/// A client's knowledge of one of its services.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Known {
     /// The write of this number was acknowledged, and no later one is in doubt.
@@ -49,7 +49,7 @@ pub(crate) struct Writers {
     stop: Arc<AtomicBool>,
     accepted: Arc<AtomicU64>,
     times: Arc<Mutex<Vec<Accepted>>>,
-    /// What the first client that gave up found.
+    /// The finding of the first client that gave up.
     failed: Arc<Mutex<Option<String>>>,
     threads: Vec<std::thread::JoinHandle<Result<BTreeMap<String, Known>>>>,
 }
@@ -166,7 +166,7 @@ fn compare(expected: &BTreeMap<String, Known>, found: &BTreeMap<String, u64>) ->
     Ok(())
 }
 
-/// What a write came to.
+/// The outcome of a write.
 enum Answer {
     Done,
     /// Refused for certain; nothing was written.

@@ -50,7 +50,7 @@ pub(crate) fn run(host: &mut Host) -> Result<()> {
     leftovers::none(host)
 }
 
-/// What is to know about the service to ask it from inside its network.
+/// Facts needed to call the service from inside its network.
 struct Service {
     vip: String,
     /// File name of the network's namespace.
@@ -71,7 +71,7 @@ impl Service {
         Ok(Self { vip, network, pid })
     }
 
-    /// Who answers at the virtual address.
+    /// Returns the task that answers at the VIP.
     fn ask(&self, host: &Host) -> Result<String> {
         let url = format!("http://{}/", self.vip);
         let curl = ["curl", "--silent", "--show-error", "--max-time", "5", &url];

@@ -1,6 +1,6 @@
-//! What differs on a stock Debian 12: cgroup v2 alone, a kernel of before 6.5, IPVS. Runs
-//! in a virtual machine where this machine is another one (`cargo xtask test`), so the
-//! scenarios are few and long: each start of a daemon costs seconds there.
+//! Differences of a stock Debian 12: cgroup v2 alone, a kernel of before 6.5, IPVS. Runs in a virtual machine where
+//! this machine is another one (`cargo xtask test`), so the scenarios are few and long: each start of a daemon costs
+//! seconds there.
 
 #![allow(clippy::unwrap_used, reason = "a test's unwrap is its assertion")]
 

@@ -1,4 +1,4 @@
-//! What `up` does about a project that has changed, or that stands on something that has.
+//! `up` of a project whose files or dependencies have changed.
 
 use super::Project;
 use crate::Scenario;

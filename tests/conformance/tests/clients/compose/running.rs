@@ -1,4 +1,4 @@
-//! What goes on while a project runs: hooks, files that change, its output for programs.
+//! A running project: hooks, files that change, its output for programs.
 
 use super::Project;
 use super::changes::WAITS;

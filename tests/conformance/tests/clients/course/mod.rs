@@ -80,7 +80,7 @@ impl<'h> Desk<'h> {
         command
     }
 
-    /// What a line prints when it is typed.
+    /// Types a line and returns its output.
     fn types(&self, line: &str) -> Result<String> {
         success(&self.command(line).output()?).with_context(|| format!("$ {line}"))
     }

@@ -1,5 +1,4 @@
-//! What programs do with Rust's SDK: run, build, exec, follow logs and events, copy files, volumes
-//! and networks.
+//! Programs with Rust's SDK: run, build, exec, follow logs and events, copy files, volumes and networks.
 
 use anyhow::{Context, Result, bail, ensure};
 use bollard::Docker;

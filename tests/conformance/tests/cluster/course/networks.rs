@@ -58,7 +58,7 @@ fn link<'a>(shown: &'a str, name: &str) -> Result<&'a str> {
     from.map(|from| &shown[from..]).with_context(|| format!("no {name} in {shown}"))
 }
 
-/// What follows `inet`, with its length.
+/// Lists the addresses after `inet`, with their prefix lengths.
 fn inets(link: &str) -> Vec<&str> {
     let lines = link.lines().filter_map(|line| line.trim().strip_prefix("inet "));
     lines.filter_map(|rest| rest.split(' ').next()).collect()

@@ -1,0 +1,60 @@
+//! Reads the steps of a page of the manual, so that tests can take them.
+//!
+//! In a `console` block `HOST# LINE` is typed, and each line below it must be among its output, where `…` is any
+//! text and blanks count as one. Another block is a file, if its `name` and a colon stand before it.
+
+use anyhow::{Context, Result};
+
+/// One thing that the reader does.
+#[derive(Debug)]
+pub enum Step {
+    Save { path: String, text: String },
+    Type { host: String, line: String, output: Vec<String> },
+}
+
+/// Reads `docs/PAGE.md`.
+///
+/// # Errors
+/// The page is missing, or has output without a command.
+pub fn steps(page: &str) -> Result<Vec<Step>> {
+    let text = std::fs::read_to_string(format!("{}/../../docs/{page}.md", env!("CARGO_MANIFEST_DIR")))?;
+    let mut steps = Vec::new();
+    for pair in text.split("```").collect::<Vec<_>>().chunks_exact(2) {
+        let (language, block) = pair[1].split_once('\n').context("an empty block")?;
+        if language != "console" {
+            let path = pair[0].trim_end().strip_suffix("`:").and_then(|before| before.rsplit('`').next());
+            steps.extend(path.map(|path| Step::Save { path: path.into(), text: block.into() }));
+            continue;
+        }
+        for line in block.lines() {
+            match (line.split_once("# "), steps.last_mut()) {
+                (Some((host, line)), _) => {
+                    steps.push(Step::Type { host: host.into(), line: line.into(), output: Vec::new() })
+                }
+                (None, Some(Step::Type { output, .. })) => output.push(line.into()),
+                (None, _) => anyhow::bail!("{page}: no prompt before {line}"),
+            }
+        }
+    }
+    Ok(steps)
+}
+
+/// Whether `printed` has a line like the manual's.
+pub fn shows(printed: &str, pattern: &str) -> bool {
+    let plain = |line: &str| format!("^{}$", line.split_whitespace().collect::<Vec<_>>().join(" "));
+    let pattern = plain(pattern);
+    printed.split('\n').map(plain).any(|line| {
+        pattern.split('…').try_fold(line.as_str(), |rest, part| Some(rest.split_once(part.trim())?.1)).is_some()
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_pattern_covers_one_whole_line() {
+        assert!(shows("ID NAME\nx1   web  3/3", "… web 3/3"));
+        assert!(!shows("inactive", "active") && !shows("web\n3/3", "web … 3/3"));
+    }
+}

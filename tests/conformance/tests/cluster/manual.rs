@@ -1,0 +1,65 @@
+//! The manual, typed page after page on fresh Debians.
+
+use crate::Scenario;
+use crate::readme::on_servers;
+use anyhow::{Context, Result, ensure};
+use skep_conformance::manual::{Step, shows, steps};
+use skep_conformance::{Lab, Machine, Options, wait};
+
+pub(crate) const SCENARIOS: &[Scenario] = &[
+    Scenario {
+        name: "the_manual_is_typed",
+        options: || Options::for_test(4).hosts(&["one", "two", "three", "mirror"]),
+        run: |lab| on_servers(lab, |servers| PAGES.iter().try_for_each(|page| follow(lab, servers, page))),
+        every_client: false,
+    },
+    Scenario {
+        name: "the_manual_sets_ranges",
+        options: || Options::for_test(2).hosts(&["one", "mirror"]),
+        run: |lab| {
+            on_servers(lab, |servers| {
+                servers[0].shell("dpkg -i skep_*.deb")?;
+                follow(lab, servers, "settings")
+            })
+        },
+        every_client: false,
+    },
+];
+
+const PAGES: [&str; 6] = ["first-server", "more-servers", "stacks", "networks", "troubleshooting", "day-2"];
+const TOKEN: &str = "SWMTKN-1-";
+
+fn follow(lab: &Lab, servers: &[Machine], page: &str) -> Result<()> {
+    let mut token = String::new();
+    let here = |text: &str| lab.nodes().iter().fold(text.to_owned(), |text, node| with_address(&text, node));
+    for step in steps(page)? {
+        match step {
+            Step::Save { path, text } => servers[0].write(&path, &text)?,
+            Step::Type { host, line, output } => {
+                let server = &servers[lab.by_name(&host)?.number() - 1];
+                let line = here(&line).replace(&format!("{TOKEN}…"), &token);
+                let output: Vec<String> = output.iter().map(|line| here(line)).collect();
+                let printed =
+                    typed(server, &line, &output).with_context(|| format!("docs/{page}.md: {host}# {line}"))?;
+                token = printed.split_whitespace().find(|word| word.starts_with(TOKEN)).map_or(token, str::to_owned);
+            }
+        }
+    }
+    Ok(())
+}
+
+fn with_address(text: &str, node: &skep_conformance::Node) -> String {
+    text.replace(&format!("10.0.0.{}", node.number()), &node.address())
+}
+
+/// Types a line once; one that shows output again and again until it does, as a reader would.
+fn typed(server: &Machine, line: &str, output: &[String]) -> Result<String> {
+    if output.is_empty() {
+        return server.shell(line);
+    }
+    wait::until(&format!("{output:?}"), || {
+        let printed = server.shell(line)?;
+        ensure!(output.iter().all(|pattern| shows(&printed, pattern)), "{printed}");
+        Ok(printed)
+    })
+}
