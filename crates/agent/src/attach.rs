@@ -22,14 +22,14 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 type Wishes = BTreeMap<AttachmentId, AttachmentWish>;
 
-/// Those of this node's containers; cheap to clone.
+/// The attachments of this node's containers; cheap to clone.
 #[derive(Clone)]
 pub struct Attachments {
     executor: Arc<dyn Executor>,
     network: Arc<NetworkKeeper>,
-    /// Of containers that are being made.
+    /// Wishes for containers that are being created.
     pending: Arc<watch::Sender<Wishes>>,
-    /// What the managers said last.
+    /// The managers' last answer.
     attached: Arc<watch::Sender<Attached>>,
 }
 

@@ -20,7 +20,7 @@ use tonic::{Status, Streaming};
 
 /// The next piece has this long to come; the connection itself says sooner when it is broken.
 const PIECE_MAX: Duration = Duration::from_secs(30);
-/// What claims to be larger is refused.
+/// A secret or config that claims to be larger is refused.
 const CONTENT_BYTES_MAX: u64 = 16 * 1024 * 1024;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -31,7 +31,7 @@ pub(crate) enum Kind {
 
 pub(crate) type Key = (Kind, String);
 
-/// What assignments name, with its version.
+/// The secrets and configs that assignments name, with their versions.
 pub(crate) type Named = BTreeMap<Key, u64>;
 
 #[derive(Debug, Clone)]

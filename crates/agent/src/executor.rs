@@ -34,14 +34,14 @@ const REGISTRY_ANSWER_MAX: Duration = Duration::from_secs(3);
 const PULL_PROGRESS_QUEUE: usize = 64;
 const VXLAN_OPTION: &str = "com.docker.network.driver.overlay.vxlanid_list";
 
-/// What `watch` waits for.
+/// The condition that `watch` waits for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Until {
     Healthy,
     Exit,
 }
 
-/// What `watch` saw.
+/// The event that ended a `watch`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Seen {
     Healthy,
@@ -87,12 +87,12 @@ pub trait Executor: Send + Sync + 'static {
         BTreeMap::new()
     }
 
-    /// What happens to containers from now on; `None` if that cannot be told.
+    /// Subscribes to container events; `None` if the executor has none.
     fn container_events(&self) -> Option<broadcast::Receiver<Event>> {
         None
     }
 
-    /// What templates may say of this node.
+    /// Returns the facts about this node that templates can use.
     fn node(&self) -> NodeFacts {
         NodeFacts::default()
     }

@@ -13,7 +13,7 @@ use std::sync::Arc;
 const SECRETS_DIRECTORY: &str = "/run/secrets";
 const FILE_MODE: u32 = 0o444;
 
-/// What the manager handed to this node, by id.
+/// Secrets, configs and registry credentials that the manager handed to this node, by id.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct Dependencies {
     pub(crate) secrets: BTreeMap<String, Arc<Secret>>,
@@ -71,8 +71,8 @@ impl Dependencies {
     }
 }
 
-/// What templates may name: the environment as the container gets it, and files by their
-/// targets, as they are in the store.
+/// Collects the values that templates may name: the environment as the container gets it, and files by their targets,
+/// as they are in the store.
 fn at_hand(
     task: &Task,
     node: &NodeFacts,

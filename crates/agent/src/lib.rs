@@ -66,7 +66,7 @@ const WORKER_QUEUE: usize = 1;
 /// How long the last reports may take when the agent stops.
 const LAST_REPORTS_MAX: Duration = Duration::from_secs(1);
 
-/// What an agent needs.
+/// Settings and handles that an agent starts with.
 pub struct AgentConfig {
     /// Its own directory, for the task database.
     pub state_dir: PathBuf,
@@ -78,7 +78,7 @@ pub struct AgentConfig {
     pub managers: Vec<String>,
     /// Address at which a worker without a session listens for a manager that has moved.
     pub listen_addr: Option<SocketAddr>,
-    /// What the node tells of itself, whenever it changes.
+    /// The node's description, sent to the managers whenever it changes.
     pub description: watch::Receiver<NodeDescription>,
     /// `host` peers reach this node's data path at.
     pub data_path_address: String,
@@ -173,7 +173,7 @@ impl Agent {
         Ok(Self { stop, loops, worker, reporter, network, executor, db, view, attachments })
     }
 
-    /// What is known of the swarm.
+    /// Returns the agent's current view of the swarm.
     pub fn view(&self) -> SwarmView {
         self.view.borrow().clone()
     }

@@ -1,5 +1,5 @@
-//! What this node knows of its tasks, kept over restarts: the daemon finds its containers
-//! again without asking a manager, and never starts one twice.
+//! This node's task records, kept over restarts: the daemon finds its containers again without asking a manager, and
+//! never starts one twice.
 
 use skep_model::id::TaskId;
 use skep_model::task::Task;

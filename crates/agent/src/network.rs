@@ -27,7 +27,7 @@ const DRAIN_MAX: Duration = Duration::from_secs(5);
 /// leader takes less.
 pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(3);
 
-/// What the kernel was last made to be.
+/// The network state that was last applied to the kernel.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 struct Applied {
     generation: Option<u64>,

@@ -74,7 +74,7 @@ impl Dial for Identity {
     }
 }
 
-/// What the agent knows of its swarm by its session.
+/// The swarm as the agent's session last showed it.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct SwarmView {
     /// A session is up.

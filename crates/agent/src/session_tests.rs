@@ -37,7 +37,7 @@ struct FakeManager {
 struct FakeState {
     sessions: u32,
     heartbeats: u32,
-    /// What came through tunnels, their names first.
+    /// Text received through tunnels, their names first.
     tunnelled: Vec<String>,
     /// How many attachments were asked for, each time.
     attached: Vec<usize>,

@@ -1,4 +1,4 @@
-//! What a task's container is to be: a pure mapping from the task to the engine's words.
+//! Maps a task to the engine's container spec; pure.
 
 use crate::template::{NodeFacts, expand};
 use skep_model::container::{

@@ -16,7 +16,7 @@ const RETRY_DELAY_MAX: Duration = Duration::from_secs(8);
 /// The cause that clients of the reference know.
 const UNHEALTHY: &str = "dockerexec: unhealthy container";
 
-/// What the executor is to do, or what to wait for.
+/// The executor's next operation, or a wait.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Action {
     /// Decide again: only the status changed.
@@ -37,7 +37,7 @@ pub(crate) enum Action {
     Remove,
 }
 
-/// What came of the last action.
+/// The result of the last action.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Outcome {
     Prepared,
@@ -46,7 +46,7 @@ pub(crate) enum Outcome {
     Unhealthy,
     Exited {
         container: TaskContainerStatus,
-        /// What the runtime says of it, empty for an ordinary exit.
+        /// The runtime's explanation, empty for an ordinary exit.
         cause: String,
     },
     /// `None` when there was no container.
@@ -170,7 +170,7 @@ fn retry_delay(failures: u32) -> Duration {
     RETRY_DELAY_MIN.saturating_mul(1 << failures.min(10)).min(RETRY_DELAY_MAX)
 }
 
-/// What to do in `status`; `Again` says that only the next rung is to be taken.
+/// Chooses the action for `status`; `Again` only advances to the next state.
 fn next_action(situation: &Situation<'_>, status: &TaskStatus) -> Action {
     if situation.desired >= TaskState::Shutdown {
         return match (status.state.is_terminal(), situation.desired, situation.removed) {

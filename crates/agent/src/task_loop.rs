@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-/// What all task loops of a node share.
+/// State shared by all task loops of a node.
 pub(crate) struct Shared {
     pub(crate) executor: Arc<dyn Executor>,
     pub(crate) db: LocalDb,
@@ -27,11 +27,11 @@ pub(crate) struct Shared {
     /// A manager has said since the start what this node is to run. Before that nothing
     /// new is begun, since it may be running elsewhere by now.
     pub(crate) told: watch::Sender<bool>,
-    /// Of all tasks: a disk that is full fails them all, with each of their states.
+    /// One for all tasks: a full disk fails every state change of every task.
     pub(crate) troubles: Recurring,
 }
 
-/// What is wanted of a task; all of it that may change.
+/// The mutable part of a task's assignment.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Wanted {
     pub(crate) desired: TaskState,

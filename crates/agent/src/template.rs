@@ -17,10 +17,10 @@ const OUTPUT_BYTES_MAX: usize = 2 << 20;
 /// Blocks (`if`, `with`, `range`, `else`) and parentheses in one template. Parser and
 /// evaluator descend into them, and the stack has an end.
 const NESTING_MAX: usize = 64;
-/// What gtmpl prints for a field that is not there.
+/// gtmpl's output for a missing field.
 const NO_VALUE: &str = "<no value>";
 
-/// What is known of the node a task runs on.
+/// Facts about the node a task runs on.
 #[derive(Debug, Clone, Default)]
 pub struct NodeFacts {
     pub id: NodeId,
@@ -28,7 +28,7 @@ pub struct NodeFacts {
     pub platform: Platform,
 }
 
-/// What the functions `env`, `secret` and `config` find, by name. No `Debug`: it holds secrets.
+/// Values of the functions `env`, `secret` and `config`, by name. No `Debug`: it holds secrets.
 #[derive(Clone, Default)]
 pub(crate) struct AtHand {
     pub(crate) env: BTreeMap<String, String>,

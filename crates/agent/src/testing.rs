@@ -46,7 +46,7 @@ struct FakeMachine {
 pub(crate) struct FakeExecutor {
     machine: Mutex<FakeMachine>,
     changed: watch::Sender<u64>,
-    /// What it was told of the managers' silence.
+    /// The notifications it got of the managers' silence.
     pub(crate) silences: watch::Sender<Vec<bool>>,
 }
 
@@ -202,7 +202,7 @@ impl Executor for FakeExecutor {
     }
 }
 
-/// What task loops share, over a fake machine. The network keeper does not run.
+/// Builds the task loops' shared state over a fake machine. The network keeper does not run.
 pub(crate) fn shared(directory: &Path, executor: Arc<FakeExecutor>) -> Arc<Shared> {
     Arc::new(Shared {
         executor,

@@ -20,7 +20,7 @@ const TUNNELS_MAX: usize = 256;
 /// How long connecting and opening may take; the manager has given up by then.
 const OPEN_MAX: Duration = Duration::from_secs(5);
 
-/// What this node answers to managers inside a tunnel.
+/// The API that this node serves to managers inside a tunnel.
 #[async_trait]
 pub trait TaskApi: Send + Sync + 'static {
     /// Serves one connection about the containers of tasks, and about nothing else, until

@@ -125,7 +125,7 @@ impl Worker {
         self.running.insert(id, Running { wanted, status, handle });
     }
 
-    /// What the manager has not heard of, because a report was lost with its session.
+    /// Reports again the states that the manager has not heard of, because a report was lost with its session.
     fn report_differences(&self) {
         for (id, running) in &self.running {
             let status = running.status.borrow().clone();

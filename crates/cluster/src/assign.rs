@@ -1,4 +1,4 @@
-//! What one node must be told: exactly what its own tasks need, nothing else.
+//! Derives a node's assignments: exactly what its own tasks need, nothing else.
 
 use crate::plan::{Family, is_overlay};
 use crate::store::{Holder, Store};
@@ -23,17 +23,17 @@ use std::sync::Arc;
 pub(crate) const MTU_OPTION: &str = "com.docker.network.driver.mtu";
 
 pub(crate) const ENCRYPTED_OPTION: &str = "encrypted";
-/// Of a part of a name between two dots.
+/// Limit of a DNS label.
 const LABEL_LENGTH_MAX: usize = 63;
 
 /// A node's whole wanted set.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Assignments {
-    /// What was assigned to the node and not reaped yet. Ended tasks stay in the set while
-    /// they are history, so that their containers can still be looked at; they are never
-    /// to be started. What is not in the set is to be stopped and removed.
+    /// Tasks assigned to the node and not reaped yet. Ended tasks stay in the set while they are history, so that
+    /// their containers can still be inspected; they are never to be started. A task that is not in the set is to be
+    /// stopped and removed.
     pub tasks: BTreeMap<String, Arc<Task>>,
-    /// Those that tasks meant to run use, and no others.
+    /// Only the secrets of tasks that are meant to run.
     pub secrets: BTreeMap<String, Arc<Secret>>,
     pub configs: BTreeMap<String, Arc<Config>>,
     /// Its `generation` is set by the sender.
@@ -60,7 +60,7 @@ pub fn assignments(store: &Store, node: &NodeId) -> Assignments {
     assignments
 }
 
-/// What is to pull nothing any more need not be able to.
+/// Strips the registry credentials, for a task that will pull nothing more.
 fn without_credentials(task: &Arc<Task>) -> Arc<Task> {
     if task.spec.container.pull_auth.is_empty() {
         return Arc::clone(task);
@@ -137,7 +137,7 @@ fn networks_of(store: &Store, node: &Node) -> Vec<Arc<ClusterNetwork>> {
     networks.filter(|network| is_overlay(network) && network.vni != 0).cloned().collect()
 }
 
-/// Those of the node's containers, of tasks and of no task.
+/// Returns the networks of the node's containers, both of tasks and standalone.
 pub(crate) fn networks_in_use<'a>(store: &'a Store, node: &'a Node) -> BTreeSet<&'a NetworkId> {
     let tasks = store.tasks_of_node(node.id.as_str()).filter(|task| !task.status.state.is_terminal());
     let legs = tasks.flat_map(|task| task.attachments.iter().map(|leg| &leg.network));
@@ -378,8 +378,8 @@ fn backends(store: &Store, service: &Service, network: &NetworkId) -> Vec<Backen
     backends
 }
 
-/// What others may call a task's container besides its name. The host name is its node's word, so
-/// only one label is taken: a longer one could be another container's name.
+/// Returns the DNS aliases of a task's container. The node reports the host name, so only one label is taken: a
+/// longer one could be another container's name.
 pub(crate) fn container_aliases(task: &Task) -> Vec<String> {
     let Some(container) = &task.status.container else { return Vec::new() };
     let is_label = |name: &str| !name.is_empty() && name.len() <= LABEL_LENGTH_MAX && !name.contains('.');

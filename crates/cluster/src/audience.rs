@@ -1,5 +1,5 @@
-//! Whom a command concerns, so that of ten thousand nodes only those are told anew whose
-//! assignments may differ. Kept next to [`crate::assign`], of which it must know every input.
+//! Finds the nodes that a command concerns, so that of ten thousand only those whose assignments may differ are
+//! woken. Kept next to [`crate::assign`], of which it must know every input.
 
 use crate::assign::{container_aliases, has_legs, is_published, takes_new_connections};
 use crate::command::{Command, Key, Kind};
@@ -11,8 +11,7 @@ use skep_model::task::{Task, TaskState};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// Whose assignments, and whose word on themselves and their managers, may differ after a
-/// change. It may name too many, never too few.
+/// The nodes whose assignments or session messages may differ after a change. It may name too many, never too few.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Audience {
     /// Everyone's assignments.
@@ -28,7 +27,7 @@ pub struct Audience {
     pub sessions: BTreeSet<NodeId>,
 }
 
-/// What the objects that a command changes were before it.
+/// The previous state of the objects that a command changes.
 #[derive(Debug, Default)]
 pub struct Before(Vec<(Key, Known)>);
 
@@ -59,7 +58,7 @@ impl Before {
         Self(keys.map(|key| (key.clone(), known(&key))).collect())
     }
 
-    /// Whom the difference to the store after the command concerns.
+    /// Compares with the store after the command, and returns the nodes concerned.
     pub fn audience(&self, after: &Store) -> Audience {
         let mut audience = Audience::default();
         for (key, known) in &self.0 {
@@ -163,20 +162,20 @@ impl Audience {
     }
 }
 
-/// What makes a node a manager, or is about to; `None` for a worker.
+/// Returns the fields that make a node a manager, or are about to; `None` for a worker.
 fn manager_face(node: &Node) -> Option<impl PartialEq + use<'_>> {
     let is_manager = node.manager_status.is_some() || node.role == Role::Manager || node.spec.role == Role::Manager;
     is_manager.then_some((&node.manager_status, node.role, node.spec.role))
 }
 
-/// What other nodes are told of a node.
+/// Returns the fields of a node that other nodes are told.
 fn node_face(node: &Node) -> impl PartialEq + use<'_> {
     let addresses = &node.description.addresses;
     let attachments = (&node.attachments, &node.attachments_ipv6);
     (&node.data_path_address, addresses, attachments, node.status.state == NodeState::Down)
 }
 
-/// What other nodes are told of a task.
+/// Returns the fields of a task that other nodes are told.
 fn task_face(task: &Task) -> impl PartialEq + use<'_> {
     let status = &task.status;
     // Names lead to what runs.

@@ -34,7 +34,7 @@ fn renew(world: &mut World, config: &ConfigId, text: &str) {
     world.apply(writes).unwrap();
 }
 
-/// What a task started now would read.
+/// Returns the config content that a task started now would read.
 fn read_by(world: &World, service: &ServiceId) -> String {
     let spec = &world.store.service(service.as_str()).unwrap().spec;
     let id = spec.task.container.configs[0].config_id.as_str();

@@ -177,7 +177,7 @@ impl World {
         panic!("nodes and leader never rest");
     }
 
-    /// What ready nodes' healthy tasks do next.
+    /// Lists the next state of each task on a ready node, if nothing fails.
     pub(crate) fn steps(&self) -> Vec<(Arc<Task>, TaskState)> {
         let ready = self.store.nodes().filter(|node| node.status.state == NodeState::Ready);
         let assigned = ready.flat_map(|node| assign::assignments(&self.store, &node.id).tasks.into_values());

@@ -51,10 +51,10 @@ pub(crate) struct Config {
     /// Variables by which HTTP clients find their proxy.
     pub(crate) proxies: Vec<(String, String)>,
     pub(crate) oom_score_adj: Option<i32>,
-    /// Whose range containers' users are from.
+    /// The account whose subordinate id range containers' users are mapped to.
     pub(crate) users: Option<String>,
     pub(crate) labels: BTreeMap<String, String>,
-    /// What tasks may reserve besides CPU and memory, by kind.
+    /// Generic resources that tasks may reserve besides CPU and memory, by kind.
     pub(crate) counted_resources: BTreeMap<String, i64>,
     pub(crate) named_resources: BTreeMap<String, BTreeSet<String>>,
     pub(crate) swarm_default_advertise_addr: String,
@@ -76,7 +76,7 @@ pub(crate) struct Config {
 /// names or the usual one.
 ///
 /// # Errors
-/// What the user must change; clap's own errors (help too) inside.
+/// An invalid option or file; wraps clap's own errors, including help.
 pub(crate) fn load(args: Vec<OsString>) -> Result<Config> {
     let matches = options::command().try_get_matches_from(args)?;
     let flags = options::from_matches(&matches);

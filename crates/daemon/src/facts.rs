@@ -1,4 +1,4 @@
-//! What this machine and this engine are.
+//! Facts about this machine and this engine.
 
 use crate::config::Config;
 use anyhow::{Context, Result};
@@ -28,7 +28,7 @@ const PLUGINS: [(&str, &str); 10] = [
     ("Volume", "vieux/sshfs:latest"),
 ];
 
-/// What `info` says of this daemon.
+/// Collects this daemon's part of `info`.
 ///
 /// # Errors
 /// When the engine's id can be neither read nor made.
@@ -55,7 +55,7 @@ pub(crate) fn reload(system: &mut SystemInfo, config: &Config) {
     system.debug = config.debug;
 }
 
-/// What the swarm is told of this node, kept true for as long as somebody listens.
+/// Returns this node's description, kept up to date while it has a receiver.
 pub(crate) async fn described(
     mut system: watch::Receiver<SystemInfo>,
     engine: Engine,
@@ -78,7 +78,7 @@ pub(crate) async fn described(
     receiver
 }
 
-/// What the swarm is told of a node with these plugins for volumes.
+/// Describes a node with these volume plugins.
 pub(crate) async fn node_description(system: SystemInfo, volume_plugins: &[String]) -> NodeDescription {
     // To ask loads modules, which may take a while. Without an answer nothing is sent here that is
     // to be encrypted.

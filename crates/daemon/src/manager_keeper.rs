@@ -21,7 +21,7 @@ use tokio_util::sync::CancellationToken;
 const RETRY_DELAY_MIN: Duration = Duration::from_millis(200);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(30);
 
-/// What is known of the manager.
+/// The state of this node's manager.
 #[derive(Clone, Default)]
 pub(crate) struct ManagerState {
     /// This node is a manager, whether its manager is up or not.
@@ -32,11 +32,11 @@ pub(crate) struct ManagerState {
     pub(crate) error: String,
 }
 
-/// What a manager is kept with.
+/// Everything needed to start the manager again.
 pub(crate) struct Kept {
     pub(crate) config: ManagerConfig,
     pub(crate) identity: Identity,
-    /// What the agent knows of the swarm: through whom to join.
+    /// The agent's view of the swarm, which names the managers to join through.
     pub(crate) view: watch::Receiver<SwarmView>,
     /// Managers that were known before there was a session.
     pub(crate) managers: Vec<String>,

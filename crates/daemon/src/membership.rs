@@ -1,5 +1,5 @@
-//! What this node remembers of its membership, in `<data root>/swarm/node.json`. Written
-//! before a swarm is made or joined; without a certificate beside it, it says nothing.
+//! The settings with which this node takes part in its swarm, in `<data root>/swarm/node.json`. Written before a
+//! swarm is made or joined; without a certificate beside it, it says nothing.
 
 use serde::{Deserialize, Serialize};
 use skep_model::{Error, Result};
@@ -24,8 +24,8 @@ pub(crate) struct Membership {
     /// Host part of the data path's address.
     #[serde(default)]
     pub(crate) data_path_addr: String,
-    /// What the user named when the node joined: an address, an interface, or nothing. What was found by that
-    /// is found again when this machine has another address.
+    /// The user's flags when the node joined: an address, an interface, or nothing. They are resolved again when this
+    /// machine has another address.
     #[serde(default)]
     pub(crate) named: Named,
     /// Managers to look for first.
@@ -118,12 +118,12 @@ impl MembershipStore {
     }
 }
 
-/// What the folder is called while it is removed.
+/// Returns the name that the folder has while it is removed.
 fn dying(directory: &Path) -> PathBuf {
     directory.with_extension("removing")
 }
 
-/// What a file of the swarm's folder costs, and the way out.
+/// Builds the error for an unreadable file of the swarm's folder, with the remedy.
 pub(crate) fn damaged(path: &Path, reason: &dyn std::fmt::Display) -> Error {
     Error::internal(format!(
         "{} cannot be read ({reason}): put it back from a backup, or leave the swarm with \"skep swarm leave --force\" and \

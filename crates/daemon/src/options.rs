@@ -16,7 +16,7 @@ pub(crate) enum Shape {
     List,
 }
 
-/// What skep does with an option.
+/// The extent to which skep supports an option.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Support {
     Full,
@@ -216,7 +216,7 @@ fn arg(option: &'static OptionSpec) -> Arg {
     }
 }
 
-/// What was given on the command line.
+/// Collects the options given on the command line.
 pub(crate) fn from_matches(matches: &ArgMatches) -> Values {
     let given = OPTIONS.iter().filter(|option| matches.value_source(option.name) == Some(ValueSource::CommandLine));
     given
@@ -227,7 +227,7 @@ pub(crate) fn from_matches(matches: &ArgMatches) -> Values {
         .collect()
 }
 
-/// What a configuration file holds.
+/// Parses a configuration file.
 ///
 /// # Errors
 /// For anything but an object, unknown keys and values of another shape.

@@ -31,7 +31,7 @@ use tokio::sync::{Mutex, watch};
 
 /// How long the others may take to let a manager go.
 const RETIRE_MAX: Duration = Duration::from_secs(10);
-/// What could not be taken up is tried again after this: a full disk may have room again.
+/// Pause before a failed resume is tried again: a full disk may have room again.
 const RESUME_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The agent's folder.
@@ -350,7 +350,7 @@ impl Shared {
         }))
     }
 
-    /// What this node answers to managers.
+    /// Builds the API that this node serves to managers.
     fn task_service(&self) -> skep_api::TaskService {
         skep_api::TaskService::new(self.around.engine.clone(), Arc::new(NetdAttach(self.around.netd.clone())))
     }

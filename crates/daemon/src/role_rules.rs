@@ -1,5 +1,4 @@
-//! What founding, joining and leaving a swarm ask of a node, and the texts that clients of
-//! the reference know.
+//! Preconditions for founding, joining and leaving a swarm, and Docker's error texts for them.
 
 use crate::role::State;
 use ipnet::IpNet;
@@ -9,7 +8,7 @@ use skep_model::{Error, Result};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 
 const SUBNET_SIZE_MAX: u8 = 29;
-/// Of subnets that are taken from the pools.
+/// Prefix length of subnets that are taken from the pools.
 const SUBNET_SIZE_DEFAULT: u8 = 24;
 const DATA_PATH_PORTS: std::ops::RangeInclusive<u16> = 1024..=49151;
 const NOT_A_MANAGER: &str = "This node is not a swarm manager.";

@@ -8,19 +8,19 @@ use tokio::runtime::{Builder, Runtime};
 
 /// For containers: some may be waiting for a disk.
 const WORKERS: usize = 4;
-/// Of those that somebody waits for, as many as there are cores, within this.
+/// Bounds for the worker threads of a preferred runtime, which has one for each core.
 const PREFERRED_WORKERS: RangeInclusive<usize> = 2..=4;
 /// Threads for blocking file work at most; each costs a stack.
 const BLOCKING_MAX: usize = 64;
-/// Of threads that somebody waits for, see setpriority(2): neither does a swarm lose its leader nor an
-/// operator an answer because a container prints or computes as fast as it can.
+/// Niceness of latency-sensitive threads, see setpriority(2): a container that prints or computes as fast as it can
+/// must cost neither the swarm its leader nor an operator an answer.
 const PREFERRED_NICENESS: i32 = -10;
 
 /// Each part has threads of its own, so that none waits for work of another.
 pub(crate) struct Runtimes {
     /// The engine, the agent and what joins the parts.
     pub(crate) containers: Runtime,
-    /// Who answers clients.
+    /// Serves clients.
     pub(crate) api: Runtime,
     pub(crate) manager: Runtime,
 }

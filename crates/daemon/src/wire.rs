@@ -30,7 +30,7 @@ use tokio::net::{TcpListener, UnixListener};
 use tokio::runtime::Handle;
 use tokio::sync::{oneshot, watch};
 
-/// What an end takes at the least, whatever limit is asked for.
+/// Least time allowed for a shutdown, whatever limit is asked for.
 const END_MIN: Duration = Duration::from_secs(5);
 /// Images hold set-user-id programs, and volumes what their owners keep from others.
 const DATA_ROOT_MODE: u32 = 0o710;
@@ -247,7 +247,7 @@ fn remove_sockets(config: &Config) {
     }
 }
 
-/// What must answer for the daemon to be of use.
+/// Lists for the watchdog the parts that must answer for the daemon to be of use.
 fn parts(api: &Handle, engine: &Engine, roles: &Roles) -> Vec<Part> {
     let answered = |answer: watchdog::Answer| answer.store(true, Ordering::Relaxed);
     let (api, containers, engine) = (api.clone(), Handle::current(), engine.clone());

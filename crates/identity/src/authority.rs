@@ -26,7 +26,7 @@ const USER_ROOT_VALIDITY_MIN: Duration = Duration::from_secs(365 * 24 * 3600);
 /// Nodes' clocks may be this far behind the signer's.
 const BACKDATE: Duration = Duration::from_secs(3600);
 
-/// Whom a certificate names. Decided by the signer, never taken from a request.
+/// The subject of a node certificate. Decided by the signer, never taken from a request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodeSubject {
     pub node_id: NodeId,
@@ -91,7 +91,7 @@ impl CertificateAuthority {
         &self.key_pem
     }
 
-    /// What join tokens pin.
+    /// Returns the root's digest, which join tokens pin.
     ///
     /// # Errors
     /// When the root's PEM is malformed.

@@ -1,4 +1,4 @@
-//! What can go wrong with certificates, keys, tokens and connections.
+//! Errors of certificates, keys, tokens and connections.
 
 use std::path::PathBuf;
 

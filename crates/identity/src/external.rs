@@ -1,5 +1,5 @@
-//! What is asked of a CA outside of the swarm, and what is taken of its answer: the `sign` call
-//! of CFSSL's HTTP API. Bytes in, bytes out; the request is made elsewhere.
+//! Requests to an external CA, and the checks of its answers: the `sign` call of CFSSL's HTTP API. Bytes in, bytes
+//! out; the request is made elsewhere.
 
 use crate::authority::NodeSubject;
 use crate::csr::parse_request;

@@ -123,7 +123,7 @@ impl Identity {
         self.live().root_pem
     }
 
-    /// Who signed the present certificate; `None` if that cannot be told from what is here.
+    /// Returns the present certificate's issuer; `None` if it is neither in the chain nor a root.
     pub fn issuer(&self) -> Option<Issuer> {
         self.live().issuer
     }

@@ -10,7 +10,7 @@ use zeroize::Zeroizing;
 
 const RSA: &[u64] = &[1, 2, 840, 113_549, 1, 1, 1];
 const ELLIPTIC_CURVE: &[u64] = &[1, 2, 840, 10045, 2, 1];
-/// What openssl writes around a key with a passphrase, in PKCS#8 and in the older forms.
+/// PEM markers of a key with a passphrase, in PKCS#8 and in the older forms.
 const ENCRYPTED: [&str; 2] = ["BEGIN ENCRYPTED PRIVATE KEY", "Proc-Type: 4,ENCRYPTED"];
 
 /// Reads PKCS#8, SEC 1 (`openssl ecparam`, `openssl ec`) and PKCS#1 (`openssl genrsa -traditional`).

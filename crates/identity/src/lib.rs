@@ -1,5 +1,5 @@
-//! Who am I, whom do I trust: the swarm's certificate authority, node certificates and
-//! their renewal, join tokens, the files that hold them, and the TLS both sides speak.
+//! Identity and trust: the swarm's certificate authority, node certificates and their renewal, join tokens, the files
+//! that hold them, and the TLS both sides speak.
 //!
 //! Owns no task and no channel but the change signal of [`Identity`]. Knows nothing of
 //! Raft, gRPC services or the store. Never logs a key or a token.

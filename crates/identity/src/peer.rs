@@ -1,4 +1,4 @@
-//! What a certificate says about its owner.
+//! Reads a certificate's subject, validity and public key.
 
 use crate::error::{IdentityError, Result};
 use rcgen::{DistinguishedName, DnType, DnValue, KeyPair, PublicKeyData};
@@ -71,7 +71,7 @@ pub fn chain_validity(chain_pem: &str) -> Result<Validity> {
     certificate_validity(&crate::tls::first_certificate(chain_pem)?)
 }
 
-/// Who signs the swarm's certificates, as nodes tell it.
+/// The signer of the swarm's certificates, as nodes report it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Issuer {
     /// The distinguished name in DER.
@@ -81,7 +81,7 @@ pub struct Issuer {
 }
 
 impl Issuer {
-    /// Who signed the first certificate of a chain: the next one, or one of the roots.
+    /// Finds the issuer of the first certificate of a chain: the next one, or one of the roots.
     ///
     /// # Errors
     /// When a part is malformed or the signer is not among them.

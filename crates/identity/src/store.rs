@@ -23,7 +23,7 @@ const NEW_KEY_FILE: &str = "swarm-node.key.new";
 const CERT_MODE: u32 = 0o644;
 const KEY_MODE: u32 = 0o600;
 
-/// What the files hold.
+/// The contents of the three files.
 #[derive(Clone)]
 pub struct StoredIdentity {
     pub root_pem: String,
@@ -40,18 +40,18 @@ pub struct CertStore {
 }
 
 impl CertStore {
-    /// Of a node whose key is never locked.
+    /// Creates the store of a node whose key is never locked.
     pub fn new(dir: impl Into<PathBuf>) -> Self {
         Self { dir: dir.into(), vault: None }
     }
 
-    /// Of a node that may be a manager: while the vault is locked, a manager's key is written
+    /// Creates the store of a node that may be a manager: while the vault is locked, a manager's key is written
     /// sealed with what the vault keeps.
     pub fn with_vault(dir: impl Into<PathBuf>, vault: Vault) -> Self {
         Self { dir: dir.into(), vault: Some(vault) }
     }
 
-    /// What is stored, after finishing an interrupted `save`. `None`: this node has no identity.
+    /// Reads the identity, after finishing an interrupted `save`. `None`: this node has no identity.
     ///
     /// # Errors
     /// When files cannot be read, or certificate and key do not belong together.

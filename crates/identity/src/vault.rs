@@ -1,7 +1,7 @@
-//! What protects a manager's secrets at rest. Its data key lies in one file, plain or wrapped
-//! by the swarm's unlock key; everything else that is secret (the Raft log, the node's private
-//! key) is sealed with the data key. So a change of the unlock key replaces one file, and a
-//! crash at any point leaves all that is sealed readable with one of the two keys.
+//! Protects a manager's secrets at rest. Its data key lies in one file, plain or wrapped by the swarm's unlock key;
+//! everything else that is secret (the Raft log, the node's private key) is sealed with the data key. So a change of
+//! the unlock key replaces one file, and a crash at any point leaves all that is sealed readable with one of the two
+//! keys.
 
 use crate::error::{IdentityError, Result};
 use crate::unlock_key::{KEY_BYTES, UnlockKey};
@@ -212,7 +212,7 @@ pub(crate) fn is_sealed(text: &str) -> bool {
     text.trim_start().starts_with(SEALED_BEGIN)
 }
 
-/// What the vault's file says.
+/// The vault's file, parsed.
 struct KeyFile {
     version: u64,
     content: Content,
@@ -267,7 +267,7 @@ pub fn seal(key: &[u8; KEY_BYTES], place: &[u8], plain: &[u8]) -> Result<Vec<u8>
     Ok([&nonce[..], &sealed].concat())
 }
 
-/// What [`seal`] sealed with this key at this place.
+/// Decrypts a record that [`seal`] sealed with this key at this place.
 ///
 /// # Errors
 /// [`IdentityError::Damaged`] for anything else.

@@ -1,4 +1,4 @@
-//! Whatever bytes come in: an error, never a panic.
+//! Malformed input gives an error, never a panic.
 
 #![allow(clippy::unwrap_used)]
 

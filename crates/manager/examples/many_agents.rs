@@ -38,7 +38,7 @@ const HEARTBEAT_SHARE: std::ops::Range<f64> = 0.8..0.95;
 const TRIES_MAX: usize = 5;
 const RETRY: Duration = Duration::from_millis(500);
 const MESSAGE_BYTES_MAX: usize = 128 * 1024 * 1024;
-/// What a node tells of a task on its way.
+/// The states that a node reports for a starting task.
 const STEPS: [TaskState; 3] = [TaskState::Preparing, TaskState::Starting, TaskState::Running];
 
 type Failure = Box<dyn Error + Send + Sync>;

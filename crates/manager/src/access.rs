@@ -1,4 +1,4 @@
-//! Who may call what. One table, checked before any handler sees a request.
+//! Authorisation of gRPC calls. One table, checked before any handler sees a request.
 
 use crate::door::Refusals;
 use crate::raft::Replicator;
@@ -14,10 +14,10 @@ use std::task::{Context, Poll};
 use tonic::Status;
 use tower::{Layer, Service};
 
-/// What a removed node hears, whatever it asks.
+/// The answer to every call of a removed node.
 const REMOVED: &str = "this node was removed from the swarm: to come back it must leave the swarm and join again";
 
-/// Who may call a method.
+/// The callers that may use a method.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Allowed {
     /// Also a node without a certificate.
@@ -67,7 +67,7 @@ pub(crate) struct Caller {
     pub(crate) address: SocketAddr,
 }
 
-/// What this manager knows of the node at the other end.
+/// The store's facts about the calling node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct Standing {
     /// It was removed from the swarm.

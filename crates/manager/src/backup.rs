@@ -15,7 +15,7 @@ const HEADER_BYTES_MAX: usize = 4096;
 const PASSPHRASE_CHARS_MIN: usize = 8;
 const SALT_BYTES: usize = 16;
 
-/// What a backup is sealed with.
+/// The source of a backup's key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 enum SealedWith {
@@ -82,7 +82,7 @@ pub(crate) fn read(file: &[u8], secret: &str) -> Result<Store> {
     Store::from_bytes(&plain).map_err(|e| Error::invalid(format!("the backup is of another version: {e}")))
 }
 
-/// What is sealed with, what says how, and what is sealed.
+/// Splits a backup into associated data, parsed header and ciphertext.
 fn split(file: &[u8]) -> Option<(&[u8], Header, &[u8])> {
     let rest = file.strip_prefix(MAGIC)?;
     let (length, rest) = rest.split_first_chunk::<4>()?;

@@ -199,7 +199,7 @@ pub(crate) async fn issue(
     Ok(Issued { node_id: node_id.clone(), chain_pem: leaf_pem + cross_signed_pem, certificate })
 }
 
-/// What the managers keep of a certificate.
+/// Extracts the facts that the managers keep of a certificate.
 fn certificate_facts(chain_pem: &str, issuer: &str) -> Result<NodeCertificate, Error> {
     Ok(NodeCertificate {
         issuer: issuer.to_owned(),

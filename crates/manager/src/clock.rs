@@ -1,5 +1,5 @@
-//! What the other managers' clocks say. Certificates hold for a time, so that two managers whose clocks are
-//! apart refuse each other, and neither can see which one is wrong.
+//! Compares this manager's clock with the others'. Certificates hold for a time, so that two managers whose clocks
+//! are apart refuse each other, and neither can see which one is wrong.
 
 use crate::news::name_of;
 use crate::raft::{Replicator, now};
@@ -37,7 +37,7 @@ impl Clock {
     }
 }
 
-/// What the clocks show together.
+/// The result of comparing the clocks.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Verdict {
     /// There are other managers, and none says the time.
@@ -46,7 +46,7 @@ pub(crate) enum Verdict {
     Right,
     /// This machine's clock is wrong: most others say something else, this one for example.
     Wrong(Clock),
-    /// Those of other machines are.
+    /// These clocks of other machines are wrong.
     OthersWrong(Vec<Clock>),
 }
 

@@ -1,4 +1,4 @@
-//! What a manager is told at start.
+//! A manager's settings.
 
 use ipnet::IpNet;
 use skep_identity::{CertStore, Vault};
@@ -48,7 +48,7 @@ pub(crate) fn raft_dir(state_dir: &Path) -> PathBuf {
     state_dir.join("raft")
 }
 
-/// What a new swarm starts with.
+/// The settings of a new swarm.
 #[derive(Debug, Clone)]
 pub struct SwarmInit {
     pub spec: ClusterSpec,
@@ -61,7 +61,7 @@ pub struct SwarmInit {
     /// `host` part peers reach this node's data path at; empty is that of the advertised address.
     pub data_path_address: String,
     pub availability: Availability,
-    /// What this node tells of itself, as its agent will.
+    /// This node's description, as its agent will report it.
     pub description: NodeDescription,
 }
 

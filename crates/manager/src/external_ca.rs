@@ -42,8 +42,8 @@ impl ExternalSigner {
         self.ask(externals, root_pem, &body, |chain_pem| Ok(check_issued(chain_pem, csr_pem, subject, root_pem)?)).await
     }
 
-    /// What is to come after a root whose key is outside, with the word of the CAs that have it for
-    /// the new root. `None` where no other root is wanted, or the key is here.
+    /// Has the external CAs that hold the present root's key cross-sign the next root. `None` where no other root is
+    /// wanted, or the key is here.
     pub(crate) async fn vouch(
         &self,
         cluster: &Cluster,
@@ -124,7 +124,7 @@ impl ExternalSigner {
 const NOBODY_SIGNS: &str =
     "there must be at least one valid, reachable external CA corresponding to the current CA certificate";
 
-/// Those that sign for the root with that digest.
+/// Selects the external CAs that sign for the root with that digest.
 pub(crate) fn of_root<'a>(externals: &'a [ExternalCa], digest: &str, present_digest: &str) -> Vec<&'a ExternalCa> {
     let signs_for = |external: &&ExternalCa| match external.ca_cert.trim().is_empty() {
         true => digest == present_digest,

@@ -1,5 +1,4 @@
-//! What a swarm begins with: ids, a root certificate, tokens, and the first manager's
-//! certificate.
+//! The initial state of a swarm: ids, a root certificate, tokens, and the first manager's certificate.
 
 use crate::ca::issue;
 use crate::config::SwarmInit;

@@ -41,11 +41,11 @@ struct Leader {
     wake_at: Option<Timestamp>,
     /// How long the last plan took.
     cost: Duration,
-    /// What the store refuses is planned again.
+    /// Plans that the store refused; they are made again.
     refusals: Recurring,
 }
 
-/// What has to be planned again.
+/// The objects to plan again.
 #[derive(Debug, PartialEq)]
 enum Dirty {
     Keys(BTreeSet<Key>),

@@ -25,7 +25,7 @@ pub(crate) struct Settled {
     error: String,
 }
 
-/// What turns on, turns off or renews the lock in a cluster whose spec has been changed.
+/// Turns on, turns off or renews the lock in a cluster whose spec has been changed.
 ///
 /// # Errors
 /// The system gives no random bytes.

@@ -285,7 +285,7 @@ impl Manager {
         Box::pin(async move { raft::dump(&config.raft_dir(), &config.vault, out).await })
     }
 
-    /// What the API asks.
+    /// Returns the handle for the API.
     pub fn control(&self) -> Control {
         let own = Member { node_id: self.identity.node_id(), address: self.advertise_addr.clone() };
         let external = ExternalSigner::new(self.identity.clone());

@@ -27,7 +27,7 @@ const RECORD_TIMEOUT: Duration = Duration::from_secs(2);
 /// leadership must not go round and round.
 const STEP_ASIDE_INTERVAL: Duration = Duration::from_secs(60);
 
-/// What this loop tries again and again.
+/// Recurring failures of this loop, by step.
 #[derive(Default)]
 struct Troubles {
     announce: Recurring,
@@ -111,7 +111,7 @@ async fn announce(replicator: &Replicator, members: &Members, own: &Member, trou
     false
 }
 
-/// What is decided next is decided on what is known now: the leader records it, another
+/// Brings the managers' status up to date before a decision that depends on it: the leader records it, another
 /// manager waits until the leader has recorded who votes, which follows a change of the members.
 pub(crate) async fn refresh(replicator: &Replicator) {
     if replicator.is_leader() {
@@ -177,7 +177,7 @@ fn outdated(store: &Store, members: &Members, reachable: &BTreeSet<u64>) -> Vec<
     writes
 }
 
-/// What the leader does next about a member that is not to be one.
+/// The leader's next step to remove a demoted member.
 #[derive(Debug, PartialEq, Eq)]
 enum Step {
     /// It is the leader itself: another one must lead first.

@@ -1,5 +1,5 @@
-//! What an operator looks for in the log: who leads, which managers cannot be reached, which
-//! nodes go and come, which tasks end badly, and which updates stop or are taken back.
+//! Logs the events that an operator looks for: who leads, which managers cannot be reached, which nodes go and come,
+//! which tasks end badly, and which updates stop or are taken back.
 
 use crate::raft::{Leadership, Members, Replicator};
 use crate::store_handle::Changes;
@@ -44,7 +44,7 @@ pub(crate) async fn run(replicator: Replicator, stop: CancellationToken) -> Resu
     }
 }
 
-/// Who leads, by the last line about it.
+/// The leader that was logged last.
 #[derive(Default)]
 struct Leaders {
     told: Option<NodeId>,
@@ -84,7 +84,7 @@ impl Leaders {
     }
 }
 
-/// What a look at the managers has to tell.
+/// A change of a manager's reachability.
 #[derive(Debug, PartialEq, Eq)]
 enum Seen {
     /// It does not answer; so many looks were left out since that was said last.

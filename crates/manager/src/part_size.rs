@@ -15,7 +15,7 @@ const MOMENT_MAX: Duration = Duration::from_millis(150);
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct PartSize {
     bytes: usize,
-    /// What the quickest part took: the way there and back, and little else.
+    /// The quickest part's time: little more than the round trip.
     quickest: Duration,
 }
 

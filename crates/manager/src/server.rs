@@ -33,7 +33,7 @@ const DISPATCHER_MESSAGE_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// A certificate request and a token, from anyone.
 const CA_MESSAGE_BYTES_MAX: usize = 64 * 1024;
 
-/// What the listener serves.
+/// The gRPC services of the cluster port.
 pub(crate) struct Services {
     pub(crate) dispatcher: Dispatcher,
     pub(crate) ca: CaService,

@@ -10,7 +10,7 @@ use tokio::sync::{broadcast, watch};
 /// Changes a slow listener may lag behind; beyond that it is told that anything may have changed.
 const CHANGES_KEPT_MAX: usize = 256;
 
-/// What applying an entry changed.
+/// The changes made by applying an entry.
 #[derive(Debug, Clone)]
 pub(crate) enum Changes {
     /// The Raft index, what changed at it, which may be nothing, and whom that concerns.

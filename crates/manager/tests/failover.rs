@@ -53,7 +53,7 @@ async fn victim() {
     }
 }
 
-/// What a process said.
+/// A line of a process's output.
 struct Said {
     process: usize,
     line: String,
@@ -94,7 +94,7 @@ impl Process {
     }
 }
 
-/// What is known from what was said.
+/// Facts gathered from the processes' output.
 #[derive(Default)]
 struct Watch {
     acknowledged: BTreeSet<String>,

@@ -1,4 +1,5 @@
-//! Whatever a worker sends: an answer or an error, never a panic, and the manager goes on.
+//! Any message of a worker gets an answer or an error, never a panic, and the manager goes on. A process of its own,
+//! for it counts the process's panics.
 
 #![allow(clippy::unwrap_used)]
 
@@ -34,7 +35,7 @@ const METHODS: [&str; 11] = [
     "/skep.dispatcher.v1.Dispatcher/AwaitNetwork",
     "/skep.dispatcher.v1.Dispatcher/AttachContainers",
 ];
-/// What only managers may call.
+/// Methods that only managers may call.
 const MANAGERS_METHODS: [&str; 10] = [
     "/skep.dispatcher.v1.Dispatcher/ReachNode",
     "/skep.raft.v1.Raft/AppendEntries",

@@ -1,5 +1,5 @@
-//! What a hostile network sends to the cluster port leaves nothing behind: no socket, no
-//! task, no node, no memory. A process of its own, for it counts the process's resources.
+//! Hostile traffic to the cluster port leaves nothing behind: no socket, no task, no node, no memory. A process of
+//! its own, for it counts the process's resources.
 
 #![allow(clippy::unwrap_used, clippy::print_stderr)]
 

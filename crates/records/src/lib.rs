@@ -29,8 +29,8 @@ const WRITES_MAX: usize = 1024;
 /// How a database is laid out and what it is used for.
 #[derive(Debug, Clone)]
 pub struct Settings {
-    /// What is in the last one, if that is a few short records, is never older than it was: a database
-    /// that has lost them is damaged. Pages of the others may be.
+    /// The last table, if it holds a few short records, never falls back to an older state: a database that has lost
+    /// them is damaged. Pages of the other tables may.
     pub tables: &'static [&'static str],
     /// Pages kept in memory.
     pub cache_bytes: u64,
@@ -54,7 +54,7 @@ pub enum Change {
     Remove { table: usize, key: Vec<u8> },
 }
 
-/// What reads a database: everything written before is there.
+/// Read access to a database, which sees all earlier writes.
 pub struct View<'a>(&'a Database);
 
 impl View<'_> {
@@ -85,7 +85,7 @@ type Plan = Box<dyn FnOnce(&View<'_>) -> io::Result<Vec<Change>> + Send>;
 type Done = Box<dyn FnOnce(io::Result<()>) + Send>;
 type Look = Box<dyn FnOnce(&View<'_>) + Send>;
 
-/// What the owner is asked for.
+/// A request to the database's owner.
 enum Request {
     /// Makes the changes that `plan` finds; `done` hears of it once they are durable.
     Write {
@@ -156,10 +156,10 @@ impl Records {
         receiver.await.unwrap_or_else(|_| Err(stopped()))
     }
 
-    /// What `look` sees after everything that was submitted before.
+    /// Runs `look` after everything that was submitted before.
     ///
     /// # Errors
-    /// What `look` says, or that the database cannot be used any more.
+    /// The error of `look`, or that the database cannot be used any more.
     pub async fn read<T: Send + 'static>(
         &self,
         look: impl FnOnce(&View<'_>) -> io::Result<T> + Send + 'static,

@@ -19,7 +19,7 @@ const ASIDE_MAX: usize = 100;
 /// Why a database cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
-    /// What it holds is lost, or needs a person.
+    /// Its content is lost, or needs manual repair.
     #[error("the database in {} is damaged: {reason}", path.display())]
     Damaged { path: PathBuf, reason: String },
     /// May go well another time.
@@ -110,7 +110,7 @@ fn prepare(path: &Path) -> io::Result<()> {
 /// Renames the folder of a damaged database to the first free name beside it, which it returns.
 ///
 /// # Errors
-/// What the disk says, or that there are [`ASIDE_MAX`] already.
+/// The rename fails, or there are [`ASIDE_MAX`] already.
 pub fn put_aside(path: &Path) -> io::Result<PathBuf> {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     let more = (2..=ASIDE_MAX).map(|number| format!("{name}.damaged-{number}"));
@@ -151,7 +151,7 @@ fn is_damage(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::UnexpectedEof | io::ErrorKind::InvalidData | io::ErrorKind::InvalidInput)
 }
 
-/// What a panic said.
+/// Extracts a panic's message.
 pub(crate) fn panic_text(panic: &(dyn std::any::Any + Send)) -> String {
     let text = panic.downcast_ref::<String>().map(String::as_str).or_else(|| panic.downcast_ref::<&str>().copied());
     text.unwrap_or("unknown reason").to_owned()

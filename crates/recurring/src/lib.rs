@@ -22,7 +22,7 @@ pub struct Recurring(Mutex<Telling>);
 #[derive(Debug)]
 pub struct RecurringEach<K>(Mutex<BTreeMap<K, Telling>>);
 
-/// What the log says of one thing.
+/// The logging state of one thing.
 #[derive(Debug, Default)]
 struct Telling {
     last: Option<Line>,

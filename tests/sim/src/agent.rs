@@ -1,6 +1,5 @@
-//! What runs on a node. The trait is what the world needs of an agent; [`SmallAgent`] is
-//! a faithful small one: assigned tasks climb the ladder, containers outlive the agent,
-//! reports are repeated until they are stored.
+//! The simulated agent of a node. The trait is what the world needs of an agent; [`SmallAgent`] is a faithful small
+//! one: assigned tasks climb the ladder, containers outlive the agent, reports are repeated until they are stored.
 
 use crate::dice::Dice;
 use skep_cluster::assign::Assignments;
@@ -31,7 +30,7 @@ pub trait Agent {
     fn generation(&self) -> u64;
     fn network(&self) -> &ClusterNetState;
     fn step(&mut self, now_ms: u64, now: Timestamp, conditions: &Conditions);
-    /// What the managers have not stored yet.
+    /// Returns the status reports that the managers have not stored yet.
     fn reports(&mut self) -> Vec<(String, TaskStatus)>;
     fn stored(&mut self, reports: &[(String, TaskState)]);
     /// The process is gone; containers stay. Without its records it starts from nothing.

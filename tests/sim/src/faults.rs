@@ -1,5 +1,5 @@
-//! What goes wrong. Every seed gets its own subset of the kinds of faults, so that rare
-//! combinations are not always hidden behind common ones.
+//! Fault injection. Every seed gets its own subset of the kinds of faults, so that rare combinations are not always
+//! hidden behind common ones.
 
 use crate::dice::Dice;
 use crate::manager::Manager;
@@ -54,7 +54,7 @@ const ALL: [Kind; 19] = [
 /// Chance per tick that one more fault of an active kind happens.
 const FAULT_PER_MILLE: u32 = 12;
 
-/// What a fault is undone by.
+/// The action that undoes a fault.
 #[derive(Debug, Clone, Copy)]
 enum Cure {
     StartManager(usize),

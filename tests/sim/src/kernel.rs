@@ -14,7 +14,7 @@ pub struct Kernel {
     /// Planted bug: what failed once is believed to be there.
     forgets_failures: bool,
     believed: Objects,
-    /// What was last asked for, and whether all of it is done.
+    /// The state last asked for, and whether all of it is done.
     asked: Option<ClusterNetState>,
     done: bool,
 }

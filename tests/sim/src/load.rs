@@ -37,7 +37,7 @@ struct Request {
 
 pub struct Load {
     dice: Dice,
-    /// Of users who run containers of their own on the swarm's networks; in some worlds nobody does.
+    /// Dice for users who run containers of their own on the swarm's networks; in some worlds nobody does.
     containers: Option<Dice>,
     requests: Vec<Request>,
     /// Commands a user was told are done.

@@ -87,7 +87,7 @@ impl Net {
         self.queue.insert((now_ms + delay, self.sent), Envelope { from, to, body });
     }
 
-    /// What has arrived by now; what a cut is in the way of is gone.
+    /// Takes the messages that have arrived by now, and drops those on cut links.
     pub fn due(&mut self, now_ms: u64) -> Vec<Envelope> {
         let later = self.queue.split_off(&(now_ms + 1, 0));
         let arrived = std::mem::replace(&mut self.queue, later);

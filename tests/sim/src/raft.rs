@@ -7,7 +7,7 @@ use skep_cluster::store::{Applied, Rejection, Store};
 use skep_model::task::TaskStatus;
 use std::sync::Arc;
 
-/// Who waits for an answer.
+/// The proposer that waits for an answer.
 #[derive(Debug, Clone)]
 pub enum Origin {
     Plan,
@@ -41,9 +41,9 @@ pub struct Committed {
 }
 
 pub struct Raft {
-    /// What is agreed; the entry at position p has index p + 1.
+    /// The committed commands; the entry at position p has index p + 1.
     pub log: Vec<Arc<Command>>,
-    /// What the log says, without any fault in between.
+    /// The store that results from the log, without any fault in between.
     pub truth: Store,
     pub leader: Option<usize>,
     pub term: u64,

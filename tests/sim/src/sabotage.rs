@@ -42,7 +42,7 @@ pub enum Sabotage {
     KernelForgets,
     /// A job starts two tasks where one is due.
     JobsTwice,
-    /// What a job has achieved is reaped.
+    /// A job's completed tasks are reaped.
     ForgetResults,
     /// A task that is being moved stops as soon as its successor is made.
     StopBeforeRelief,
@@ -76,7 +76,7 @@ impl Sabotage {
         Self::ShareCard,
     ];
 
-    /// What the planner would have written had it this bug.
+    /// Changes the writes to those of a planner with this bug.
     pub fn spoil(self, writes: Vec<Write>, store: &Store, ids: &mut dyn IdSource) -> Vec<Write> {
         match self {
             Self::FillTwice => fill_twice(writes, ids),

@@ -1,4 +1,4 @@
-//! What happened, as a hash to compare runs by, and as lines to read when asked.
+//! The events of a run, as a hash to compare runs by, and as lines to read when asked.
 
 use std::fmt::Arguments;
 

@@ -53,7 +53,7 @@ pub struct SimNode {
     report_at_ms: u64,
 }
 
-/// What a run came to.
+/// The result of a run.
 pub struct Outcome {
     pub failure: Option<String>,
     pub events: u64,

@@ -1,5 +1,4 @@
-//! What must hold all the time, looked at after each step, and what is still missing before
-//! the swarm is at rest.
+//! Invariants, checked after each step, and the conditions for a swarm at rest.
 
 use crate::shared::{AGENTS, MANAGERS, Shared, manager_name};
 use skep_manager::{Control, RaftState};
@@ -12,7 +11,7 @@ use std::collections::BTreeMap;
 /// Characters of a digest in the trace.
 const DIGEST_SHOWN: usize = 12;
 
-/// What one task was like in the newest store.
+/// One task's state in the newest store.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct TaskFacts {
     version: u64,
@@ -133,7 +132,7 @@ impl Checks {
     }
 }
 
-/// What is missing before the swarm is at rest.
+/// Explains why the swarm is not at rest yet.
 pub(crate) fn unrest(shared: &Shared) -> Option<String> {
     let mut controls = Vec::new();
     for manager in 0..MANAGERS {

@@ -1,4 +1,4 @@
-//! What a power cut leaves of a machine's files.
+//! Simulates the effect of a power cut on a machine's files.
 
 use std::fs;
 use std::io;
@@ -26,7 +26,7 @@ pub(crate) fn replace(from: &Path, to: &Path) -> io::Result<()> {
     fs::rename(from, to)
 }
 
-/// What was in the folder is gone.
+/// Empties the folder.
 pub(crate) fn clear(dir: &Path) -> io::Result<()> {
     fs::remove_dir_all(dir)?;
     fs::create_dir(dir)

@@ -56,7 +56,7 @@ const KINDS: [Kind; 12] = [
     Kind::Leave,
 ];
 
-/// What the world does to hosts.
+/// An action of the world on a host.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Change {
     Cut(String),

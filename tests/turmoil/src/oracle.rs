@@ -1,4 +1,4 @@
-//! What clients want, what they were told, and what therefore must be in every store.
+//! Tracks clients' writes and the answers to them, and derives what every store must hold.
 
 use skep_manager::Control;
 use skep_model::service::{ServiceMode, ServiceSpec};
@@ -41,7 +41,7 @@ impl fmt::Display for Wish {
     }
 }
 
-/// What is known of a config. Where a client was told nothing, anything may be.
+/// The expected state of a config. An unanswered write may or may not have taken effect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Config {
     MayBe,
@@ -123,7 +123,7 @@ impl Oracle {
         None
     }
 
-    /// What a store does not hold that it must hold, or holds though it must not.
+    /// Describes a difference between a store and the answers that clients got.
     pub(crate) fn contradiction(&self, control: &Control) -> Option<String> {
         let there: Vec<String> = control.configs().iter().map(|config| config.spec.name.clone()).collect();
         for (number, writer) in self.writers.iter().enumerate() {

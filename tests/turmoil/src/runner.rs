@@ -16,7 +16,7 @@ const USAGE: &str = "usage: skep-turmoil [--seeds N] [--from N] [--twice] [--pla
 /// Every planted bug must show within so many seeds.
 const PLANTED_SEEDS: u64 = 40;
 const STACK_BYTES: usize = 32 << 20;
-/// What every passed seed's line ends with.
+/// Precedes the trace's hash at the end of a passed seed's line.
 const TRACE_WORD: &str = "trace ";
 
 #[derive(Default)]
@@ -140,7 +140,7 @@ fn planted() -> Result<()> {
     Ok(())
 }
 
-/// What `job` says of seeds, in their order.
+/// Runs `job` for each seed, and returns its messages in the order of the seeds.
 fn on_all_cores(from: u64, seeds: u64, job: impl Fn(u64) -> Option<String> + Sync) -> Vec<String> {
     let (next, said) = (AtomicU64::new(from), Mutex::new(Vec::new()));
     let threads = std::thread::available_parallelism().map_or(1, usize::from);

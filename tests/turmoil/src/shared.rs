@@ -1,4 +1,4 @@
-//! What hosts and the world tell each other, and what outlives a host's software.
+//! State that hosts and the world share, and that outlives a host's software.
 
 use crate::oracle::Oracle;
 use skep_cluster::assign::Assignments;

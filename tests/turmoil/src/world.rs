@@ -29,7 +29,7 @@ const RECOVERY_MS_MAX: u64 = 60_000;
 const REST_MS: u64 = 1_500;
 const SHUTDOWN_MS_MAX: u64 = 20_000;
 
-/// What a run was like.
+/// The figures of a run.
 #[derive(Debug, Default)]
 pub(crate) struct Summary {
     pub(crate) events: u64,
@@ -146,7 +146,7 @@ impl World<'_> {
         self.apply(changes)
     }
 
-    /// Who leads as far as Raft says, in the newest term.
+    /// Returns Raft's leader in the newest term.
     fn leader(&self) -> Option<usize> {
         let states = (0..MANAGERS).filter_map(|number| Some((number, self.shared.control(number)?.raft_state())));
         states.filter(|(_, state)| state.leads).max_by_key(|(_, state)| state.term).map(|(number, _)| number)

@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 /// On one node; more than containers that a machine can run is a mistake.
 const ATTACHMENTS_MAX: usize = 4096;
-/// Of one container.
+/// Limit of names for one container.
 const NAMES_MAX: usize = 64;
 
 type Wishes = BTreeMap<skep_model::id::AttachmentId, AttachmentWish>;
@@ -47,7 +47,7 @@ pub fn attach_containers(store: &Store, id: &NodeId, wishes: &Wishes) -> Result<
 struct Draft {
     store: Store,
     node: Node,
-    /// Those that gave an address.
+    /// The networks from which an address was taken.
     networks: BTreeSet<NetworkId>,
 }
 

@@ -1,4 +1,4 @@
-//! What nodes tell: that they are there, how they fare, how their tasks do.
+//! Records the nodes' reports: their presence, their state and their tasks' status.
 
 use super::not_found;
 use crate::command::{Object, Write};

@@ -26,7 +26,7 @@ const MTU_MIN: u32 = 68;
 const MTU_MIN_IPV6: u32 = 1280;
 /// The largest IP packet without what the tunnel puts around it.
 const MTU_MAX: u32 = 65_535 - 50;
-/// Those of the overlay driver.
+/// Options of the overlay driver.
 const OPTIONS: [&str; 3] = [ENCRYPTED_OPTION, MTU_OPTION, VNI_OPTION];
 /// "This network", the loopback and multicast: no host can have an address there.
 const NOT_FOR_HOSTS: [Ipv4Net; 3] = [

@@ -190,7 +190,7 @@ fn check_ingress(store: &Store, endpoint: &EndpointSpec) -> Result<()> {
     Ok(())
 }
 
-/// What a service publishes by wish, and what it was given.
+/// Lists a service's published ports, both requested and allocated.
 fn published(service: &Service) -> impl Iterator<Item = (Protocol, u16, PublishMode)> + '_ {
     let ports = service.spec.endpoint.ports.iter().chain(&service.endpoint.ports);
     let known = ports.filter(|port: &&PortConfig| port.published_port != 0);

@@ -1,4 +1,4 @@
-//! What a service spec must look like, whatever else exists.
+//! Validates a service spec by itself, without the store.
 
 use super::invalid;
 use crate::plan::parse_constraints;
@@ -39,7 +39,7 @@ pub(super) fn check(store: &Store, spec: &ServiceSpec) -> Result<()> {
     check_files(store, &spec.task.container)
 }
 
-/// What an update may not change.
+/// Refuses an update that changes an immutable field.
 ///
 /// # Errors
 /// Mode or name differ.

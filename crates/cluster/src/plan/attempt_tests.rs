@@ -6,7 +6,7 @@ use skep_model::service::{FailureAction, ServiceMode, ServiceSpec, UpdateConfig,
 use skep_model::task::{Task, TaskState};
 use std::time::Duration;
 
-/// What is watched: four restart delays of five seconds.
+/// The observed period: four restart delays of five seconds.
 const WATCHED: Duration = Duration::from_secs(20);
 /// The first task, the one made at once and prepared during the delay, and one at the end of
 /// each delay.

@@ -1,5 +1,5 @@
-//! What keeps a service from running, in words that help on: how the last attempts of its
-//! slots ended, which image nodes cannot get, what nodes lack.
+//! Explains why a service does not run: how the last attempts of its slots ended, which image nodes cannot get, what
+//! nodes lack.
 
 use super::constraint;
 use super::schedule::{FAILURES_WINDOW, lacks, name, names};
@@ -35,7 +35,7 @@ pub(super) fn causes(store: &Store, service: &Service, now: Timestamp) -> Vec<St
     lines
 }
 
-/// What nodes lack for the tasks that wait for one. Tasks of one spec lack the same.
+/// Describes what nodes lack for the pending tasks. Tasks of one spec lack the same.
 fn placement(store: &Store, service: &Service, all: &BTreeMap<SlotKey, Slot>) -> Vec<String> {
     let waits = |task: &&Arc<Task>| task.is_wanted() && task.status.state == TaskState::Pending;
     let mut lines: Vec<String> = Vec::new();

@@ -1,4 +1,4 @@
-//! What `why` says beyond the planners' own words.
+//! Tests the causes that `why` adds to the planners' reports.
 
 use super::why;
 use crate::edit;

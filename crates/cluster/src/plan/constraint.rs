@@ -85,7 +85,7 @@ impl Constraint {
         self.equal.then(|| &self.key[prefix.len()..])
     }
 
-    /// What a node has where this looks; `None` for a label that it lacks.
+    /// Returns the node's value for this constraint's key; `None` for a label that it lacks.
     pub(crate) fn found(&self, node: &Node) -> Option<String> {
         let key = self.key.to_ascii_lowercase();
         let description = &node.description;

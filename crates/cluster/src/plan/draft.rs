@@ -149,8 +149,8 @@ impl<'a> Draft<'a> {
         }
     }
 
-    /// What the plan makes is right only while this task stays as it is: it is written unchanged,
-    /// so that nothing new comes of its service if somebody else was faster.
+    /// Makes the plan conditional on this task's version: it is written unchanged, so that nothing new comes of its
+    /// service if somebody else was faster.
     pub(crate) fn rely_on(&mut self, id: &TaskId) {
         let key = Key::new(Kind::Task, id.as_str());
         if self.known.insert(key.clone()) {

@@ -84,7 +84,7 @@ pub(super) fn reserves(resources: &TaskResources) -> bool {
     resources.reserve_nano_cpus != 0 || resources.reserve_memory_bytes != 0 || !resources.reserve_generic.is_empty()
 }
 
-/// What a node has, less what tasks took.
+/// A node's resources, less its tasks' reservations.
 struct Left<'a> {
     nano_cpus: i64,
     memory_bytes: i64,

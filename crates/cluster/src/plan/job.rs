@@ -33,7 +33,7 @@ pub(super) fn run(draft: &mut Draft<'_>, service: &Arc<Service>) {
     }
 }
 
-/// What ended before this iteration becomes history, what still runs goes.
+/// Retires the tasks of earlier iterations: ended ones become history, running ones are removed.
 fn retire_earlier(draft: &mut Draft<'_>, service: &Service) {
     let earlier = |task: &&Arc<Task>| task.job_iteration != iteration(service);
     let tasks: Vec<Arc<Task>> = draft.store.tasks_of_service(service.id.as_str()).filter(earlier).cloned().collect();

@@ -49,7 +49,7 @@ use std::sync::Arc;
 /// writes, which are seen, and not an endless loop, which is not.
 const ROUNDS_MAX: usize = 8;
 
-/// What one planning round decided.
+/// The result of one planning round.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Plan {
     /// To be proposed as one independent command (split at `WRITES_PER_COMMAND_MAX`).
@@ -58,7 +58,7 @@ pub struct Plan {
     /// speaks for what this call looked at: the caller keeps the earliest of all calls
     /// until it has passed, and then plans with an empty dirty set.
     pub wake_at: Option<Timestamp>,
-    /// What was done and what is waited for, a line each, for logs and `service why`.
+    /// Actions taken and conditions awaited, a line each, for logs and `service why`.
     pub report: Vec<String>,
 }
 

@@ -58,7 +58,7 @@ fn is_over(task: &Task) -> bool {
     task.desired_state > TaskState::Complete && (state < TaskState::Assigned || state.is_terminal())
 }
 
-/// What a job has achieved is no history yet.
+/// Whether the task is a job's result, which does not count as history yet.
 fn is_kept(service: Option<&Service>, task: &Task) -> bool {
     task.desired_state != TaskState::Remove && service.is_some_and(|service| is_result(service, task))
 }

@@ -32,7 +32,7 @@ pub struct Move {
     pub to: NodeId,
 }
 
-/// What would even things out.
+/// The moves that would even out the load.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Rebalance {
     pub moves: Vec<Move>,

@@ -1,4 +1,4 @@
-//! What a plan looks at, derived from the keys that changed.
+//! The objects that a plan looks at, derived from the keys that changed.
 
 use super::enforce::reserves;
 use super::slots::{node_keeps_tasks, placement_allows};

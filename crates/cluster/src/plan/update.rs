@@ -90,7 +90,7 @@ fn finish_pairs(draft: &mut Draft<'_>, service: &Service, slots: &BTreeMap<SlotK
     }
 }
 
-/// What is being replaced is to stop, even if the write that said so was lost.
+/// Stops the tasks that are being replaced, even if the write that said so was lost.
 fn stop_replaced(draft: &mut Draft<'_>, slot: &Slot) {
     let replaced = wanted(slot).filter_map(|task| task.replaces.clone());
     // Who was to be relieved may go, whatever both were made from.

@@ -1,5 +1,4 @@
-//! What a service is waiting for, in words: what every planner says of it now, what its
-//! tasks say of themselves, and which slots are given up.
+//! Explains what a service is waiting for: the planners' reports, its tasks' status, and the slots that are given up.
 
 use super::causes::causes;
 use super::slots::{Slot, SlotKey, Vacancy, iteration, slots, vacancy, wanted};
@@ -24,7 +23,7 @@ pub struct TaskReason {
     pub desired_state: TaskState,
     /// Its node's host name, else id; empty when it has none.
     pub node: String,
-    /// What it waits for, or why it ended.
+    /// The condition that it waits for, or why it ended.
     pub reason: String,
 }
 
@@ -34,9 +33,9 @@ pub struct Why {
     pub service: String,
     /// One line: how much runs.
     pub summary: String,
-    /// What helps on: how the last attempts ended, what nodes lack.
+    /// Likely causes: how the last attempts ended, what nodes lack.
     pub causes: Vec<String>,
-    /// What the planners wait for.
+    /// The conditions that the planners wait for.
     pub waiting: Vec<String>,
     pub tasks: Vec<TaskReason>,
 }
@@ -134,7 +133,7 @@ fn given_up_slot(service: &Service, key: &SlotKey, slot: &Slot, now: Timestamp) 
     Some(format!("{}: {}{error} and not started again: {cause}", last.slot_name(), last.status.state.as_str()))
 }
 
-/// What keeps a task from its desired state; `None` when it is there, or is history.
+/// Explains why a task is not in its desired state; `None` when it is there, or is history.
 fn reason(store: &Store, service: &Service, task: &Task, now: Timestamp) -> Option<TaskReason> {
     let stopping = task.desired_state > TaskState::Complete;
     let over = task.status.state.is_terminal() || (stopping && task.status.state < TaskState::Assigned);

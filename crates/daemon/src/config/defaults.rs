@@ -1,5 +1,5 @@
-//! What containers and networks are like that do not say otherwise, as dockerd's options put it: on
-//! the command line `name=value`, in the file JSON.
+//! Defaults for containers and networks, in the form of dockerd's options: on the command line `name=value`, in the
+//! file JSON.
 
 use crate::options::Values;
 use anyhow::{Context, Result, ensure};

@@ -61,7 +61,7 @@ impl Shared {
         })
     }
 
-    /// What the user named, else the address that packets to the managers leave from.
+    /// Resolves the address to advertise: the user's, else the source address towards the managers.
     pub(super) async fn advertise_to(
         &self,
         wanted: &str,

@@ -8,7 +8,7 @@ use std::future::pending;
 use tokio::sync::broadcast;
 use tokio::sync::broadcast::error::{RecvError, TryRecvError};
 
-/// What there is to follow, in the order of their events.
+/// The kinds of objects that can be followed, in the order of their events.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ObjectKind {
     Config,
@@ -18,7 +18,7 @@ pub enum ObjectKind {
     Service,
 }
 
-/// What may have changed.
+/// The objects that may have changed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Changed {
     /// With their ids.

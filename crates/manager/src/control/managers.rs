@@ -11,7 +11,7 @@ use skep_model::{Error, Result};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// Who leads, and who answers where this manager must judge for itself.
+/// The leader, and the reachable members where this manager must judge for itself.
 pub(super) struct Seen {
     leader: Option<NodeId>,
     reachable: Option<BTreeSet<u64>>,
@@ -58,7 +58,7 @@ impl Control {
         Box::pin(async move { self.replicator.leave(self.own.clone()).await })
     }
 
-    /// What this manager's Raft says of itself.
+    /// Returns this manager's Raft state.
     pub fn raft_state(&self) -> RaftState {
         self.replicator.raft_state()
     }

@@ -1,5 +1,5 @@
-//! What the API may ask of a manager. Reads answer from the local store; writes return
-//! after their command is committed and applied.
+//! The manager's handle for the API. Reads answer from the local store; writes return after their command is
+//! committed and applied.
 //!
 //! `name` arguments take a full id, an exact name or a unique id prefix. Errors carry
 //! the reference's texts (`service x not found`, `rpc error: code = ... desc = ...`).
@@ -65,7 +65,7 @@ impl Control {
         self.replicator.store().version()
     }
 
-    /// Those that were removed are not shown, though their tasks may take a while to stop.
+    /// Lists services, except removed ones whose tasks are still stopping.
     pub fn services(&self) -> Vec<Arc<Service>> {
         self.store().services().filter(|service| !service.pending_delete).cloned().collect()
     }
@@ -99,7 +99,7 @@ impl Control {
         self.store().tasks().cloned().collect()
     }
 
-    /// Of a slot (`web.1`) the task that runs there, else the newest that is to.
+    /// Finds a task. A slot (`web.1`) means its running task, else the newest that is meant to run.
     pub fn task(&self, name: &str) -> Result<Arc<Task>> {
         reach::find_task(&self.store(), name, reach::now_there).cloned()
     }
@@ -148,7 +148,7 @@ impl Control {
         .await
     }
 
-    /// Those that were removed are not shown, though their tasks may take a while to stop.
+    /// Lists networks, except removed ones whose tasks are still stopping.
     pub fn networks(&self) -> Vec<Arc<ClusterNetwork>> {
         present_networks(&self.store()).cloned().collect()
     }

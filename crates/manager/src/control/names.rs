@@ -1,9 +1,9 @@
-//! What a user calls an object: its id, its name, or the beginning of its id.
+//! Finds an object by id, name or id prefix.
 
 use skep_model::id::SWARM_ID_LENGTH;
 use skep_model::{Error, Result};
 
-/// What an index says of `text`: with a whole id or name there is no need to look at all objects. `None`
+/// Answers from an index look-up of `text`: with a whole id or name there is no need to look at all objects. `None`
 /// if it may be the beginning of an id.
 pub(crate) fn known<'a, T>(what: &str, text: &str, found: Option<&'a T>) -> Option<Result<&'a T>> {
     match found {

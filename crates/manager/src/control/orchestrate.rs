@@ -1,4 +1,4 @@
-//! What the swarm's users ask of the planners themselves: even things out, explain, renew.
+//! Users' requests to the planners: rebalance, explain, renew.
 
 use super::{Control, find_config, find_secret, find_service, reach};
 use skep_cluster::edit as decide;
@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 pub use skep_cluster::plan::{Move, TaskReason, Why};
 
-/// What evens a service out, and what is left as it is.
+/// The moves of a rebalance, and the reasons for skipping others.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Moves {
     pub moves: Vec<Move>,

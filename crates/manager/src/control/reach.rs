@@ -75,13 +75,13 @@ fn is_named(store: &Store, task: &Task, name: &str) -> bool {
 /// Tasks follow each other in a slot; the greatest is meant.
 pub(super) type Rank = (bool, bool, u64);
 
-/// What runs before what is to run, and the newer of two.
+/// Ranks running tasks first, then those meant to run, then the newest.
 pub(super) fn now_there(task: &Task) -> Rank {
     (task.status.state == TaskState::Running, task.is_wanted(), task.created_index)
 }
 
-/// What runs before what has run: output and files stay when a process ends, and the next task has
-/// none yet.
+/// Ranks running tasks first, then those that have run: output and files stay when a process ends, and the next task
+/// has none yet.
 pub(super) fn started(task: &Task) -> Rank {
     (task.status.state == TaskState::Running, task.status.container.is_some(), task.created_index)
 }

@@ -59,8 +59,8 @@ impl Control {
         written.map_err(|e| Error::internal(format!("writing the backup died: {e}")))?
     }
 
-    /// What a node tells of itself when it trusts and is certified as the swarm wants it: only
-    /// the fields about certificates are filled in.
+    /// Returns the description of a node whose trust and certificate are up to date: only the fields about
+    /// certificates are filled in.
     pub fn trust(&self) -> Result<NodeDescription> {
         let root_ca = &self.full_cluster()?.root_ca;
         let issuer = Issuer::of_root(root_ca.signing_pem())?;

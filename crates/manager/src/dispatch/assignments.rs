@@ -82,12 +82,12 @@ async fn feed(
     }
 }
 
-/// What the agent has been told.
+/// The assignments last sent to the agent.
 #[derive(Default)]
 struct Sent {
     set: Assignments,
     generation: u64,
-    /// Of the network's state alone.
+    /// Generation of the network's state alone.
     network: u64,
     /// Large contents are only named to it.
     names: bool,

@@ -1,5 +1,4 @@
-//! Who has a session, and until when its silence is forgiven. In memory only: a new
-//! leader learns it anew.
+//! The nodes' sessions and their heartbeat deadlines. In memory only: a new leader learns them anew.
 
 use crate::ids::RandomIds;
 use skep_cluster::ids::IdSource;
@@ -50,13 +49,13 @@ struct Entry {
 #[derive(Clone, Default)]
 pub(crate) struct Session {
     pub(crate) id: String,
-    /// Of two sessions of a node the later one has the higher number.
+    /// Increases with each new session of a node.
     pub(crate) number: u64,
     pub(crate) ended: CancellationToken,
     pub(crate) wakers: Wakers,
 }
 
-/// What makes the streams of a session look at the store again.
+/// Signals that make the streams of a session look at the store again.
 #[derive(Clone, Default)]
 pub(crate) struct Wakers {
     pub(crate) session: Arc<Notify>,

@@ -22,7 +22,7 @@ const GUEST_STAY_MAX: Duration = Duration::from_secs(30);
 /// Resolves when the connection must end.
 type End = Pin<Box<dyn Future<Output = ()> + Send>>;
 
-/// What a connection holds while it is open, and who uses it.
+/// A connection's caller, and the permits that it holds while it is open.
 pub(crate) struct Limits {
     caller: Caller,
     end: End,

@@ -1,4 +1,4 @@
-//! Who is inside, so that they can be put out.
+//! Open connections by node, so that those of a removed node can be cut.
 
 use skep_model::id::NodeId;
 use std::collections::BTreeMap;

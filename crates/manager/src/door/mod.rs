@@ -34,18 +34,18 @@ use tokio_util::task::TaskTracker;
 const CONNECTIONS_MAX: usize = 12_000;
 /// TLS handshakes at once: each costs a socket, a task and, in the end, a signature.
 const HANDSHAKES_MAX: usize = 512;
-/// Of one address, so that it cannot take every place by doing nothing. Nodes that lost their
-/// manager together and come from behind one address try again.
+/// Keeps one address from using up the quota by doing nothing. Nodes that lost their manager together and come from
+/// behind one address try again.
 const HANDSHAKES_PER_ADDRESS_MAX: usize = 256;
 /// Finished connections of callers that are no members: joining nodes, and removed ones.
 const GUESTS_MAX: usize = 256;
-/// Of one address: a rack of machines that join together from behind one router.
+/// Enough for a rack of machines that join together from behind one router.
 const GUESTS_PER_ADDRESS_MAX: usize = 128;
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Pause after a failed accept (no file descriptors left), so as not to spin.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// What the door needs to know.
+/// Accepts connections to the cluster port, within their limits.
 pub(crate) struct Door {
     identity: Identity,
     store: StoreHandle,

@@ -1,5 +1,4 @@
-//! Who was turned away and why, in the log once a minute and address at most: an attacker
-//! must not be able to fill the disk.
+//! Logs refused peers, once a minute and address at most: an attacker must not be able to fill the disk.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;

@@ -10,7 +10,7 @@ use std::pin::Pin;
 use std::time::Duration;
 use tonic::{Request, Status, Streaming};
 
-/// Whoever sends nothing for so long has given up.
+/// A sender that is silent for so long has given up.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
 
 /// An answer for each part, then one for the whole.
@@ -20,7 +20,7 @@ pub(crate) type Carried = Pin<Box<dyn Stream<Item = Result<CarriedAnswer, Status
 struct Arriving {
     service: RaftService,
     parts: Streaming<CarriedPart>,
-    /// What the caller may use this call for.
+    /// The purposes that this call is authorised for.
     purposes: &'static [Purpose],
     purpose: Purpose,
     head: Option<RaftMessage>,

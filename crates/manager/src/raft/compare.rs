@@ -29,7 +29,7 @@ const COST_SHARE: u32 = 100;
 /// How often what the leader says is looked at.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// What became of the wish to be taken out.
+/// The outcome of asking to be removed from Raft.
 #[derive(Debug, PartialEq, Eq)]
 enum Release {
     Done,
@@ -38,7 +38,7 @@ enum Release {
     Unknown,
 }
 
-/// What managers have told of their stores last, by member.
+/// The store digest that each member reported last.
 pub(super) type Digests = BTreeMap<u64, StoreDigest>;
 
 impl Replicator {
@@ -176,7 +176,7 @@ fn refused(reason: &str) -> NotAdmitted {
     NotAdmitted::Refused(Status::failed_precondition(reason))
 }
 
-/// Whose store is wrong.
+/// The result of comparing a member's store with the leader's.
 #[derive(Debug, PartialEq, Eq)]
 enum Verdict {
     Same,

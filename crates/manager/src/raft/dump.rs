@@ -1,6 +1,5 @@
-//! What lies in a stopped manager's folder, as JSON lines: the snapshot's objects, then the
-//! log's entries. Secrets, keys and tokens are left out. Every record is decrypted, and with
-//! that its integrity checked.
+//! Dumps a stopped manager's folder as JSON lines: the snapshot's objects, then the log's entries. Secrets, keys and
+//! tokens are left out. Every record is decrypted, and with that its integrity checked.
 
 use super::Seal;
 use super::log::LogStore;

@@ -17,7 +17,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// What the time of an election depends on.
+/// The inputs that decide when to stand for election.
 #[derive(Debug, Clone, Copy)]
 struct Silence {
     /// When the leader was last heard.
@@ -47,8 +47,7 @@ fn lease(pace: &Pace) -> Duration {
     pace.stretch(ELECTION_TIMEOUT_MAX)
 }
 
-/// What the others say before a vote. Nobody promises anything by it, so that one who cannot win disturbs no
-/// leader.
+/// A round of pre-votes. They bind nobody, so a candidate that cannot win disturbs no leader.
 #[derive(Default)]
 struct Canvass {
     /// The question and the leader that it was about.
@@ -102,7 +101,7 @@ impl Replicator {
         self.is_leader() || self.contact.last().is_some_and(|at| at.elapsed() < lease(self.network.pace()))
     }
 
-    /// What this manager would vote, without doing so.
+    /// Answers how this manager would vote, without doing so.
     pub(super) async fn pre_vote(&self, candidate: VoteRequest<TypeConfig>) -> Result<VoteResponse<TypeConfig>, Error> {
         let (vote, last_log_id, _) = self.log_end().await?;
         let grants = !self.has_leader() && candidate.last_log_id >= last_log_id && candidate.vote >= vote;

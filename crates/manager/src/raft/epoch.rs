@@ -12,7 +12,7 @@ use tonic::Status;
 
 /// The first life of a swarm.
 pub(crate) const FIRST: u64 = 1;
-/// What a manager says that does not belong to one yet.
+/// The epoch of a manager that does not belong to one yet.
 pub(crate) const NONE: u64 = 0;
 
 /// This manager's epoch; cheap to clone.

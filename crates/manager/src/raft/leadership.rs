@@ -1,5 +1,5 @@
-//! Who leads, as far as this manager can know: Raft's own word, doubted when nothing was
-//! heard for a while. Everything but the proposing itself goes by it.
+//! Tracks the leader, as far as this manager can know: Raft's own word, doubted when nothing was heard for a while.
+//! Everything but the proposing itself goes by it.
 
 use super::Replicator;
 use super::types::Member;
@@ -23,7 +23,7 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(100);
 /// A new leader must have everything that was committed before by then, or is asked again.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Who leads.
+/// The leader, as this manager sees it.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum Leadership {
     /// This manager; a majority answers it, and all that was committed before is applied here.
@@ -69,7 +69,7 @@ impl Won {
     }
 }
 
-/// What Raft says, with our doubts.
+/// Raft's view of the leader, with our doubts.
 enum Claim {
     /// `alone`: there is nobody to hear from.
     Us {

@@ -18,7 +18,7 @@ pub(super) const SILENCE_MAX: Duration = Duration::from_secs(1);
 /// one that is given up too early is all that ever happens.
 const FIRST_SILENCE_MAX: Duration = Duration::from_secs(3);
 
-/// What a connection carries: heartbeats and votes do not wait behind a large batch of entries.
+/// The kind of traffic on a connection: heartbeats and votes do not wait behind a large batch of entries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Lane {
     Signs,

@@ -31,7 +31,7 @@ const SEGMENT_BYTES: usize = 256 * 1024;
 const SLED_CACHE_BYTES: u64 = 4 * 1024 * 1024;
 /// Newest entries kept decoded: they are applied and sent right after they are written.
 const RECENT_BYTES_MAX: usize = 1024 * 1024;
-/// What a write takes without the contents of secrets and configs, usually.
+/// Typical size of a write, without the contents of secrets and configs.
 const WRITE_BYTES: usize = 1024;
 /// Encoded entries in one message to a follower, unless a single one is larger.
 const BATCH_BYTES_MAX: usize = 1024 * 1024;
@@ -320,7 +320,7 @@ fn meta_of<T: DeserializeOwned>(view: &View<'_>, seal: &Seal, key: &[u8]) -> io:
     Ok(Some(value))
 }
 
-/// Of the entries that are not purged. The first one of all may be 0 or 1.
+/// Returns the index of the first entry that is not purged. A log may begin at 0 or 1.
 fn first_index(view: &View<'_>, purged: Option<LogId>) -> io::Result<u64> {
     if let Some(purged) = purged {
         return Ok(purged.index.saturating_add(1));

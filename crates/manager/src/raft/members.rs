@@ -1,4 +1,4 @@
-//! Who replicates: joining, leaving, and what is known of the others.
+//! Raft membership: joining, leaving, and the members' reachability.
 
 use super::carry::while_it_moves;
 use super::former::JOINED_FILE;
@@ -53,7 +53,7 @@ pub(crate) struct Join {
     pub(crate) leaves: bool,
 }
 
-/// What Raft says to a change of the members.
+/// Raft's answer to a membership change.
 type Changed = Result<ClientWriteResponse<TypeConfig>, RaftError<TypeConfig, ClientWriteError<TypeConfig>>>;
 
 pub(crate) enum NotAdmitted {

@@ -177,7 +177,7 @@ impl Replicator {
         self.raft.initialize(members).await.map_err(|e| Error::internal(format!("cannot start Raft: {e}")))
     }
 
-    /// Who may vote, as this manager's own log says.
+    /// Returns the voters according to this manager's own log.
     pub(crate) async fn voters(&self) -> Result<Vec<u64>, Error> {
         // Metrics have them a moment after the start.
         let voters = self.raft.with_raft_state(|state| state.membership_state.effective().voter_ids().collect()).await;

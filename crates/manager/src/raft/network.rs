@@ -45,7 +45,7 @@ const ANSWERED_WITHIN: Duration = Duration::from_secs(2);
 /// Target of what any manager may answer, and sender where none is named.
 pub(crate) const ANYBODY: u64 = 0;
 
-/// What the first chunk of a snapshot stream says.
+/// The header in the first chunk of a snapshot stream.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct SnapshotHeader {
     pub(crate) vote: Vote,
@@ -70,7 +70,7 @@ pub(crate) struct Network {
     addresses: Arc<Mutex<Addresses>>,
     links: Links,
     pace: Pace,
-    /// What members said last.
+    /// Each member's last answer.
     answers: Arc<Mutex<BTreeMap<u64, Answer>>>,
     /// When a part of something large arrived at a member last.
     moved: Arc<Mutex<BTreeMap<u64, Instant>>>,
@@ -79,7 +79,7 @@ pub(crate) struct Network {
     /// Members that asked for a vote, and when, while this one heard the leader.
     cut_off: Arc<Mutex<BTreeMap<u64, Instant>>>,
     epoch: Epoch,
-    /// What this manager and the others have told of their stores.
+    /// Store digests, this manager's included.
     digests: Arc<Mutex<Digests>>,
     #[cfg(test)]
     cut: Arc<std::sync::atomic::AtomicBool>,
@@ -243,7 +243,7 @@ impl Network {
         answers.iter().filter(|(_, answer)| answer.at.elapsed() < within).map(|(id, _)| *id).collect()
     }
 
-    /// Whom each member hears that does not hear the leader, by its last answer.
+    /// Returns for each member the peers that it hears and that do not hear the leader, by its last answer.
     pub(crate) fn heard_by(&self) -> BTreeMap<u64, Vec<u64>> {
         let answers = self.answers.lock().unwrap_or_else(PoisonError::into_inner);
         answers.iter().map(|(id, answer)| (*id, answer.cut_off.clone())).collect()
@@ -300,8 +300,7 @@ impl Network {
         Ok(client)
     }
 
-    /// What is sent on next goes over a new connection: the old one may be dead without
-    /// anybody having noticed.
+    /// Makes the next forwarded call open a new connection: the old one may be dead without anybody having noticed.
     pub(crate) fn drop_shared_client(&self) {
         *self.to_leader.lock().unwrap_or_else(PoisonError::into_inner) = None;
     }

@@ -13,7 +13,7 @@ const EXCHANGE_MAX: Duration = Duration::from_millis(130);
 pub(super) const STRETCH_MAX: u32 = 10;
 /// A pause of a busy machine, or a frame that was lost, counts no more than so many usual gaps.
 const OUTLIER: f64 = 3.0;
-/// What was measured longer ago says nothing of the present.
+/// Older measurements are ignored.
 const AGE_MAX: Duration = Duration::from_secs(10);
 
 /// Handle to what was measured; cheap to clone.
@@ -25,7 +25,7 @@ struct Measured {
     /// Between two heartbeats of one leader, by its term. A leader sends the next one when the last was
     /// answered, so that the distance is in it.
     heartbeats: Option<(u64, Instant, Option<Smoothed>)>,
-    /// Of calls to each other member.
+    /// Round-trip time to each other member.
     round_trips: BTreeMap<u64, Smoothed>,
 }
 
@@ -74,7 +74,7 @@ impl Pace {
         self.lock().round_trips.retain(|id, _| is_member(*id));
     }
 
-    /// What a limit made for one data centre is between these managers.
+    /// Scales a time limit made for one data centre to the latency between these managers.
     pub(crate) fn stretch(&self, limit: Duration) -> Duration {
         stretched(limit, self.lock().exchange(Instant::now()))
     }

@@ -31,7 +31,7 @@ impl Seal {
         seal(&self.key, place, plain).map_err(io::Error::other)
     }
 
-    /// What was sealed at `place`.
+    /// Decrypts a record that was sealed at `place`.
     pub(crate) fn open(&self, place: &[u8], record: &[u8]) -> io::Result<Vec<u8>> {
         let damaged = || io::Error::new(io::ErrorKind::InvalidData, "record is damaged or of another data key");
         open_sealed(&self.key, place, record).map_err(|_| damaged())

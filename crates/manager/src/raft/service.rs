@@ -218,7 +218,7 @@ impl Raft for RaftService {
 }
 
 impl RaftService {
-    /// What a snapshot's sender says of it, if it is one of this swarm's present life.
+    /// Decodes a snapshot's header, and checks its target and epoch.
     pub(super) fn open_header(&self, header: &[u8]) -> Result<SnapshotHeader, Status> {
         let header: SnapshotHeader = decode(header)?;
         self.check_target(header.target)?;

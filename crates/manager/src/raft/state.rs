@@ -1,4 +1,4 @@
-//! What Raft says of itself on one manager, for those who look for faults.
+//! One manager's Raft state, for diagnosis.
 
 use super::Replicator;
 use super::types::LogId;

@@ -1,4 +1,4 @@
-//! What openraft is told about us: our entries, answers and members.
+//! Our type configuration for openraft: entries, answers and members.
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use skep_cluster::Command;
@@ -46,7 +46,7 @@ impl fmt::Display for Proposal {
     }
 }
 
-/// What applying an entry did.
+/// The result of applying an entry.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Outcome {

@@ -1,4 +1,4 @@
-//! What a user was told is done is in the log for ever.
+//! An acknowledged command stays in the log for ever.
 
 use super::{Check, Verdict};
 use crate::world::World;

@@ -1,4 +1,4 @@
-//! What a healed swarm has to come to.
+//! The state that a healed swarm must converge to.
 
 use crate::load::is_bad;
 use crate::world::World;

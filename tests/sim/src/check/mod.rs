@@ -1,5 +1,5 @@
-//! What must always hold, one rule a file. Safety is looked at every tick and with every
-//! plan; [`converge`] says what is still missing before the swarm is at rest.
+//! Invariants, one rule a file. Safety is looked at every tick and with every plan; [`converge`] says what is still
+//! missing before the swarm is at rest.
 
 mod acceptable;
 mod acked;

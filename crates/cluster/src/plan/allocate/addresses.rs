@@ -49,8 +49,8 @@ pub(crate) fn first_host(subnet: &IpNet) -> IpAddr {
 
 /// With so few addresses left somebody may be waiting for one.
 const FEW_ADDRESSES: u128 = 8;
-/// Of a larger range only so many are given out, so that their last four bytes tell them
-/// apart on their network: balancers know virtual addresses by those.
+/// Limit of addresses given out from one range, so that their last four bytes tell them apart on their network:
+/// balancers know virtual addresses by those.
 const RANGE_MAX: u128 = u32::MAX as u128 - 1;
 
 /// Whether some network is so full that nodes may wait for an address on it.

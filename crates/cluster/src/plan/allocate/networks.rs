@@ -106,7 +106,7 @@ fn meet(one: &IpNet, other: &IpNet) -> bool {
 
 /// Subnets of IPv6 are as long as everybody expects.
 const SUBNET_LENGTH_IPV6: u8 = 64;
-/// What starts a unique local range (RFC 4193), of which 40 bits are the swarm's own.
+/// Prefix of a unique local range (RFC 4193), of which 40 bits are the swarm's own.
 const LOCAL_RANGE: u128 = 0xfd << 120;
 
 /// The first subnet of the swarm's own unique local range that overlaps no network's.

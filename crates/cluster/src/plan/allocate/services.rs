@@ -51,7 +51,7 @@ pub(super) fn unallocated(store: &Store, service: &Service) -> Option<String> {
     Some(self::endpoint(store, service).err().unwrap_or_else(|| "addresses and ports are being allocated".into()))
 }
 
-/// What the service should have, keeping what it has.
+/// Completes the service's endpoint, keeping the VIPs and ports that it has.
 fn endpoint(store: &Store, service: &Service) -> Result<ServiceEndpoint, String> {
     let mut endpoint = ServiceEndpoint { spec: service.spec.endpoint.clone(), ..ServiceEndpoint::default() };
     for network in networks_with_vip(store, service) {

@@ -22,7 +22,7 @@ pub(super) enum Failed {
     MaxReplicas,
 }
 
-/// What a task asks of a node, taken apart once for all nodes.
+/// A task's requirements, parsed once for all nodes.
 pub(crate) struct Filters {
     pub(super) nano_cpus: i64,
     pub(super) memory_bytes: i64,
@@ -67,7 +67,7 @@ impl Filters {
         rules.into_iter().find(|(passes, _)| !passes).map(|(_, failed)| failed)
     }
 
-    /// What holds for a node whatever it carries.
+    /// Whether the node passes the filters that do not depend on its load.
     pub(crate) fn suits(&self, node: &Node) -> bool {
         is_ready(node)
             && self.has_plugins(node)

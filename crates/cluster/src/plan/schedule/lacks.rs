@@ -1,5 +1,5 @@
-//! What nodes lack for a task that has none, by their names: `filter`'s words, which stock
-//! clients show, only count them.
+//! Explains by node name why a task cannot be scheduled: `filter`'s texts, which stock clients show, only count
+//! nodes.
 
 use super::filter::{Failed, Filters};
 use super::load::{Loads, NodeLoad};

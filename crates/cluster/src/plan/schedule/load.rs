@@ -1,4 +1,4 @@
-//! What nodes already carry.
+//! The tasks, resources and host ports in use on each node.
 
 use super::filter::{Filters, host_ports};
 use crate::store::Store;
