@@ -2,33 +2,32 @@
 //! that lost their manager together do not come back together.
 
 use rand::Rng;
+use skep_recurring::Backoff;
 use std::time::Duration;
 
 const DELAY_MIN: Duration = Duration::from_millis(100);
 const DELAY_MAX: Duration = Duration::from_secs(8);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Backoff {
-    ceiling: Duration,
+pub(crate) struct JitteredBackoff {
+    ceiling: Backoff,
 }
 
-impl Default for Backoff {
+impl Default for JitteredBackoff {
     fn default() -> Self {
-        Self { ceiling: DELAY_MIN }
+        Self { ceiling: Backoff::new(DELAY_MIN, DELAY_MAX) }
     }
 }
 
-impl Backoff {
+impl JitteredBackoff {
     /// The next delay, between half the ceiling and the ceiling.
     pub(crate) fn next(&mut self, random: &mut impl Rng) -> Duration {
-        let delay = self.ceiling.mul_f64(random.random_range(0.5..=1.0));
-        self.ceiling = (self.ceiling * 2).min(DELAY_MAX);
-        delay
+        self.ceiling.next_delay().mul_f64(random.random_range(0.5..=1.0))
     }
 
     /// After a success.
     pub(crate) fn reset(&mut self) {
-        *self = Self::default();
+        self.ceiling.reset();
     }
 }
 
@@ -40,7 +39,7 @@ mod tests {
     #[test]
     fn doubles_to_the_limit_with_jitter() {
         let mut random = rand::rngs::StdRng::seed_from_u64(7);
-        let mut backoff = Backoff::default();
+        let mut backoff = JitteredBackoff::default();
         let first = backoff.next(&mut random);
         assert!(first >= DELAY_MIN / 2 && first <= DELAY_MIN);
         for _ in 0..20 {

@@ -201,7 +201,7 @@ impl EngineExecutor {
     /// Containers of no task stay when the node leaves its swarm, without the swarm's networks.
     async fn disconnect_containers(&self) {
         for info in self.engine.list() {
-            for leg in attached_legs(&info) {
+            for leg in legs_with_attachment(&info) {
                 let (network, container) = (leg.network_id.as_str(), info.id.as_str());
                 if let Err(error) = self.engine.network_disconnect(network, container, true).await {
                     tracing::warn!(container, network, %error, "cannot take a container off a network of the swarm");
@@ -327,7 +327,7 @@ impl Executor for EngineExecutor {
 
     fn attachments(&self) -> BTreeMap<AttachmentId, AttachmentWish> {
         let containers = self.engine.list();
-        let legs = containers.iter().flat_map(|info| attached_legs(info).map(move |leg| (info, leg)));
+        let legs = containers.iter().flat_map(|info| legs_with_attachment(info).map(move |leg| (info, leg)));
         legs.map(|(info, leg)| (leg.config.attachment.clone(), wish(info, leg))).collect()
     }
 
@@ -351,7 +351,7 @@ fn with_reason(error: Error, not_pulled: Option<Error>) -> Error {
 }
 
 /// Legs of a container of no task on the swarm's networks.
-fn attached_legs(info: &ContainerInfo) -> impl Iterator<Item = &EndpointInfo> {
+fn legs_with_attachment(info: &ContainerInfo) -> impl Iterator<Item = &EndpointInfo> {
     info.endpoints.values().filter(|leg| !leg.config.attachment.is_empty())
 }
 

@@ -7,14 +7,15 @@
 //! with them. Never decides what should run; never reads the replicated store.
 
 mod assigned;
-mod attach;
+mod attachments;
 mod backoff;
 mod contents;
+mod dial;
 mod executor;
 mod files;
 mod join;
 mod local_db;
-mod managers;
+mod manager_addresses;
 mod network;
 mod notices;
 mod renew;
@@ -23,6 +24,7 @@ mod serving;
 mod session;
 mod spec;
 mod step;
+mod swarm_view;
 mod task_loop;
 mod template;
 #[cfg(test)]
@@ -30,22 +32,23 @@ mod testing;
 mod tunnel;
 mod worker;
 
-pub use attach::{Attachment, Attachments};
+pub use attachments::{Attachment, Attachments};
 pub use executor::{EngineExecutor, Executor, Seen, Until};
 pub use join::join;
-pub use session::SwarmView;
 pub use spec::{TASK_ID_LABEL, TASK_LABEL};
 pub use step::Started;
+pub use swarm_view::SwarmView;
 pub use template::NodeFacts;
 pub use tunnel::TaskApi;
 
 use contents::Contents;
+use dial::Dial;
 use futures_util::future::BoxFuture;
 use local_db::LocalDb;
-use managers::Managers;
+use manager_addresses::ManagerAddresses;
 use network::{NetworkKeeper, SILENCE_MAX};
 use report::Reporter;
-use session::{Apply, Dial, Sessions};
+use session::{Apply, Sessions};
 use skep_identity::{CertStore, Identity};
 use skep_model::node::NodeDescription;
 use skep_model::{Error, Result};
@@ -148,7 +151,7 @@ impl Agent {
             notices,
             dial,
             first: config.managers.first().cloned(),
-            managers: Managers::new(config.managers.iter().cloned().chain(db.managers()?)),
+            managers: ManagerAddresses::new(config.managers.iter().cloned().chain(db.managers()?)),
             description: config.description.clone(),
             data_path_address: config.data_path_address.clone(),
             worker: sender,

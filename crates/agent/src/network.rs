@@ -2,21 +2,20 @@
 //! the networks they need are there.
 
 use crate::executor::Executor;
-use crate::session::SwarmView;
+use crate::swarm_view::SwarmView;
 use skep_model::id::NetworkId;
 use skep_model::netstate::ClusterNetState;
 use skep_model::service::PublishMode;
 use skep_model::task::Task;
 use skep_model::{Error, Result};
-use skep_recurring::Recurring;
+use skep_recurring::{Backoff, Recurring};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 
-const RETRY_DELAY_MIN: Duration = Duration::from_millis(100);
-const RETRY_DELAY_MAX: Duration = Duration::from_secs(8);
+const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(8));
 /// A task that waits longer for its networks fails for a passing reason and asks again.
 const NETWORKS_WAIT_MAX: Duration = Duration::from_secs(30);
 /// How long a stop waits for all nodes' balancers to send nothing new to the task, unless the service
@@ -194,7 +193,7 @@ impl NetworkKeeper {
     /// Applies every new wish until `stop`.
     pub(crate) async fn run(&self, executor: Arc<dyn Executor>, stop: CancellationToken) {
         let mut wanted = self.wanted.subscribe();
-        let mut delay = RETRY_DELAY_MIN;
+        let mut backoff = RETRY_BACKOFF;
         let troubles = Recurring::default();
         loop {
             let state = wanted.borrow_and_update().clone();
@@ -202,8 +201,12 @@ impl NetworkKeeper {
                 Some(state) => !self.apply(executor.as_ref(), &state, &troubles).await,
                 None => false,
             };
-            let pause = if failed { delay } else { Duration::MAX };
-            delay = if failed { (delay * 2).min(RETRY_DELAY_MAX) } else { RETRY_DELAY_MIN };
+            let pause = if failed {
+                backoff.next_delay()
+            } else {
+                backoff.reset();
+                Duration::MAX
+            };
             tokio::select! {
                 () = stop.cancelled() => return,
                 changed = wanted.changed() => if changed.is_err() { return },

@@ -1,7 +1,7 @@
 //! Listens for a manager's new address while this worker has no session. When the only manager moves,
 //! nobody is left at a known address to ask.
 
-use crate::session::SwarmView;
+use crate::swarm_view::SwarmView;
 use skep_identity::net::TcpListener;
 use skep_identity::{Identity, notice};
 use skep_model::node::Role;

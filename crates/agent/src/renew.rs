@@ -1,10 +1,9 @@
 //! Keeps the node's certificate fresh, its role what the swarm says, and its trust in the
 //! swarm's roots.
 
-use crate::backoff::Backoff;
+use crate::backoff::JitteredBackoff;
 use crate::join;
-use crate::session::SwarmView;
-use chrono::Utc;
+use crate::swarm_view::SwarmView;
 use skep_identity::{CertStore, Identity, renew_at};
 use skep_model::{Error, Result, Timestamp};
 use skep_recurring::Recurring;
@@ -23,11 +22,11 @@ pub(crate) async fn run(
     mut view: watch::Receiver<SwarmView>,
     stop: CancellationToken,
 ) {
-    let mut backoff = Backoff::default();
+    let mut backoff = JitteredBackoff::default();
     let troubles = Recurring::default();
     let mut random: u64 = rand::random();
     loop {
-        let now = Timestamp::from_chrono(Utc::now());
+        let now = skep_os::now();
         let todo = next(&identity, &view.borrow_and_update(), now, random);
         let done = match &todo {
             Todo::Wait(_) => Ok(()),

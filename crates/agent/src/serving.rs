@@ -6,13 +6,13 @@ use skep_model::network::Protocol;
 use skep_model::service::PortConfig;
 use skep_netd::nft::expression::Family;
 use skep_netd::sockets::is_served;
+use skep_recurring::Backoff;
 use std::time::Duration;
 
 /// A process may never listen itself, as where it leads packets on, or where the port is a mistake.
 const LISTEN_WITHIN: Duration = Duration::from_secs(10);
 /// The kernel tells nobody that a socket listens. Most do within the first milliseconds.
-const LOOK_EACH_MIN: Duration = Duration::from_millis(2);
-const LOOK_EACH_MAX: Duration = Duration::from_millis(100);
+const POLL_BACKOFF: Backoff = Backoff::new(Duration::from_millis(2), Duration::from_millis(100));
 /// Enough for most.
 const SOON: Duration = Duration::from_millis(50);
 
@@ -29,10 +29,9 @@ fn is_ready(process: u32, ports: &[PortConfig], started_at: Timestamp, now: Time
 
 /// Returns once it is so.
 pub(crate) async fn ready(process: u32, ports: &[PortConfig], started_at: Timestamp) {
-    let mut pause = LOOK_EACH_MIN;
-    while !is_ready(process, ports, started_at, crate::task_loop::now()) {
-        tokio::time::sleep(pause).await;
-        pause = (pause * 2).min(LOOK_EACH_MAX);
+    let mut backoff = POLL_BACKOFF;
+    while !is_ready(process, ports, started_at, skep_os::now()) {
+        tokio::time::sleep(backoff.next_delay()).await;
     }
 }
 

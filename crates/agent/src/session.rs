@@ -2,17 +2,17 @@
 //! without it.
 
 use crate::assigned::Refused;
-use crate::attach::Attachments;
-use crate::backoff::Backoff;
+use crate::attachments::Attachments;
+use crate::backoff::JitteredBackoff;
 use crate::contents::{Contents, NotFetched};
+use crate::dial::Dial;
 use crate::local_db::LocalDb;
-use crate::managers::Managers;
+use crate::manager_addresses::ManagerAddresses;
 use crate::network::NetworkKeeper;
 use crate::report::Reporter;
+use crate::swarm_view::SwarmView;
 use crate::tunnel::Tunnels;
-use async_trait::async_trait;
-use skep_identity::{Identity, innermost_text};
-use skep_model::id::NodeId;
+use skep_identity::innermost_text;
 use skep_model::node::{Attached, Node, NodeDescription};
 use skep_model::{Error, ErrorKind};
 use skep_proto::dispatcher::dispatcher_client::DispatcherClient;
@@ -40,54 +40,6 @@ const HEARTBEAT_SHARE: (f64, f64) = (0.8, 0.95);
 const REDIRECTS_MAX: usize = 4;
 /// A node's complete set with its secrets and network state.
 const MESSAGE_BYTES_MAX: usize = 128 * 1024 * 1024;
-
-/// Opens a channel to a manager.
-#[async_trait]
-pub(crate) trait Dial: Send + Sync + 'static {
-    async fn dial(&self, address: &str) -> Result<Channel, Error>;
-
-    /// Adds to what the node tells of itself whom it trusts and who certified it.
-    fn describe(&self, _description: &mut NodeDescription) {}
-
-    /// Changes when `describe` would say something else.
-    fn changed(&self) -> Option<watch::Receiver<u64>> {
-        None
-    }
-}
-
-#[async_trait]
-impl Dial for Identity {
-    async fn dial(&self, address: &str) -> Result<Channel, Error> {
-        self.connect(address).await.map_err(Error::from)
-    }
-
-    fn describe(&self, description: &mut NodeDescription) {
-        description.trust_root_pem = self.root_pem().to_string();
-        if let Some(issuer) = self.issuer() {
-            description.cert_issuer_subject_der = issuer.subject_der;
-            description.cert_issuer_public_key_der = issuer.public_key_der;
-        }
-    }
-
-    fn changed(&self) -> Option<watch::Receiver<u64>> {
-        Some(Identity::changed(self))
-    }
-}
-
-/// The swarm as the agent's session last showed it.
-#[derive(Debug, Clone, Default, PartialEq)]
-pub struct SwarmView {
-    /// A session is up.
-    pub connected: bool,
-    /// This node as the managers have it.
-    pub node: Option<Node>,
-    /// (node id, address)
-    pub managers: Vec<(NodeId, String)>,
-    /// Why there is no session.
-    pub error: String,
-    /// The roots that the managers want trusted; empty while that is not known.
-    pub trust_root_pem: String,
-}
 
 /// A message for the worker; the answer says whether it took it.
 pub(crate) struct Apply {
@@ -142,7 +94,7 @@ pub(crate) struct Sessions {
     pub(crate) dial: Arc<dyn Dial>,
     /// The manager to ask before any other.
     pub(crate) first: Option<String>,
-    pub(crate) managers: Managers,
+    pub(crate) managers: ManagerAddresses,
     /// New addresses that managers have sent.
     pub(crate) notices: mpsc::Receiver<String>,
     pub(crate) description: watch::Receiver<NodeDescription>,
@@ -160,7 +112,7 @@ pub(crate) struct Sessions {
 impl Sessions {
     /// Holds sessions until `stop`.
     pub(crate) async fn run(mut self, stop: CancellationToken) {
-        let mut backoff = Backoff::default();
+        let mut backoff = JitteredBackoff::default();
         let troubles = RecurringEach::default();
         let (mut leader, mut redirects) = (self.first.take(), 0);
         loop {
@@ -209,14 +161,18 @@ impl Sessions {
     }
 
     /// One session from dial to its end.
-    async fn session(&mut self, address: &str, backoff: &mut Backoff) -> Ended {
+    async fn session(&mut self, address: &str, backoff: &mut JitteredBackoff) -> Ended {
         match self.try_session(address, backoff).await {
             Ok(never) => match never {},
             Err(ended) => ended,
         }
     }
 
-    async fn try_session(&mut self, address: &str, backoff: &mut Backoff) -> Result<std::convert::Infallible, Ended> {
+    async fn try_session(
+        &mut self,
+        address: &str,
+        backoff: &mut JitteredBackoff,
+    ) -> Result<std::convert::Infallible, Ended> {
         let mut identity = self.dial.changed();
         let channel = deadline(self.dial.dial(address)).await?.map_err(Ended::Connect)?;
         let mut client = DispatcherClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX);
@@ -243,7 +199,8 @@ impl Sessions {
         let network = self.network.clone();
         let attachments = self.attachments.clone();
         let contents = self.contents.clone();
-        let any_attached = self.view.borrow().node.as_ref().is_some_and(|node| !node.container_attachments.is_empty());
+        let has_attachments =
+            self.view.borrow().node.as_ref().is_some_and(|node| !node.container_attachments.is_empty());
         // On the heap: so many conversations make a large future.
         let mut work = Box::pin(async {
             tokio::select! {
@@ -254,7 +211,7 @@ impl Sessions {
                 ended = tunnels(client.clone(), &session_id, address, &opener) => ended,
                 ended = network_reports(client.clone(), &session_id, &network, &contents) => ended,
                 ended = network_questions(client.clone(), &session_id, &network, &contents) => ended,
-                ended = attached_containers(client.clone(), &session_id, (&attachments, any_attached), &contents) => ended,
+                ended = sync_attachments(client.clone(), &session_id, (&attachments, has_attachments), &contents) => ended,
             }
         });
         loop {
@@ -336,7 +293,7 @@ async fn assignments(
     mut client: DispatcherClient<Channel>,
     session_id: &str,
     worker: mpsc::Sender<Apply>,
-    backoff: &mut Backoff,
+    backoff: &mut JitteredBackoff,
 ) -> Result<std::convert::Infallible, Ended> {
     let request = AssignmentsRequest { session_id: session_id.to_owned(), asks_for_contents: true };
     let mut stream = deadline(client.assignments(request)).await??.into_inner();
@@ -421,7 +378,7 @@ async fn network_questions(
 
 /// Keeps the attachments of containers that belong to no task what this node wants. A manager that
 /// has none of this node's and is to give none is not asked.
-async fn attached_containers(
+async fn sync_attachments(
     mut client: DispatcherClient<Channel>,
     session_id: &str,
     (attachments, any): (&Attachments, bool),

@@ -3,6 +3,8 @@ use crate::contents::{Contents, Kind as ContentKind};
 use crate::files::Dependencies;
 use crate::testing::{FakeExecutor, message, overlay, task, updated};
 use crate::{Agent, AgentConfig};
+use async_trait::async_trait;
+use skep_identity::Identity;
 use skep_model::id::AttachmentId;
 use skep_model::netstate::ClusterNetState;
 use skep_model::node::{AttachmentWish, ContainerAttachment};
@@ -12,10 +14,9 @@ use skep_proto::dispatcher::assignment_change::Item;
 use skep_proto::dispatcher::assignments_message::Kind;
 use skep_proto::dispatcher::content_request::Wanted;
 use skep_proto::dispatcher::dispatcher_server::{Dispatcher, DispatcherServer};
-use skep_proto::dispatcher::{AssignmentChange, ContentPiece, ContentRequest};
 use skep_proto::dispatcher::{
-    AttachContainersResponse, AwaitNetworkResponse, HeartbeatResponse, Manager, ReportNetworkResponse, TunnelPiece,
-    TunnelRequest, UpdateTaskStatusRequest, UpdateTaskStatusResponse,
+    AssignmentChange, AttachContainersResponse, AwaitNetworkResponse, ContentPiece, ContentRequest, HeartbeatResponse,
+    Manager, ReportNetworkResponse, TunnelPiece, TunnelRequest, UpdateTaskStatusRequest, UpdateTaskStatusResponse,
 };
 use std::net::SocketAddr;
 use std::sync::Mutex;
@@ -266,7 +267,7 @@ async fn described_agent(
 
 fn test_identity() -> Identity {
     use skep_identity::{CertificateAuthority, CertificateRequest, NodeSubject, StoredIdentity};
-    let now = skep_model::Timestamp::from_chrono(chrono::Utc::now());
+    let now = skep_os::now();
     let authority = CertificateAuthority::create(now).unwrap();
     let request = CertificateRequest::create().unwrap();
     let subject = NodeSubject { node_id: "n1".into(), role: skep_model::node::Role::Worker, cluster_id: "c1".into() };
@@ -473,9 +474,9 @@ async fn an_attachment_is_asked_for_until_it_is_there_and_given_back_when_nobody
     let agent = agent(directory.path(), Arc::new(FakeExecutor::default()), address).await;
     let attachments = agent.attachments();
     let wish = |network: &str| AttachmentWish { network: network.into(), ..AttachmentWish::default() };
-    let given = attachments.attach(wish("open")).await.unwrap();
+    let given = attachments.request(wish("open")).await.unwrap();
     assert_eq!(given.addresses, ["10.0.1.2/24".parse().unwrap()]);
-    assert_eq!(attachments.attach(wish("closed")).await.err(), Some(Error::forbidden("not attachable")));
+    assert_eq!(attachments.request(wish("closed")).await.err(), Some(Error::forbidden("not attachable")));
     drop(given);
     let asked = || manager.state.lock().unwrap().attached.clone();
     let until = tokio::time::Instant::now() + Duration::from_secs(10);

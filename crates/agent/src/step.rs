@@ -7,12 +7,12 @@
 use skep_model::Timestamp;
 use skep_model::service::PortConfig;
 use skep_model::task::{TaskContainerStatus, TaskState, TaskStatus};
+use skep_recurring::Backoff;
 use std::time::Duration;
 
 /// Attempts at preparing or starting that may fail for a passing reason.
 const PASSING_FAILURES_MAX: u32 = 10;
-const RETRY_DELAY_MIN: Duration = Duration::from_millis(100);
-const RETRY_DELAY_MAX: Duration = Duration::from_secs(8);
+const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(8));
 /// The cause that clients of the reference know.
 const UNHEALTHY: &str = "dockerexec: unhealthy container";
 
@@ -162,12 +162,8 @@ fn after_failure(situation: &Situation<'_>, message: &str, passing: bool) -> Res
         message.clone_into(&mut status.err);
         status.timestamp = situation.now;
     }
-    let until = situation.now.plus(retry_delay(situation.failures));
+    let until = situation.now.plus(RETRY_BACKOFF.after(situation.failures));
     Err(Step { status, action: Action::HoldUntil(until) })
-}
-
-fn retry_delay(failures: u32) -> Duration {
-    RETRY_DELAY_MIN.saturating_mul(1 << failures.min(10)).min(RETRY_DELAY_MAX)
 }
 
 /// Chooses the action for `status`; `Again` only advances to the next state.

@@ -7,9 +7,9 @@ use crate::local_db::LocalDb;
 use crate::network::{NetworkKeeper, drain_max, takes_connections};
 use crate::report::Reporter;
 use crate::step::{Action, Outcome, Situation, step};
-use chrono::Utc;
 use skep_model::task::{Task, TaskState, TaskStatus};
-use skep_model::{Error, ErrorKind, Result, Timestamp};
+use skep_model::{Error, ErrorKind, Result};
+use skep_os::now;
 use skep_recurring::Recurring;
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::{Duration, Instant};
@@ -294,8 +294,4 @@ fn with_node_of_port(error: Error, hostname: &str) -> Error {
 
 fn failed(error: Error) -> Outcome {
     Outcome::Failed { passing: error.kind == ErrorKind::Unavailable, message: error.message }
-}
-
-pub(crate) fn now() -> Timestamp {
-    Timestamp::from_chrono(Utc::now())
 }

@@ -1,7 +1,7 @@
 //! Tunnels that managers ask for: each is one outgoing connection of ours, inside which
 //! the manager speaks HTTP to this node about the containers of its tasks.
 
-use crate::session::Dial;
+use crate::dial::Dial;
 use async_trait::async_trait;
 use skep_model::Error;
 use skep_proto::dispatcher::dispatcher_client::DispatcherClient;

@@ -1,6 +1,6 @@
 //! Derives a node's assignments: exactly what its own tasks need, nothing else.
 
-use crate::plan::{Family, is_overlay};
+use crate::overlay::{Family, is_overlay};
 use crate::store::{Holder, Store};
 use ipnet::IpNet;
 use ring::hmac;

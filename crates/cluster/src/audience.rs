@@ -280,10 +280,10 @@ mod tests {
         }
         work(&mut watched);
         for (node, count) in [("n4", 1), ("n5", 2), ("n4", 0), ("n5", 0)] {
-            watched.step(|world| world.attach(node, "one", count));
+            watched.step(|world| world.request_attachments(node, "one", count));
             work(&mut watched);
         }
-        watched.step(|world| world.attach("n1", "two", 1));
+        watched.step(|world| world.request_attachments("n1", "two", 1));
         let mut published = on_network("published", "one", 2);
         published.endpoint.ports.push(PortConfig { target_port: 80, ..PortConfig::default() });
         let mut ids = Vec::new();

@@ -11,6 +11,7 @@ pub mod command;
 pub mod edit;
 mod former;
 pub mod ids;
+mod overlay;
 pub mod plan;
 pub mod store;
 

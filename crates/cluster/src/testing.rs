@@ -111,13 +111,13 @@ impl World {
 
     /// Plans once and applies it; every write must be accepted.
     /// Lets a node have so many containers of no task on a network.
-    pub(crate) fn attach(&mut self, node: &str, network: &str, count: usize) {
+    pub(crate) fn request_attachments(&mut self, node: &str, network: &str, count: usize) {
         let wish = |number| {
             let name = format!("{node}-{number}");
             (name.as_str().into(), AttachmentWish { network: network.into(), names: vec![name], ..Default::default() })
         };
         let wishes = (0..count).map(wish).collect();
-        let (attached, writes) = crate::edit::attach_containers(&self.store, &node.into(), &wishes).unwrap();
+        let (attached, writes) = crate::edit::set_attachments(&self.store, &node.into(), &wishes).unwrap();
         assert!(attached.refused.is_empty(), "{attached:?}");
         self.apply(writes).unwrap();
     }

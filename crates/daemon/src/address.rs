@@ -1,10 +1,10 @@
-//! Which address this node shows to its swarm. The choice is pure; the interfaces are read
+//! Chooses the address that this node shows to its swarm. The choice is pure; the interfaces are read
 //! by [`interfaces`]. Error texts are those clients of the reference know.
 
 use ipnet::IpNet;
 use skep_model::{Error, Result};
 use std::collections::BTreeSet;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 
 /// The swarm's port.
 pub(crate) const DEFAULT_PORT: u16 = 2377;
@@ -279,6 +279,41 @@ fn is_link_local(ip: &IpAddr) -> bool {
     }
 }
 
+/// Where the agent of this node reaches the manager of this node.
+pub(crate) fn own_listener(listen: SocketAddr) -> SocketAddr {
+    let ip = match listen.ip() {
+        IpAddr::V4(ip) if ip.is_unspecified() => IpAddr::V4(Ipv4Addr::LOCALHOST),
+        IpAddr::V6(ip) if ip.is_unspecified() => IpAddr::V6(Ipv6Addr::LOCALHOST),
+        ip => ip,
+    };
+    SocketAddr::new(ip, listen.port())
+}
+
+/// The address that packets to the first of `managers` (`host:port`) that there is a way to leave from.
+pub(crate) async fn source_address_towards(managers: &[String]) -> Option<IpAddr> {
+    for manager in managers {
+        let found = tokio::net::lookup_host(manager).await.ok().and_then(|mut found| found.find_map(source_towards));
+        if found.is_some() {
+            return found;
+        }
+    }
+    None
+}
+
+/// Connecting a UDP socket sends nothing.
+fn source_towards(manager: SocketAddr) -> Option<IpAddr> {
+    let any = if manager.is_ipv4() { IpAddr::V4(Ipv4Addr::UNSPECIFIED) } else { IpAddr::V6(Ipv6Addr::UNSPECIFIED) };
+    let socket = UdpSocket::bind((any, 0)).ok()?;
+    socket.connect(manager).ok()?;
+    let source = socket.local_addr().ok()?.ip();
+    (!source.is_unspecified()).then_some(source)
+}
+
+/// `host` of `host:port`.
+pub(crate) fn host_of(address: &str) -> String {
+    address.parse::<SocketAddr>().map_or_else(|_| address.to_owned(), |address| address.ip().to_string())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -370,5 +405,25 @@ mod tests {
     #[test]
     fn this_machine_has_a_loopback() {
         assert!(interfaces().iter().any(|interface| interface.loopback));
+    }
+
+    #[test]
+    fn the_agent_reaches_its_own_manager() {
+        let check = |listen: &str, expect: &str| {
+            assert_eq!(own_listener(listen.parse().unwrap()).to_string(), expect);
+        };
+        check("0.0.0.0:2377", "127.0.0.1:2377");
+        check("[::]:2377", "[::1]:2377");
+        check("10.0.0.1:2377", "10.0.0.1:2377");
+    }
+
+    #[tokio::test]
+    async fn the_way_to_loopback_starts_at_loopback() {
+        let towards = async |managers: &[&str]| {
+            source_address_towards(&managers.iter().map(|text| (*text).to_owned()).collect::<Vec<_>>()).await
+        };
+        assert_eq!(towards(&["127.0.0.1:2377"]).await, Some(IpAddr::V4(Ipv4Addr::LOCALHOST)));
+        assert!(towards(&["not an address", "localhost:2377"]).await.is_some_and(|ip| ip.is_loopback()));
+        assert_eq!(towards(&["not an address"]).await, None);
     }
 }

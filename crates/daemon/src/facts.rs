@@ -6,7 +6,7 @@ use skep_api::backend::SystemInfo;
 use skep_engine::Engine;
 use skep_engine::container::LOG_DRIVERS;
 use skep_model::node::{ENCRYPTION_PLUGIN, NodeDescription, Platform};
-use std::io::Write;
+use skep_os::{AtomicFile, Durability};
 use std::path::Path;
 use std::time::Duration;
 use tokio::sync::{OnceCell, watch};
@@ -131,11 +131,8 @@ fn engine_id(data_root: &Path) -> Result<String> {
         return Ok(id.trim().to_owned());
     }
     let id = std::fs::read_to_string("/proc/sys/kernel/random/uuid").context("cannot make an engine id")?;
-    let temporary = path.with_extension("new");
-    let mut file = std::fs::File::create(&temporary).with_context(|| temporary.display().to_string())?;
-    file.write_all(id.as_bytes())?;
-    file.sync_all()?;
-    std::fs::rename(&temporary, &path).with_context(|| path.display().to_string())?;
+    let file = AtomicFile::new(&path).mode(0o666).durability(Durability::Whole);
+    file.write(id.as_bytes()).with_context(|| path.display().to_string())?;
     Ok(id.trim().to_owned())
 }
 

@@ -2,6 +2,7 @@
 
 use anyhow::{Context, Result, bail};
 use nix::fcntl::{Flock, FlockArg};
+use skep_os::{AtomicFile, Durability};
 use std::fs::{File, OpenOptions};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
@@ -55,9 +56,8 @@ impl PidFile {
         {
             bail!("process with PID {pid} is still running: pid file {} found", path.display());
         }
-        let temporary = path.with_extension("pid.new");
-        std::fs::write(&temporary, std::process::id().to_string()).with_context(|| temporary.display().to_string())?;
-        std::fs::rename(&temporary, path).with_context(|| path.display().to_string())?;
+        let file = AtomicFile::new(path).mode(0o666).durability(Durability::Volatile);
+        file.write(std::process::id().to_string().as_bytes()).with_context(|| path.display().to_string())?;
         Ok(Self { path: path.to_owned() })
     }
 }

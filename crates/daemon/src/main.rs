@@ -2,7 +2,7 @@
 //! shim. The only crate that wires the others together.
 //!
 //! [`wire`] builds the daemon in order and takes it down in reverse; [`role`] is this
-//! node's membership in a swarm; [`netd_process`] keeps the network daemon running.
+//! node's part in a swarm; [`netd_process`] keeps the network daemon running.
 
 mod activation;
 mod address;
@@ -13,15 +13,14 @@ mod identity_tests;
 mod lock;
 mod logging;
 mod manager_keeper;
-mod membership;
-mod netd_attach;
+mod netd_adapter;
 mod netd_process;
 mod options;
 mod raft_dump;
 mod role;
 mod role_api;
-mod role_rules;
 mod signals;
+mod swarm_settings;
 #[cfg(test)]
 mod swarm_tests;
 mod threads;

@@ -1,7 +1,7 @@
 //! Keeps this node's manager as its certificate says: runs one while it is a manager's, opens
 //! it again after a failure, ends it when the node is demoted. The agent beside it goes on.
 
-use crate::role_rules::source_address_towards;
+use crate::address::source_address_towards;
 use futures_util::FutureExt;
 use skep_agent::SwarmView;
 use skep_engine::Engine;
@@ -9,6 +9,7 @@ use skep_identity::Identity;
 use skep_manager::{Control, Manager, ManagerConfig};
 use skep_model::node::Role;
 use skep_model::{Error, Result};
+use skep_recurring::Backoff;
 use std::future::pending;
 use std::net::SocketAddr;
 use std::panic::AssertUnwindSafe;
@@ -18,8 +19,7 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
-const RETRY_DELAY_MIN: Duration = Duration::from_millis(200);
-const RETRY_DELAY_MAX: Duration = Duration::from_secs(30);
+const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(30));
 
 /// The state of this node's manager.
 #[derive(Clone, Default)]
@@ -82,7 +82,7 @@ impl ManagerKeeper {
 
 async fn keep(kept: Kept, mut manager: Option<Manager>, state: watch::Sender<ManagerState>, stop: CancellationToken) {
     let mut renewed = kept.identity.changed();
-    let mut delay = RETRY_DELAY_MIN;
+    let mut backoff = RETRY_BACKOFF;
     loop {
         renewed.borrow_and_update();
         let error = if kept.identity.role() == Role::Worker {
@@ -114,13 +114,14 @@ async fn keep(kept: Kept, mut manager: Option<Manager>, state: watch::Sender<Man
                     let control = Some(opened.control());
                     state.send_replace(ManagerState { wanted: true, control, error: String::new() });
                     manager = Some(opened);
-                    delay = RETRY_DELAY_MIN;
+                    backoff.reset();
                     continue;
                 }
                 Err(_) if stop.is_cancelled() => return,
                 Err(error) => error,
             }
         };
+        let delay = backoff.next_delay();
         tracing::error!(%error, retry_in = ?delay, "the manager is down");
         state.send_replace(ManagerState { wanted: true, control: None, error: error.message });
         tokio::select! {
@@ -128,7 +129,6 @@ async fn keep(kept: Kept, mut manager: Option<Manager>, state: watch::Sender<Man
             _ = renewed.changed() => {}
             () = stop.cancelled() => return,
         }
-        delay = (delay * 2).min(RETRY_DELAY_MAX);
     }
 }
 

@@ -10,6 +10,7 @@ use rustix::io::Errno;
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 use skep_netd::BalancerChoice;
 use skep_netd::client::NetdClient;
+use skep_recurring::Backoff;
 use std::fs::{File, OpenOptions};
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
@@ -31,8 +32,7 @@ const READY_POLL: Duration = Duration::from_millis(3);
 const END_MAX: Duration = Duration::from_secs(5);
 /// How often an inherited netd is looked at; the kernel tells only a parent.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
-const RESTART_DELAY_MIN: Duration = Duration::from_millis(100);
-const RESTART_DELAY_MAX: Duration = Duration::from_secs(8);
+const RESTART_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(8));
 /// A netd that ran so long has not failed at its start.
 const STABLE_AFTER: Duration = Duration::from_secs(30);
 
@@ -251,7 +251,7 @@ fn describe(ended: std::io::Result<std::process::ExitStatus>) -> String {
 
 /// Starts netd again whenever it ends, until `stop`.
 async fn keep(mut running: Running, client: NetdClient, command: NetdCommand, stop: CancellationToken) -> Running {
-    let mut delay = RESTART_DELAY_MIN;
+    let mut backoff = RESTART_BACKOFF;
     loop {
         let since = tokio::time::Instant::now();
         let how = tokio::select! {
@@ -263,15 +263,14 @@ async fn keep(mut running: Running, client: NetdClient, command: NetdCommand, st
             }
         };
         if since.elapsed() >= STABLE_AFTER {
-            delay = RESTART_DELAY_MIN;
+            backoff.reset();
         }
         tracing::error!(how, last = command.last_words(), "the network daemon ended; starting it again");
         loop {
             tokio::select! {
                 () = stop.cancelled() => return running,
-                () = tokio::time::sleep(delay) => {}
+                () = tokio::time::sleep(backoff.next_delay()) => {}
             }
-            delay = (delay * 2).min(RESTART_DELAY_MAX);
             match launch(&client, &command).await {
                 Ok(again) => {
                     running = again;

@@ -5,14 +5,16 @@ mod found;
 mod join;
 mod moved;
 mod notices;
+pub(crate) mod rules;
 mod unlock;
 
+use crate::address::own_listener;
 use crate::facts;
 use crate::manager_keeper::{Kept, ManagerKeeper, ManagerState, tell_events};
-use crate::membership::{CERTIFICATES, Membership, MembershipStore, damaged};
-use crate::netd_attach::NetdAttach;
-use crate::role_rules::{may_leave, own_listener};
+use crate::netd_adapter::NetdAdapter;
+use crate::swarm_settings::{CERTIFICATES, SwarmDirectory, SwarmSettings, damaged};
 use ipnet::IpNet;
+use rules::may_leave;
 use skep_agent::{Agent, AgentConfig, Attachments, EngineExecutor, Executor, NodeFacts, SwarmView};
 use skep_api::backend::SystemInfo;
 use skep_engine::Engine;
@@ -42,7 +44,7 @@ pub(crate) struct Surroundings {
     pub(crate) engine: Engine,
     pub(crate) netd: NetdClient,
     pub(crate) system: watch::Receiver<SystemInfo>,
-    pub(crate) store: MembershipStore,
+    pub(crate) store: SwarmDirectory,
     /// Address or interface to advertise when none is named.
     pub(crate) default_advertise_addr: String,
     /// A manager lives on threads of its own, so that nothing else here delays it.
@@ -59,7 +61,7 @@ pub(crate) struct Shared {
     pub(crate) around: Surroundings,
     /// Keeps the key of this node's manager, and the unlock key it was told.
     pub(crate) vault: Vault,
-    /// Held while the membership changes.
+    /// Held while the node joins, moves or leaves.
     pub(crate) changing: Mutex<()>,
     state: watch::Sender<State>,
 }
@@ -69,16 +71,16 @@ pub(crate) enum State {
     Outside,
     /// Starting up, joining or leaving.
     Pending,
-    Member(Arc<Member>),
+    Participant(Arc<Participant>),
     /// A manager whose keys wait for the unlock key.
-    Locked(Arc<Membership>),
+    Locked(Arc<SwarmSettings>),
     /// It could not be taken up, for this reason, and is tried again.
     Broken(String),
 }
 
 /// A node that is in a swarm, with the roles it runs.
-pub(crate) struct Member {
-    pub(crate) membership: Membership,
+pub(crate) struct Participant {
+    pub(crate) settings: SwarmSettings,
     pub(crate) node_id: NodeId,
     pub(crate) view: watch::Receiver<SwarmView>,
     pub(crate) manager: watch::Receiver<ManagerState>,
@@ -87,7 +89,7 @@ pub(crate) struct Member {
     parts: Mutex<Option<Parts>>,
 }
 
-impl Member {
+impl Participant {
     /// The manager of this node, while it is up.
     pub(crate) fn control(&self) -> Option<Control> {
         self.manager.borrow().control.clone()
@@ -105,7 +107,7 @@ struct Parts {
 }
 
 impl Parts {
-    /// Containers and membership stay.
+    /// Containers and settings stay.
     async fn shutdown(self) {
         self.agent.shutdown().await;
         self.keeper.shutdown().await;
@@ -119,7 +121,7 @@ impl Roles {
         Self { shared: Arc::new(shared) }
     }
 
-    /// Takes up the membership that is on disk, in the background: the API answers meanwhile.
+    /// Takes up the roles that the stored settings name, in the background: the API answers meanwhile.
     pub(crate) fn resume(&self) {
         // One that cannot be read is told of there, and keeps nothing else from running.
         if !matches!(self.shared.around.store.load(), Ok(None)) {
@@ -129,17 +131,17 @@ impl Roles {
         tokio::spawn(self.shared.clone().follow_addresses());
     }
 
-    /// Ends the roles; the membership stays, and so do the containers.
+    /// Ends the roles; the settings stay, and so do the containers.
     pub(crate) async fn shutdown(&self) {
         let _changing = self.shared.changing.lock().await;
-        if let State::Member(member) = self.shared.state()
-            && let Some(parts) = member.parts.lock().await.take()
+        if let State::Participant(participant) = self.shared.state()
+            && let Some(parts) = participant.parts.lock().await.take()
         {
             parts.shutdown().await;
         }
     }
 
-    pub(crate) fn is_member(&self) -> bool {
+    pub(crate) fn is_in_swarm(&self) -> bool {
         !matches!(self.shared.state(), State::Outside)
     }
 
@@ -174,7 +176,7 @@ impl Shared {
         self.state.send_replace(state);
     }
 
-    /// Takes up the membership that is on disk, again and again while that fails.
+    /// Takes up the roles that the stored settings name, again and again while that fails.
     async fn keep_resumed(self: Arc<Self>) {
         let mut state = self.state.subscribe();
         loop {
@@ -194,8 +196,8 @@ impl Shared {
         let resumed = async {
             match self.around.store.load()? {
                 None => Ok(State::Outside),
-                Some(membership) if membership.leaving => self.finish_leaving().await.map(|()| State::Outside),
-                Some(membership) => self.take_up(membership).await,
+                Some(settings) if settings.leaving => self.finish_leaving().await.map(|()| State::Outside),
+                Some(settings) => self.take_up(settings).await,
             }
         };
         self.set(resumed.await.unwrap_or_else(|error: Error| {
@@ -205,13 +207,13 @@ impl Shared {
     }
 
     /// Starts the roles again that this node had.
-    async fn take_up(&self, membership: Membership) -> Result<State> {
-        let locked = |membership| {
+    async fn take_up(&self, settings: SwarmSettings) -> Result<State> {
+        let locked = |settings| {
             tracing::info!("this manager is locked: it waits for the unlock key");
-            Ok(State::Locked(Arc::new(membership)))
+            Ok(State::Locked(Arc::new(settings)))
         };
         let stored = match self.certificates().load() {
-            Err(IdentityError::Locked) => return locked(membership),
+            Err(IdentityError::Locked) => return locked(settings),
             stored => stored.map_err(|error| damaged(&self.certificates_directory(), &error))?,
         };
         let Some(parts) = stored else {
@@ -226,16 +228,16 @@ impl Shared {
         let identity = Identity::new(&parts).map_err(|error| damaged(&self.certificates_directory(), &error))?;
         // What a manager that became a worker left may still be locked.
         if identity.role() == Role::Manager && self.vault.needs_unlocking()? {
-            return locked(membership);
+            return locked(settings);
         }
-        let membership = self.with_present_addresses(membership).await?;
-        self.member(membership, identity, None).await.map(State::Member)
+        let settings = self.with_present_addresses(settings).await?;
+        self.participate(settings, identity, None).await.map(State::Participant)
     }
 
     /// After founding or joining: what failed leaves no trace.
-    fn settle(&self, outcome: &Result<Arc<Member>>) -> Result<()> {
+    fn settle(&self, outcome: &Result<Arc<Participant>>) -> Result<()> {
         match outcome {
-            Ok(member) => self.set(State::Member(member.clone())),
+            Ok(participant) => self.set(State::Participant(participant.clone())),
             Err(_) => {
                 self.set(State::Outside);
                 self.around.store.clear()?;
@@ -245,25 +247,25 @@ impl Shared {
     }
 
     pub(crate) async fn leave(&self, force: bool) -> Result<()> {
-        if let (false, State::Member(member)) = (force, self.state()) {
-            demoted(&member).await;
+        if let (false, State::Participant(participant)) = (force, self.state()) {
+            demoted(&participant).await;
         }
-        let (state, membership) = (self.state(), self.around.store.load());
+        let (state, settings) = (self.state(), self.around.store.load());
         // By force, what cannot be read is given up with the rest.
-        let membership = if force { membership.unwrap_or_default() } else { membership? };
+        let settings = if force { settings.unwrap_or_default() } else { settings? };
         // Not one that was left half-way.
-        let present = membership.as_ref().filter(|membership| !membership.leaving);
+        let present = settings.as_ref().filter(|settings| !settings.leaving);
         may_leave(&state, present.is_some_and(|present| Manager::exists(&self.manager_config(present))), force)?;
-        let member = if let State::Member(member) = state { Some(member) } else { None };
-        if let Some(member) = member.as_ref().filter(|member| member.is_manager()) {
-            retire(member).await;
+        let participant = if let State::Participant(participant) = state { Some(participant) } else { None };
+        if let Some(participant) = participant.as_ref().filter(|participant| participant.is_manager()) {
+            retire(participant).await;
         }
-        if let Some(membership) = membership {
-            self.around.store.save(&Membership { leaving: true, ..membership })?;
+        if let Some(settings) = settings {
+            self.around.store.save(&SwarmSettings { leaving: true, ..settings })?;
         }
         self.set(State::Pending);
-        let parts = match &member {
-            Some(member) => member.parts.lock().await.take(),
+        let parts = match &participant {
+            Some(participant) => participant.parts.lock().await.take(),
             None => None,
         };
         if let Some(parts) = parts {
@@ -297,17 +299,17 @@ impl Shared {
 
     /// Starts the agent, and beside it the manager when the certificate is a manager's.
     /// `manager` runs already.
-    async fn member(
+    async fn participate(
         &self,
-        membership: Membership,
+        settings: SwarmSettings,
         identity: Identity,
         manager: Option<Manager>,
-    ) -> Result<Arc<Member>> {
-        let config = self.manager_config(&membership);
+    ) -> Result<Arc<Participant>> {
+        let config = self.manager_config(&settings);
         // Its own manager, where there is one, knows the way to the others.
         let is_manager = manager.is_some() || Manager::exists(&config);
-        let own = is_manager.then(|| own_listener(membership.listen_addr).to_string());
-        let managers = own.into_iter().chain(membership.managers.clone()).collect();
+        let own = is_manager.then(|| own_listener(settings.listen_addr).to_string());
+        let managers = own.into_iter().chain(settings.managers.clone()).collect();
         if let Err(error) = self.around.engine.gateway_network().await {
             // Tasks that need it ask again.
             tracing::warn!(%error, "cannot make the gateway network");
@@ -318,9 +320,9 @@ impl Shared {
             identity: identity.clone(),
             certificates: self.certificates(),
             managers,
-            listen_addr: Some(membership.listen_addr),
+            listen_addr: Some(settings.listen_addr),
             description,
-            data_path_address: membership.data_path_addr.clone(),
+            data_path_address: settings.data_path_addr.clone(),
             executor: self.executor(identity.node_id()),
             task_api: Arc::new(TunnelEnd(self.task_service())),
         })
@@ -336,23 +338,23 @@ impl Shared {
         };
         let node_id = identity.node_id();
         let kept =
-            Kept { config, identity: identity.clone(), view: agent.watch(), managers: membership.managers.clone() };
+            Kept { config, identity: identity.clone(), view: agent.watch(), managers: settings.managers.clone() };
         let keeper = ManagerKeeper::start(kept, manager, &self.around.manager_runtime);
         tokio::spawn(tell_events(self.around.engine.clone(), keeper.state()));
-        tokio::spawn(notices::send(membership.clone(), identity.clone(), keeper.state()));
-        Ok(Arc::new(Member {
+        tokio::spawn(notices::send(settings.clone(), identity.clone(), keeper.state()));
+        Ok(Arc::new(Participant {
             node_id,
             view: agent.watch(),
             attachments: agent.attachments(),
             manager: keeper.state(),
             parts: Mutex::new(Some(Parts { identity, agent, keeper })),
-            membership,
+            settings,
         }))
     }
 
     /// Builds the API that this node serves to managers.
     fn task_service(&self) -> skep_api::TaskService {
-        skep_api::TaskService::new(self.around.engine.clone(), Arc::new(NetdAttach(self.around.netd.clone())))
+        skep_api::TaskService::new(self.around.engine.clone(), Arc::new(NetdAdapter(self.around.netd.clone())))
     }
 
     fn executor(&self, node_id: NodeId) -> Arc<dyn Executor> {
@@ -372,11 +374,11 @@ impl Shared {
         self.around.store.directory().join(CERTIFICATES)
     }
 
-    fn manager_config(&self, membership: &Membership) -> ManagerConfig {
+    fn manager_config(&self, settings: &SwarmSettings) -> ManagerConfig {
         ManagerConfig {
             state_dir: self.around.store.directory().to_owned(),
-            listen_addr: membership.listen_addr,
-            advertise_addr: membership.advertise_addr.clone(),
+            listen_addr: settings.listen_addr,
+            advertise_addr: settings.advertise_addr.clone(),
             vault: self.vault.clone(),
         }
     }
@@ -390,12 +392,12 @@ impl Shared {
 
 /// Waits for a demotion that is under way: the others call this node a worker a moment before it
 /// is one, and as a worker it may leave.
-async fn demoted(member: &Member) {
-    let stored = member.control().and_then(|control| control.node(member.node_id.as_str()).ok());
+async fn demoted(participant: &Participant) {
+    let stored = participant.control().and_then(|control| control.node(participant.node_id.as_str()).ok());
     // Raft may have gone on without this manager before it told it: the session tells, too.
-    let told = member.view.borrow().node.as_ref().map(|node| node.spec.role);
+    let told = participant.view.borrow().node.as_ref().map(|node| node.spec.role);
     if [stored.map(|node| node.spec.role), told].contains(&Some(Role::Worker)) {
-        let mut manager = member.manager.clone();
+        let mut manager = participant.manager.clone();
         let worker = manager.wait_for(|manager| !manager.wanted);
         let _ended = tokio::time::timeout(RETIRE_MAX, worker).await;
     }
@@ -403,8 +405,8 @@ async fn demoted(member: &Member) {
 
 /// The others go on better without a member that is gone for good, so it says goodbye; where
 /// that is not possible, they see it as unreachable.
-async fn retire(member: &Member) {
-    let Some(control) = member.control() else { return };
+async fn retire(participant: &Participant) {
+    let Some(control) = participant.control() else { return };
     let retired = tokio::time::timeout(RETIRE_MAX, control.retire()).await;
     match retired.unwrap_or_else(|_| Err(Error::unavailable("no answer in time"))) {
         Ok(()) => {}

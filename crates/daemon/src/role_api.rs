@@ -1,7 +1,8 @@
 //! The API's view of this node's part in a swarm.
 
-use crate::role::{Member, Roles, State};
-use crate::role_rules::{LOCKED, host_of, not_ready, outside, worker};
+use crate::address::host_of;
+use crate::role::rules::{LOCKED, not_ready, outside, worker};
+use crate::role::{Participant, Roles, State};
 use async_trait::async_trait;
 use skep_api::backend::{AddressRequest, Attachment, InitRequest, JoinRequest, LocalNodeState, Swarm, SwarmStatus};
 use skep_manager::Control;
@@ -52,48 +53,48 @@ impl Swarm for Roles {
     }
 
     async fn attach(&self, wish: AttachmentWish) -> Result<Attachment> {
-        let member = match self.shared.state() {
-            State::Member(member) => member,
+        let participant = match self.shared.state() {
+            State::Participant(participant) => participant,
             State::Outside | State::Locked(_) | State::Pending | State::Broken(_) => return Err(not_ready()),
         };
-        let given = member.attachments.attach(wish).await?;
+        let given = participant.attachments.request(wish).await?;
         let (id, network, addresses) = (given.id.clone(), given.network.clone(), given.addresses.clone());
         Ok(Attachment { id, network, addresses, hold: Box::new(given) })
     }
 
     fn control(&self) -> Result<Control> {
-        let member = match self.shared.state() {
-            State::Member(member) => member,
+        let participant = match self.shared.state() {
+            State::Participant(participant) => participant,
             State::Outside => return Err(outside()),
             State::Locked(_) => return Err(Error::unavailable(LOCKED)),
             State::Pending | State::Broken(_) => return Err(not_ready()),
         };
-        if !member.is_manager() {
+        if !participant.is_manager() {
             return Err(worker());
         }
-        member.control().ok_or_else(not_ready)
+        participant.control().ok_or_else(not_ready)
     }
 
     fn status(&self) -> SwarmStatus {
         match self.shared.state() {
             State::Outside => SwarmStatus::default(),
             State::Pending => SwarmStatus { state: LocalNodeState::Pending, ..SwarmStatus::default() },
-            State::Locked(membership) => SwarmStatus {
+            State::Locked(settings) => SwarmStatus {
                 state: LocalNodeState::Locked,
-                node_addr: host_of(&membership.advertise_addr),
+                node_addr: host_of(&settings.advertise_addr),
                 error: LOCKED.to_owned(),
                 ..SwarmStatus::default()
             },
             State::Broken(error) => SwarmStatus { state: LocalNodeState::Error, error, ..SwarmStatus::default() },
-            State::Member(member) => member_status(&member),
+            State::Participant(participant) => participant_status(&participant),
         }
     }
 }
 
-fn member_status(member: &Member) -> SwarmStatus {
-    let view = member.view.borrow();
-    let manager = member.manager.borrow().clone();
-    let advertised = host_of(&member.membership.advertise_addr);
+fn participant_status(participant: &Participant) -> SwarmStatus {
+    let view = participant.view.borrow();
+    let manager = participant.manager.borrow().clone();
+    let advertised = host_of(&participant.settings.advertise_addr);
     let seen = view.node.as_ref().map(|node| node.status.address.clone()).unwrap_or_default();
     let leaderless = manager.control.as_ref().and_then(|control| control.check_leader().err());
     let error = match leaderless {
@@ -103,7 +104,7 @@ fn member_status(member: &Member) -> SwarmStatus {
     };
     SwarmStatus {
         state: LocalNodeState::Active,
-        node_id: member.node_id.clone(),
+        node_id: participant.node_id.clone(),
         node_addr: if advertised.is_empty() { seen } else { advertised },
         control_available: manager.control.is_some(),
         error,

@@ -5,11 +5,11 @@ use crate::address;
 use crate::config::{Config, DEFAULT_GROUP, Host, Tls};
 use crate::facts;
 use crate::lock::{DataRootLock, PidFile};
-use crate::membership::MembershipStore;
-use crate::netd_attach::NetdAttach;
+use crate::netd_adapter::NetdAdapter;
 use crate::netd_process::{NetdCommand, NetdProcess};
 use crate::role::{Roles, Surroundings};
 use crate::signals::{Reload, Signals};
+use crate::swarm_settings::SwarmDirectory;
 use crate::users;
 use crate::watchdog::{self, EndAsked, Part};
 use anyhow::{Context, Result};
@@ -91,9 +91,9 @@ async fn serve(
     runtimes: Runtimes,
     started: Instant,
 ) -> Result<bool> {
-    let attach = Arc::new(NetdAttach(netd.client()));
+    let network = Arc::new(NetdAdapter(netd.client()));
     let engine =
-        Engine::open(engine_config(config, program)?, attach.clone()).await.context("cannot open the engine")?;
+        Engine::open(engine_config(config, program)?, network.clone()).await.context("cannot open the engine")?;
     // After the engine has seen what containers are to have.
     raise_descriptor_limit();
     let (facts, system) = watch::channel(facts::system_info(config)?);
@@ -101,12 +101,12 @@ async fn serve(
         engine: engine.clone(),
         netd: netd.client(),
         system: system.clone(),
-        store: MembershipStore::new(config.data_root.join("swarm")),
+        store: SwarmDirectory::new(config.data_root.join("swarm")),
         default_advertise_addr: config.swarm_default_advertise_addr.clone(),
         manager_runtime: runtimes.manager,
     });
     roles.resume();
-    let backend = Backend { engine: engine.clone(), swarm: Arc::new(roles.clone()), network: attach, system };
+    let backend = Backend { engine: engine.clone(), swarm: Arc::new(roles.clone()), network, system };
     watchdog::watch(parts(&runtimes.api, &engine, &roles))?;
     tracing::info!(after = ?started.elapsed(), "the daemon is ready");
     watchdog::tell_supervisor(&[NotifyState::Ready]);
@@ -124,7 +124,7 @@ async fn serve(
     end_by(deadline, "the swarm's part", roles.shutdown()).await;
     end_by(deadline, "the engine", engine.shutdown()).await;
     let runs = engine.list().iter().any(|container| container.state.status.is_running());
-    let needs_network = runs || roles.is_member();
+    let needs_network = runs || roles.is_in_swarm();
     if !needs_network && let Err(error) = clear_network(&netd.client()).await {
         tracing::warn!(%error, "the network's kernel objects stay until the next start");
     }

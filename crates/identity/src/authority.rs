@@ -76,7 +76,7 @@ impl CertificateAuthority {
     /// When either PEM is malformed or the key is not the certificate's.
     pub fn from_pem(cert_pem: &str, key_pem: &str) -> Result<Self> {
         let (key, key_pem) = crate::key::read(key_pem)?;
-        let der = crate::tls::first_certificate(cert_pem)?;
+        let der = crate::pem::first_certificate(cert_pem)?;
         crate::peer::check_key_matches(&der, &key)?;
         let issuer = Issuer::from_ca_cert_der(&der, key)?;
         Ok(Self { cert_pem: cert_pem.to_owned(), key_pem, issuer })
@@ -124,7 +124,7 @@ impl CertificateAuthority {
     /// # Errors
     /// When the new root's name or key cannot be copied.
     pub fn cross_sign_root(&self, cert_pem: &str, now: Timestamp) -> Result<String> {
-        let der = crate::tls::first_certificate(cert_pem)?;
+        let der = crate::pem::first_certificate(cert_pem)?;
         let mut params = CertificateParams::default();
         params.distinguished_name = crate::peer::subject_of(&der)?;
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -140,7 +140,7 @@ impl CertificateAuthority {
     /// # Errors
     /// When the name cannot be copied.
     pub fn certificate_request(&self) -> Result<String> {
-        let der = crate::tls::first_certificate(&self.cert_pem)?;
+        let der = crate::pem::first_certificate(&self.cert_pem)?;
         let mut params = CertificateParams::default();
         params.distinguished_name = crate::peer::subject_of(&der)?;
         let key = KeyPair::from_pem(&self.key_pem).map_err(|_| IdentityError::Key)?;
@@ -181,10 +181,10 @@ impl fmt::Debug for CertificateAuthority {
 /// # Errors
 /// When it is malformed, no CA, not alone, or holds for less than a year from now.
 pub fn check_root(cert_pem: &str, now: Timestamp) -> Result<()> {
-    if crate::tls::certificates(cert_pem)?.len() != 1 {
+    if crate::pem::certificates(cert_pem)?.len() != 1 {
         return Err(IdentityError::Root("it must be a single certificate".into()));
     }
-    crate::peer::check_root(&crate::tls::first_certificate(cert_pem)?, now.plus(USER_ROOT_VALIDITY_MIN))
+    crate::peer::check_root(&crate::pem::first_certificate(cert_pem)?, now.plus(USER_ROOT_VALIDITY_MIN))
 }
 
 fn node_params(subject: &NodeSubject, now: Timestamp, validity: Duration) -> Result<CertificateParams> {
@@ -229,7 +229,7 @@ mod tests {
     }
 
     fn names_of(pem: &str) -> Vec<String> {
-        let der = crate::tls::first_certificate(pem).unwrap();
+        let der = crate::pem::first_certificate(pem).unwrap();
         let (_, cert) = x509_parser::parse_x509_certificate(&der).unwrap();
         let names = cert.subject_alternative_name().unwrap().unwrap().value.general_names.iter();
         names.map(|name| name.to_string().trim_start_matches("DNSName(").trim_end_matches(')').to_owned()).collect()
@@ -238,7 +238,7 @@ mod tests {
     #[test]
     fn the_subject_is_the_signers_decision() {
         let (_, pem) = signed(Role::Worker);
-        let der = crate::tls::first_certificate(&pem).unwrap();
+        let der = crate::pem::first_certificate(&pem).unwrap();
         let peer = Peer::from_der(&der).unwrap();
         assert_eq!(peer, Peer { node_id: "node1".into(), role: Role::Worker, cluster_id: "cluster1".into() });
         assert_eq!(names_of(&pem), ["swarm-worker", "node1"]);
@@ -248,7 +248,7 @@ mod tests {
     #[test]
     fn certificates_start_an_hour_early_and_live_90_days() {
         let (_, pem) = signed(Role::Worker);
-        let validity = certificate_validity(&crate::tls::first_certificate(&pem).unwrap()).unwrap();
+        let validity = certificate_validity(&crate::pem::first_certificate(&pem).unwrap()).unwrap();
         assert_eq!(NOW.as_secs() - validity.not_before.as_secs(), 3600);
         assert_eq!(validity.not_after.as_secs() - NOW.as_secs(), 90 * 24 * 3600);
     }

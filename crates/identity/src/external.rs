@@ -125,7 +125,7 @@ pub fn read_answer(body: &[u8]) -> Result<String> {
 /// It is not, and why.
 pub fn check_issued(chain_pem: &str, csr_pem: &str, subject: &NodeSubject, root_pem: &str) -> Result<()> {
     let refused = |reason: &str| Err(IdentityError::External(reason.into()));
-    let leaf = crate::tls::first_certificate(chain_pem)?;
+    let leaf = crate::pem::first_certificate(chain_pem)?;
     if public_key_of(&leaf)? != parse_request(csr_pem)?.public_key.subject_public_key_info() {
         return refused("its certificate is for another key");
     }

@@ -2,7 +2,8 @@
 //! renewed certificate or another root is swapped in without closing anything.
 
 use crate::error::{IdentityError, Result};
-use crate::peer::{Issuer, Peer, Validity, certificate_validity};
+use crate::issuer::Issuer;
+use crate::peer::{Peer, Validity, certificate_validity};
 use crate::store::StoredIdentity;
 use crate::tls::{self, Keys};
 use rustls::{ClientConfig, ServerConfig};
@@ -40,7 +41,7 @@ struct Live {
 
 impl Live {
     fn new(parts: &StoredIdentity) -> Result<(Peer, Self)> {
-        let leaf = tls::first_certificate(&parts.chain_pem)?;
+        let leaf = crate::pem::first_certificate(&parts.chain_pem)?;
         let peer = Peer::from_der(&leaf)?;
         let keys = Arc::new(Keys::new(&parts.root_pem, &parts.chain_pem, &parts.key_pem)?);
         let live = Self {

@@ -68,44 +68,7 @@ pub fn certificate_validity(der: &[u8]) -> Result<Validity> {
 /// # Errors
 /// When there is none or it is malformed.
 pub fn chain_validity(chain_pem: &str) -> Result<Validity> {
-    certificate_validity(&crate::tls::first_certificate(chain_pem)?)
-}
-
-/// The signer of the swarm's certificates, as nodes report it.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Issuer {
-    /// The distinguished name in DER.
-    pub subject_der: Vec<u8>,
-    /// The SubjectPublicKeyInfo in DER.
-    pub public_key_der: Vec<u8>,
-}
-
-impl Issuer {
-    /// Finds the issuer of the first certificate of a chain: the next one, or one of the roots.
-    ///
-    /// # Errors
-    /// When a part is malformed or the signer is not among them.
-    pub fn of_chain(chain_pem: &str, root_pem: &str) -> Result<Self> {
-        let chain = crate::tls::certificates(chain_pem)?;
-        let Some((leaf, rest)) = chain.split_first() else { return Err(IdentityError::Key) };
-        let candidates = [rest, &crate::tls::certificates(root_pem)?].concat();
-        let signer = crate::tls::signer_of(leaf, &candidates)
-            .ok_or_else(|| IdentityError::Certificate("nothing here signed it".into()))?;
-        Self::of_der(signer)
-    }
-
-    /// Reads the first certificate of a root bundle.
-    ///
-    /// # Errors
-    /// When there is none or it is malformed.
-    pub fn of_root(root_pem: &str) -> Result<Self> {
-        Self::of_der(&crate::tls::first_certificate(root_pem)?)
-    }
-
-    fn of_der(der: &[u8]) -> Result<Self> {
-        let cert = parse(der)?;
-        Ok(Self { subject_der: cert.subject().as_raw().to_vec(), public_key_der: cert.public_key().raw.to_vec() })
-    }
+    certificate_validity(&crate::pem::first_certificate(chain_pem)?)
 }
 
 /// Whether a certificate may become the swarm's root, and holds until `until` at least.
@@ -150,7 +113,7 @@ pub(crate) fn subject_of(der: &[u8]) -> Result<DistinguishedName> {
 /// # Errors
 /// When the certificate is malformed.
 pub fn public_key_digest(chain_pem: &str) -> Result<String> {
-    let der = crate::tls::first_certificate(chain_pem)?;
+    let der = crate::pem::first_certificate(chain_pem)?;
     Ok(hex::encode(Sha256::digest(parse(&der)?.public_key().raw)))
 }
 
@@ -178,7 +141,7 @@ pub(crate) fn check_key_matches(der: &[u8], key: &KeyPair) -> Result<()> {
     if cert.public_key().raw == key.subject_public_key_info() { Ok(()) } else { Err(IdentityError::Key) }
 }
 
-fn parse(der: &[u8]) -> Result<X509Certificate<'_>> {
+pub(crate) fn parse(der: &[u8]) -> Result<X509Certificate<'_>> {
     let (_, cert) = x509_parser::parse_x509_certificate(der).map_err(|e| IdentityError::Certificate(e.to_string()))?;
     Ok(cert)
 }
@@ -186,19 +149,4 @@ fn parse(der: &[u8]) -> Result<X509Certificate<'_>> {
 fn text<'a>(attribute: Option<&'a AttributeTypeAndValue<'a>>, what: &str) -> Result<&'a str> {
     let value = attribute.and_then(|a| a.as_str().ok()).filter(|text| !text.is_empty());
     value.ok_or_else(|| IdentityError::Certificate(format!("no {what}")))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::CertificateAuthority;
-
-    #[test]
-    fn the_issuer_is_the_roots_name_and_key() {
-        let authority = CertificateAuthority::create(Timestamp(1_800_000_000_000_000_000)).unwrap();
-        let issuer = Issuer::of_root(authority.cert_pem()).unwrap();
-        let has_name = issuer.subject_der.windows(8).any(|part| part == b"swarm-ca");
-        assert!(has_name && !issuer.public_key_der.is_empty());
-        assert!(Issuer::of_root("no certificate").is_err());
-    }
 }

@@ -6,12 +6,14 @@
 
 use crate::error::{IdentityError, Result};
 use crate::peer::Peer;
-use crate::tls::{certified_key, first_certificate};
+use crate::pem::first_certificate;
+use crate::tls::certified_key;
 use crate::vault::{self, Vault};
 use skep_model::node::Role;
-use std::fs::{self, File, OpenOptions};
-use std::io::{self, Write};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use skep_os::AtomicFile;
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use zeroize::Zeroizing;
 
@@ -174,15 +176,9 @@ impl CertStore {
     }
 
     fn write_atomic(&self, name: &str, bytes: &[u8], mode: u32) -> Result<()> {
-        let temp = format!("{name}.tmp");
-        let write = || -> io::Result<()> {
-            let path = self.dir.join(&temp);
-            let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(mode).open(path)?;
-            file.write_all(bytes)?;
-            file.sync_all()
-        };
-        write().map_err(|e| self.error(&temp, e))?;
-        self.rename(&temp, name)
+        // A crash of an older version may have left a plain key under this name, which must not outlive a lock.
+        self.remove(&format!("{name}.tmp"))?;
+        AtomicFile::new(&self.dir.join(name)).mode(mode).write(bytes).map_err(|e| self.error(name, e))
     }
 
     fn rename(&self, from: &str, to: &str) -> Result<()> {

@@ -5,6 +5,7 @@
 
 use crate::error::{IdentityError, Result};
 use crate::net::TcpStream;
+use crate::pem::{CHAIN_LENGTH_MAX, certificates, first_certificate};
 use crate::token::{JoinToken, RootDigest};
 use futures_util::future::BoxFuture;
 use http::Uri;
@@ -32,8 +33,6 @@ const ALPN_H2: &[u8] = b"h2";
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Most certificates a chain may hold.
-const CHAIN_LENGTH_MAX: usize = 8;
 
 /// A certificate and its key, as both TLS sides show them.
 pub(crate) struct Keys {
@@ -298,18 +297,6 @@ fn verify_client(leaf: &CertificateDer<'_>, rest: &[CertificateDer<'_>], roots: 
 pub(crate) fn certified_key(chain_pem: &str, key_pem: &str) -> Result<CertifiedKey> {
     let key = PrivateKeyDer::from_pem_slice(key_pem.as_bytes()).map_err(|_| IdentityError::Key)?;
     Ok(CertifiedKey::from_der(certificates(chain_pem)?, key, &provider())?)
-}
-
-pub(crate) fn first_certificate(pem: &str) -> Result<CertificateDer<'static>> {
-    Ok(certificates(pem)?.swap_remove(0))
-}
-
-/// At least one certificate.
-pub(crate) fn certificates(pem: &str) -> Result<Vec<CertificateDer<'static>>> {
-    let chain: std::result::Result<Vec<_>, _> =
-        CertificateDer::pem_slice_iter(pem.as_bytes()).take(CHAIN_LENGTH_MAX).collect();
-    let chain = chain.map_err(|e| IdentityError::Certificate(e.to_string()))?;
-    if chain.is_empty() { Err(IdentityError::Certificate("no certificate in the PEM text".into())) } else { Ok(chain) }
 }
 
 /// Connection errors come wrapped in "transport error"; the reason is at the bottom.

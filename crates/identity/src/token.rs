@@ -26,7 +26,7 @@ impl RootDigest {
     /// # Errors
     /// When there is none.
     pub fn of_pem(pem: &str) -> Result<Self> {
-        Ok(Self::of_der(&crate::tls::first_certificate(pem)?))
+        Ok(Self::of_der(&crate::pem::first_certificate(pem)?))
     }
 
     pub(crate) fn of_der(der: &CertificateDer<'_>) -> Self {

@@ -10,9 +10,9 @@ use base64::engine::general_purpose::STANDARD;
 use chacha20poly1305::aead::{Aead, KeyInit, Payload};
 use chacha20poly1305::{XChaCha20Poly1305, XNonce};
 use ring::rand::{SecureRandom, SystemRandom};
-use std::fs::{self, File, OpenOptions};
-use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
+use skep_os::AtomicFile;
+use std::fs;
+use std::io;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use zeroize::Zeroizing;
@@ -185,15 +185,9 @@ impl Vault {
     /// Durable when it returns.
     fn write(&self, bytes: &[u8]) -> Result<()> {
         let path = &self.shared.path;
-        let write = || -> io::Result<()> {
-            let temp = path.with_extension("tmp");
-            let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(KEY_MODE).open(&temp)?;
-            file.write_all(bytes)?;
-            file.sync_all()?;
-            fs::rename(&temp, path)?;
-            path.parent().map_or(Ok(()), |dir| File::open(dir)?.sync_all())
-        };
-        write().map_err(|e| self.error(e))
+        // A crash of an older version may have left the plain key under this name, which must not outlive a lock.
+        let _ = fs::remove_file(path.with_extension("tmp"));
+        AtomicFile::new(path).mode(KEY_MODE).write(bytes).map_err(|e| self.error(e))
     }
 
     fn error(&self, source: io::Error) -> IdentityError {

@@ -3,16 +3,12 @@
 #![allow(clippy::unwrap_used)]
 
 use skep_identity::{CertificateAuthority, CertificateRequest, Identity, JoinToken, NodeSubject, Peer, StoredIdentity};
-use skep_model::Timestamp;
 use skep_model::node::Role;
+use skep_os::now;
 use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
 use tokio_rustls::TlsAcceptor;
-
-fn now() -> Timestamp {
-    Timestamp::from_chrono(chrono::Utc::now())
-}
 
 fn issue(authority: &CertificateAuthority, node: &str, role: Role) -> StoredIdentity {
     let subject = NodeSubject { node_id: node.into(), role, cluster_id: "cluster1".into() };

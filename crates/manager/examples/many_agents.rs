@@ -8,7 +8,6 @@
 
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use skep_identity::{CertificateRequest, Identity, JoinToken, StoredIdentity, connect_for_join};
-use skep_model::Timestamp;
 use skep_model::node::{NodeDescription, Platform};
 use skep_model::task::{Task, TaskContainerStatus, TaskState, TaskStatus};
 use skep_proto::ca::IssueNodeCertificateRequest;
@@ -234,7 +233,7 @@ async fn report(
     id: &str,
     state: TaskState,
 ) -> Result<(), Failure> {
-    let timestamp = Timestamp::from_chrono(chrono::Utc::now());
+    let timestamp = skep_os::now();
     let container = Some(TaskContainerStatus { container_id: id.into(), ..TaskContainerStatus::default() });
     let status = TaskStatus { state, timestamp, container, ..TaskStatus::default() };
     let updates = vec![TaskStatusUpdate { task_id: id.to_owned(), status: encode(&status) }];

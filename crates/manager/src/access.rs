@@ -1,5 +1,6 @@
 //! Authorisation of gRPC calls. One table, checked before any handler sees a request.
 
+use crate::caller::Caller;
 use crate::door::Refusals;
 use crate::raft::Replicator;
 use futures_util::future::{Either, Ready, ready};
@@ -8,7 +9,6 @@ use skep_cluster::edit::is_locked_out;
 use skep_identity::Peer;
 use skep_model::id::ClusterId;
 use skep_model::node::Role;
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use tonic::Status;
@@ -22,9 +22,9 @@ const REMOVED: &str = "this node was removed from the swarm: to come back it mus
 pub(crate) enum Allowed {
     /// Also a node without a certificate.
     Anyone,
-    /// Any member of the swarm.
-    Member,
-    /// Any member whose certificate says manager. The protocol of Raft itself asks no store,
+    /// Any node of the swarm.
+    Node,
+    /// Any node whose certificate says manager. The protocol of Raft itself asks no store,
     /// for a store that is behind must be able to catch up.
     Manager,
     /// As above, and the store must not say that the node is a worker by now.
@@ -35,17 +35,17 @@ pub(crate) enum Allowed {
 pub(crate) const METHODS: &[(&str, Allowed)] = &[
     ("/skep.ca.v1.Ca/GetRootCaCertificate", Allowed::Anyone),
     ("/skep.ca.v1.NodeCa/IssueNodeCertificate", Allowed::Anyone),
-    ("/skep.dispatcher.v1.Dispatcher/Session", Allowed::Member),
-    ("/skep.dispatcher.v1.Dispatcher/Heartbeat", Allowed::Member),
-    ("/skep.dispatcher.v1.Dispatcher/UpdateTaskStatus", Allowed::Member),
-    ("/skep.dispatcher.v1.Dispatcher/Assignments", Allowed::Member),
-    ("/skep.dispatcher.v1.Dispatcher/Contents", Allowed::Member),
-    ("/skep.dispatcher.v1.Dispatcher/TunnelRequests", Allowed::Member),
-    ("/skep.dispatcher.v1.Dispatcher/OpenTunnel", Allowed::Member),
+    ("/skep.dispatcher.v1.Dispatcher/Session", Allowed::Node),
+    ("/skep.dispatcher.v1.Dispatcher/Heartbeat", Allowed::Node),
+    ("/skep.dispatcher.v1.Dispatcher/UpdateTaskStatus", Allowed::Node),
+    ("/skep.dispatcher.v1.Dispatcher/Assignments", Allowed::Node),
+    ("/skep.dispatcher.v1.Dispatcher/Contents", Allowed::Node),
+    ("/skep.dispatcher.v1.Dispatcher/TunnelRequests", Allowed::Node),
+    ("/skep.dispatcher.v1.Dispatcher/OpenTunnel", Allowed::Node),
     ("/skep.dispatcher.v1.Dispatcher/ReachNode", Allowed::Manager),
-    ("/skep.dispatcher.v1.Dispatcher/ReportNetwork", Allowed::Member),
-    ("/skep.dispatcher.v1.Dispatcher/AwaitNetwork", Allowed::Member),
-    ("/skep.dispatcher.v1.Dispatcher/AttachContainers", Allowed::Member),
+    ("/skep.dispatcher.v1.Dispatcher/ReportNetwork", Allowed::Node),
+    ("/skep.dispatcher.v1.Dispatcher/AwaitNetwork", Allowed::Node),
+    ("/skep.dispatcher.v1.Dispatcher/AttachContainers", Allowed::Node),
     ("/skep.raft.v1.Raft/AppendEntries", Allowed::Manager),
     ("/skep.raft.v1.Raft/Vote", Allowed::Manager),
     ("/skep.raft.v1.Raft/PreVote", Allowed::Manager),
@@ -58,14 +58,6 @@ pub(crate) const METHODS: &[(&str, Allowed)] = &[
     ("/skep.raft.v1.Raft/Carry", Allowed::Manager),
     ("/skep.raft.v1.Raft/CarryWrite", Allowed::PresentManager),
 ];
-
-/// The other end of a connection, put into every request on it by the listener.
-#[derive(Debug, Clone)]
-pub(crate) struct Caller {
-    /// `None`: it showed no certificate.
-    pub(crate) peer: Option<Peer>,
-    pub(crate) address: SocketAddr,
-}
 
 /// The store's facts about the calling node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -101,7 +93,7 @@ pub(crate) fn check(method: &str, peer: Option<&Peer>, cluster: &ClusterId, stan
         (Allowed::PresentManager, Role::Manager) if standing.demoted => {
             Err(Status::permission_denied("the node is not a manager any more"))
         }
-        (Allowed::Anyone | Allowed::Member, _) | (Allowed::Manager | Allowed::PresentManager, Role::Manager) => Ok(()),
+        (Allowed::Anyone | Allowed::Node, _) | (Allowed::Manager | Allowed::PresentManager, Role::Manager) => Ok(()),
     }
 }
 

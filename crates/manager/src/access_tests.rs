@@ -1,12 +1,13 @@
 //! The table itself, and every method called over real TLS by everybody who might try.
 
 use super::*;
-use crate::edit::edit;
+use crate::raft::edit;
 use crate::{Manager, ManagerConfig, SwarmInit};
 use skep_cluster::edit::join_node;
 use skep_identity::{CertificateAuthority, CertificateRequest, Identity, JoinToken, NodeSubject, StoredIdentity};
 use skep_model::Timestamp;
 use skep_model::node::{Node, NodeSpec};
+use skep_os::now;
 use std::error::Error;
 use std::time::Duration;
 use tonic::Code;
@@ -28,7 +29,7 @@ fn every_method_lets_in_its_roles_and_nobody_else() {
         let (worker, manager) = (peer(Role::Worker, "ours"), peer(Role::Manager, "ours"));
         let expect = match allowed {
             Allowed::Anyone => [Code::Ok, Code::Ok, Code::Ok],
-            Allowed::Member => [Code::Unauthenticated, Code::Ok, Code::Ok],
+            Allowed::Node => [Code::Unauthenticated, Code::Ok, Code::Ok],
             Allowed::Manager | Allowed::PresentManager => [Code::Unauthenticated, Code::PermissionDenied, Code::Ok],
         };
         let good = Standing::default();
@@ -111,10 +112,6 @@ async fn call(channel: Result<Channel, skep_identity::IdentityError>, method: &'
     }
 }
 
-fn now() -> Timestamp {
-    Timestamp::from_chrono(chrono::Utc::now())
-}
-
 fn issue(authority: &CertificateAuthority, cluster: &ClusterId, node: &str, role: Role, at: Timestamp) -> Identity {
     Identity::new(&parts(authority, cluster, node, role, at)).unwrap()
 }
@@ -189,7 +186,7 @@ async fn every_method_is_tried_by_everybody() {
     for &(method, allowed) in METHODS {
         let expect = match allowed {
             Allowed::Anyone => [yes, yes, yes, yes],
-            Allowed::Member => [who, yes, yes, yes],
+            Allowed::Node => [who, yes, yes, yes],
             Allowed::Manager => [who, no, yes, yes],
             Allowed::PresentManager => [who, no, yes, no],
         };

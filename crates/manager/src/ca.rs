@@ -1,25 +1,31 @@
 //! Signs certificates: for joining nodes by token, for members by the certificate they have.
 
-use crate::access::Caller;
+use crate::caller::Caller;
 use crate::door::Refusals;
-use crate::edit::{edit, status_of};
-use crate::external_ca::{ExternalSigner, of_root};
+use crate::external_ca::ExternalSigner;
+use crate::grpc_status::status_of;
 use crate::ids::RandomIds;
-use crate::raft::{Replicator, now};
+use crate::raft::{Replicator, edit};
+use crate::root::of_root;
 use skep_cluster::Store;
 use skep_cluster::command::{Object, Write};
 use skep_cluster::edit::join_node;
 use skep_cluster::ids::IdSource;
-use skep_identity::{CertStore, CertificateAuthority, CertificateRequest, Identity, JoinToken, NodeSubject, Peer};
-use skep_identity::{StoredIdentity, chain_validity, public_key_digest};
+use skep_identity::{
+    CertStore, CertificateAuthority, CertificateRequest, Identity, JoinToken, NodeSubject, Peer, StoredIdentity,
+    chain_validity, public_key_digest,
+};
 use skep_model::Error;
 use skep_model::cluster::{Cluster, Meta};
 use skep_model::id::NodeId;
 use skep_model::node::{Availability, Node, NodeCertificate, NodeSpec, NodeStatus, Role};
+use skep_os::now;
 use skep_proto::ca::ca_server::Ca;
 use skep_proto::ca::node_ca_server::NodeCa;
-use skep_proto::ca::{GetRootCaCertificateRequest, GetRootCaCertificateResponse};
-use skep_proto::ca::{IssueNodeCertificateRequest, IssueNodeCertificateResponse};
+use skep_proto::ca::{
+    GetRootCaCertificateRequest, GetRootCaCertificateResponse, IssueNodeCertificateRequest,
+    IssueNodeCertificateResponse,
+};
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 use tonic::{Code, Request, Response, Status};

@@ -1,8 +1,8 @@
 //! Compares this manager's clock with the others'. Certificates hold for a time, so that two managers whose clocks
 //! are apart refuse each other, and neither can see which one is wrong.
 
-use crate::news::name_of;
-use crate::raft::{Replicator, now};
+use crate::node_name::name_of;
+use crate::raft::Replicator;
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::CryptoProvider;
@@ -11,6 +11,7 @@ use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
 use skep_identity::{Identity, connect_with};
 use skep_model::{Error, Timestamp};
+use skep_os::now;
 use skep_proto::ca::GetRootCaCertificateRequest;
 use skep_proto::ca::ca_client::CaClient;
 use std::sync::Arc;

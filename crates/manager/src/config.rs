@@ -78,3 +78,19 @@ impl Default for SwarmInit {
         }
     }
 }
+
+/// `host` of `host:port`, without the brackets of an IPv6 address.
+pub(crate) fn host_of(address: &str) -> String {
+    let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
+    host.trim_start_matches('[').trim_end_matches(']').to_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_host_has_neither_port_nor_brackets() {
+        assert_eq!((host_of("[fd00::1]:2377"), host_of("node1:1")), ("fd00::1".into(), "node1".into()));
+    }
+}

@@ -1,7 +1,7 @@
 //! Has certificates signed by CAs outside of the swarm: over HTTPS, one after the other until
 //! one does. What they answer is checked like anything foreign.
 
-use crate::root::Root;
+use crate::root::{Root, of_root};
 use crate::rotation;
 use skep_identity::{
     ANSWER_BYTES_MAX, CertificateRequest, Identity, NodeSubject, RootDigest, check_issued, cross_sign_request,
@@ -123,15 +123,6 @@ impl ExternalSigner {
 /// As the reference says it.
 const NOBODY_SIGNS: &str =
     "there must be at least one valid, reachable external CA corresponding to the current CA certificate";
-
-/// Selects the external CAs that sign for the root with that digest.
-pub(crate) fn of_root<'a>(externals: &'a [ExternalCa], digest: &str, present_digest: &str) -> Vec<&'a ExternalCa> {
-    let signs_for = |external: &&ExternalCa| match external.ca_cert.trim().is_empty() {
-        true => digest == present_digest,
-        false => RootDigest::of_pem(&external.ca_cert).is_ok_and(|signed| signed.as_str() == digest),
-    };
-    externals.iter().filter(signs_for).collect()
-}
 
 async fn post(url: &str, body: Vec<u8>, config: rustls::ClientConfig) -> Result<Vec<u8>> {
     let failed = |error: reqwest::Error| Error::unavailable(innermost_text(&error));

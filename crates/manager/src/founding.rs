@@ -1,14 +1,12 @@
 //! The initial state of a swarm: ids, a root certificate, tokens, and the first manager's certificate.
 
 use crate::ca::issue;
-use crate::config::SwarmInit;
-use crate::control::fresh_token;
+use crate::config::{SwarmInit, host_of};
 use crate::external_ca::ExternalSigner;
 use crate::ids::RandomIds;
 use crate::lock;
-use crate::manager::{FIRST_RAFT_ID, host_of};
-use crate::raft::now;
-use crate::root::{Root, stray_key};
+use crate::raft::member_id::FIRST_RAFT_ID;
+use crate::root::{Root, fresh_token, stray_key};
 use skep_cluster::edit::{Bootstrap, check_spec};
 use skep_cluster::ids::IdSource;
 use skep_identity::{CertificateRequest, IdentityError, StoredIdentity};
@@ -16,6 +14,7 @@ use skep_model::cluster::{Cluster, ClusterSpec, RootCa};
 use skep_model::id::{ClusterId, NodeId};
 use skep_model::node::{ManagerStatus, Node, NodeCertificate, NodeSpec, NodeStatus, Role};
 use skep_model::{Error, Result};
+use skep_os::now;
 use zeroize::Zeroizing;
 
 /// Keys and certificates of a swarm that does not exist yet.

@@ -3,11 +3,12 @@
 
 use crate::blocking::blocking;
 use crate::ids::RandomIds;
-use crate::raft::{ProposeError, Replicator, now};
+use crate::raft::{ProposeError, Replicator};
 use crate::store_handle::Changes;
 use skep_cluster::command::{Key, WRITES_PER_COMMAND_MAX, Write};
 use skep_cluster::plan::{Plan, plan};
 use skep_model::{Error, Timestamp};
+use skep_os::now;
 use skep_recurring::Recurring;
 use std::collections::BTreeSet;
 use std::time::Duration;

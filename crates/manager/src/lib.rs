@@ -10,22 +10,24 @@ mod access;
 mod backup;
 mod blocking;
 mod ca;
+mod caller;
 mod clock;
 mod config;
 pub mod control;
 mod dispatch;
 mod door;
-mod edit;
 mod external_ca;
 mod founding;
+mod grpc_status;
 mod ids;
 mod leader;
 mod lock;
 mod manager;
-mod managers;
+mod member_keeper;
 #[cfg(test)]
 mod member_tests;
 mod news;
+mod node_name;
 mod own_certificate;
 mod part_size;
 #[cfg(test)]

@@ -6,14 +6,13 @@ use crate::config::{ManagerConfig, SwarmInit};
 use crate::control::Control;
 use crate::dispatch::{self, Tunnels};
 use crate::door::Refusals;
-use crate::edit::edit;
 use crate::external_ca::ExternalSigner;
 use crate::founding::Founded;
 use crate::ids::RandomIds;
-use crate::raft::former::{self, JOINED_FILE};
-use crate::raft::{self, ANYBODY, DumpSummary, Member, Replicator, now, write_atomic};
+use crate::raft::member_id::{FIRST_RAFT_ID, JOINED_FILE};
+use crate::raft::{self, ANYBODY, DumpSummary, Member, Replicator, edit, former};
 use crate::server::{self, Services};
-use crate::{leader, lock, managers, news, own_certificate, rotation};
+use crate::{leader, lock, member_keeper, news, own_certificate, rotation};
 use futures_util::future::BoxFuture;
 use skep_cluster::edit::{bootstrap, demote_others};
 use skep_cluster::ids::IdSource;
@@ -21,6 +20,7 @@ use skep_identity::Identity;
 use skep_identity::net::TcpListener;
 use skep_model::node::Role;
 use skep_model::{Error, Result};
+use skep_os::{AtomicFile, now};
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 use std::sync::Arc;
@@ -29,8 +29,6 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-/// Raft member id of the first manager. Later ones get random ids.
-pub(crate) const FIRST_RAFT_ID: u64 = 1;
 /// Loops get this long to end at shutdown.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -259,7 +257,7 @@ impl Manager {
         loops.spawn(until(stop.clone(), news::run(replicator.clone(), stop.clone())));
         let (compared, compare_stop, compare_own) = (replicator.clone(), stop.clone(), own.clone());
         loops.spawn(until(stop.clone(), async move { compared.tend_comparison(compare_own, &compare_stop).await }));
-        loops.spawn(until(stop.clone(), managers::run(replicator.clone(), own, stop.clone())));
+        loops.spawn(until(stop.clone(), member_keeper::run(replicator.clone(), own, stop.clone())));
         let (tended, tend_stop) = (replicator.clone(), stop.clone());
         loops.spawn(until(stop.clone(), async move { tended.tend_leadership(&tend_stop).await }));
         let (tended, tend_stop) = (replicator.clone(), stop.clone());
@@ -437,16 +435,10 @@ fn advertised(configured: &str, address: SocketAddr) -> Result<String> {
     }
 }
 
-/// `host` of `host:port`, without the brackets of an IPv6 address.
-pub(crate) fn host_of(address: &str) -> String {
-    let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
-    host.trim_start_matches('[').trim_end_matches(']').to_owned()
-}
-
 /// From here on the folder is a member's.
 pub(crate) fn mark_joined(config: &ManagerConfig) -> Result<()> {
     let path = config.raft_dir().join(JOINED_FILE);
-    write_atomic(&path, b"").map_err(|e| Error::internal(format!("cannot write {}: {e}", path.display())))
+    AtomicFile::new(&path).write(b"").map_err(|e| Error::internal(format!("cannot write {}: {e}", path.display())))
 }
 
 pub(crate) fn remove_dir(dir: &Path) -> Result<()> {
@@ -476,7 +468,6 @@ mod tests {
         check("fd00::1", "[::]:2377", Some("[fd00::1]:2377"));
         check("node1", "0.0.0.0:2377", Some("node1:2377"));
         check("node1:x", "0.0.0.0:2377", None);
-        assert_eq!((host_of("[fd00::1]:2377"), host_of("node1:1")), ("fd00::1".into(), "node1".into()));
     }
 
     #[tokio::test]

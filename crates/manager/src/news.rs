@@ -1,6 +1,7 @@
 //! Logs the events that an operator looks for: who leads, which managers cannot be reached, which nodes go and come,
 //! which tasks end badly, and which updates stop or are taken back.
 
+use crate::node_name::{name_of, named};
 use crate::raft::{Leadership, Members, Replicator};
 use crate::store_handle::Changes;
 use skep_cluster::Store;
@@ -12,7 +13,6 @@ use skep_model::service::{Service, UpdateState};
 use skep_model::task::Task;
 use skep_recurring::{Recurring, RecurringEach};
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::broadcast;
 use tokio::sync::broadcast::error::RecvError;
@@ -269,15 +269,6 @@ impl Failures {
         let node = name_of(store, &task.node_id);
         tracing::warn!(task = task.slot_name(), node, state, reason, not_logged = left_out, "a task has ended badly");
     }
-}
-
-/// How people call a node: its host name, or its id before it has told one.
-pub(crate) fn name_of(store: &Store, id: &NodeId) -> String {
-    store.node(id.as_str()).map_or_else(|| id.0.clone(), |node: &Arc<Node>| named(node))
-}
-
-fn named(node: &Node) -> String {
-    if node.description.hostname.is_empty() { node.id.0.clone() } else { node.description.hostname.clone() }
 }
 
 #[cfg(test)]

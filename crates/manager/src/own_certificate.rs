@@ -5,9 +5,10 @@
 
 use crate::ca::CaService;
 use crate::clock::{self, Clock, Verdict};
-use crate::raft::{Leadership, Replicator, now};
+use crate::raft::{Leadership, Replicator};
 use skep_identity::{CertStore, Identity, Validity};
 use skep_model::{Error, Result, Timestamp};
+use skep_os::now;
 use skep_recurring::RecurringEach;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;

@@ -3,11 +3,11 @@
 use crate::config::{ManagerConfig, SwarmInit};
 use crate::control::Control;
 use crate::manager::Manager;
-use crate::raft::now;
 use openraft::async_runtime::WatchReceiver;
 use skep_identity::{CertificateAuthority, CertificateRequest, Identity, NodeSubject, StoredIdentity};
 use skep_model::node::{Node, Role};
 use skep_model::secret::ConfigSpec;
+use skep_os::now;
 use std::path::Path;
 use std::time::{Duration, Instant};
 

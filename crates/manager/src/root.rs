@@ -1,6 +1,7 @@
 //! A root certificate that is to be the swarm's: made here, or the user's own.
 
-use skep_identity::{CertificateAuthority, RootDigest, check_root};
+use skep_identity::{CertificateAuthority, JoinToken, RootDigest, check_root};
+use skep_model::cluster::ExternalCa;
 use skep_model::{Error, Result, Timestamp};
 
 pub(crate) enum Root {
@@ -52,4 +53,19 @@ impl Root {
 /// A key without a certificate is none of anything.
 pub(crate) fn stray_key() -> Error {
     Error::invalid("a signing CA key was given without its certificate")
+}
+
+/// A token for the swarm of this root.
+pub(crate) fn fresh_token(root_pem: &str) -> Result<String> {
+    let digest = RootDigest::of_pem(root_pem)?;
+    Ok(JoinToken::create(digest)?.to_text())
+}
+
+/// Selects the external CAs that sign for the root with that digest.
+pub(crate) fn of_root<'a>(externals: &'a [ExternalCa], digest: &str, present_digest: &str) -> Vec<&'a ExternalCa> {
+    let signs_for = |external: &&ExternalCa| match external.ca_cert.trim().is_empty() {
+        true => digest == present_digest,
+        false => RootDigest::of_pem(&external.ca_cert).is_ok_and(|signed| signed.as_str() == digest),
+    };
+    externals.iter().filter(signs_for).collect()
 }

@@ -3,11 +3,8 @@
 //! renewal, a few at a time; when all have moved, the old root goes, and with it the join
 //! tokens that name it.
 
-use crate::control::fresh_token;
-use crate::edit::edit;
-use crate::external_ca::of_root;
-use crate::raft::Replicator;
-use crate::root::{Root, stray_key};
+use crate::raft::{Replicator, edit};
+use crate::root::{Root, fresh_token, of_root, stray_key};
 use crate::store_handle::Changes;
 use skep_cluster::Store;
 use skep_cluster::command::{Kind, Object, Write};

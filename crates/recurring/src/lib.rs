@@ -8,9 +8,8 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-/// From one line in the log to the next about the same; doubles up to [`PAUSE_MAX`].
-const PAUSE_MIN: Duration = Duration::from_secs(60);
-const PAUSE_MAX: Duration = Duration::from_secs(3600);
+/// Pauses between log lines about the same failure.
+const PAUSES: Backoff = Backoff::new(Duration::from_secs(60), Duration::from_secs(3600));
 /// Things that one [`RecurringEach`] remembers; the one logged longest ago makes room.
 const THINGS_MAX: usize = 1024;
 
@@ -32,7 +31,8 @@ struct Telling {
 #[derive(Debug)]
 struct Line {
     at: Instant,
-    pause: Duration,
+    /// Lines in a row before this one; each doubles the pause.
+    repeats: u32,
     reason: String,
     /// Failures since then.
     left_out: u64,
@@ -81,17 +81,17 @@ impl<K: Ord + Clone> RecurringEach<K> {
 impl Telling {
     fn failed(&mut self, reason: String, now: Instant) -> Option<u64> {
         let Some(line) = &mut self.last else {
-            self.last = Some(Line { at: now, pause: PAUSE_MIN, reason, left_out: 0, works: false });
+            self.last = Some(Line { at: now, repeats: 0, reason, left_out: 0, works: false });
             return Some(0);
         };
         let is_news = line.works || line.reason != reason;
-        let pause = if is_news { PAUSE_MIN } else { line.pause };
-        if now.saturating_duration_since(line.at) < pause {
+        let repeats = if is_news { 0 } else { line.repeats };
+        if now.saturating_duration_since(line.at) < PAUSES.after(repeats) {
             line.left_out += 1;
             return None;
         }
         let left_out = line.left_out;
-        *line = Line { at: now, pause: (pause * 2).min(PAUSE_MAX), reason, left_out: 0, works: false };
+        *line = Line { at: now, repeats: repeats.saturating_add(1), reason, left_out: 0, works: false };
         Some(left_out)
     }
 

@@ -3,12 +3,8 @@
 //! everything that happens, so a failure is repeated by its number.
 
 pub mod agent;
-pub mod check;
 pub mod dice;
-pub mod faults;
 pub mod kernel;
-pub mod load;
-pub mod manager;
 pub mod net;
 pub mod raft;
 pub mod sabotage;

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Place {
+pub enum Host {
     Manager(usize),
     Node(usize),
 }
@@ -42,8 +42,8 @@ pub enum Body {
 
 #[derive(Debug, Clone)]
 pub struct Envelope {
-    pub from: Place,
-    pub to: Place,
+    pub from: Host,
+    pub to: Host,
     pub body: Body,
 }
 
@@ -53,7 +53,7 @@ pub struct Net {
     sent: u64,
     dice: Dice,
     /// One-way cuts.
-    blocked: BTreeSet<(Place, Place)>,
+    blocked: BTreeSet<(Host, Host)>,
     pub loss_per_mille: u32,
     pub duplicate_per_mille: u32,
     pub delay_max_ms: u64,
@@ -72,7 +72,7 @@ impl Net {
         }
     }
 
-    pub fn send(&mut self, now_ms: u64, from: Place, to: Place, body: Body) {
+    pub fn send(&mut self, now_ms: u64, from: Host, to: Host, body: Body) {
         if self.dice.chance(self.duplicate_per_mille) {
             self.queue_one(now_ms, from, to, body.clone());
         }
@@ -81,7 +81,7 @@ impl Net {
         }
     }
 
-    fn queue_one(&mut self, now_ms: u64, from: Place, to: Place, body: Body) {
+    fn queue_one(&mut self, now_ms: u64, from: Host, to: Host, body: Body) {
         let delay = 1 + self.dice.between(0, self.delay_max_ms);
         self.sent += 1;
         self.queue.insert((now_ms + delay, self.sent), Envelope { from, to, body });
@@ -94,13 +94,13 @@ impl Net {
         arrived.into_values().filter(|envelope| !self.blocked.contains(&(envelope.from, envelope.to))).collect()
     }
 
-    pub fn block(&mut self, from: Place, to: Place) {
+    pub fn block(&mut self, from: Host, to: Host) {
         self.blocked.insert((from, to));
     }
 
-    /// Removes every cut that touches a place.
-    pub fn unblock(&mut self, place: Place) {
-        self.blocked.retain(|(from, to)| *from != place && *to != place);
+    /// Removes every cut that touches a host.
+    pub fn unblock(&mut self, host: Host) {
+        self.blocked.retain(|(from, to)| *from != host && *to != host);
     }
 
     pub fn heal(&mut self) {
@@ -109,7 +109,7 @@ impl Net {
     }
 
     /// Both ways are open.
-    pub fn connected(&self, a: Place, b: Place) -> bool {
+    pub fn connected(&self, a: Host, b: Host) -> bool {
         a == b || !(self.blocked.contains(&(a, b)) || self.blocked.contains(&(b, a)))
     }
 }

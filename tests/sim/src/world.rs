@@ -1,17 +1,22 @@
 //! The whole swarm in one thread: time moves in ticks, every tick everyone does what is
 //! due, then all checkers look.
 
+pub mod check;
+pub mod faults;
+pub mod load;
+pub mod sim_manager;
+
 use crate::agent::{Agent, Conditions, SmallAgent};
-use crate::check::{self, Check};
 use crate::dice::Dice;
-use crate::faults::Faults;
 use crate::kernel::Kernel;
-use crate::load::Load;
-use crate::manager::Manager;
-use crate::net::{Body, Net, Place};
+use crate::net::{Body, Host, Net};
 use crate::raft::Raft;
 use crate::sabotage::Sabotage;
 use crate::trace::Trace;
+use check::Check;
+use faults::Faults;
+use load::Load;
+use sim_manager::SimManager;
 use skep_cluster::ids::IdSource;
 use skep_cluster::store::Store;
 use skep_cluster::{Command, Write, edit};
@@ -63,7 +68,7 @@ pub struct Outcome {
 pub struct World {
     pub seed: u64,
     pub now_ms: u64,
-    pub managers: Vec<Manager>,
+    pub managers: Vec<SimManager>,
     pub raft: Raft,
     pub nodes: Vec<SimNode>,
     pub net: Net,
@@ -94,7 +99,7 @@ impl World {
         let mut world = Self {
             seed,
             now_ms: 0,
-            managers: (0..managers).map(|_| Manager::default()).collect(),
+            managers: (0..managers).map(|_| SimManager::default()).collect(),
             raft: Raft::new(seed),
             nodes: Vec::new(),
             net: Net::new(seed),
@@ -119,7 +124,7 @@ impl World {
             let node = self.make_node(number);
             self.nodes.push(node);
         }
-        self.managers.iter_mut().for_each(Manager::start);
+        self.managers.iter_mut().for_each(SimManager::start);
         self.raft.leader = Some(0);
         self.managers[0].lead(0);
         let facts = edit::Bootstrap { cluster: Default::default(), node: stored_node(&self.nodes[0], true) };
@@ -259,8 +264,8 @@ impl World {
         self.apply_log();
         for envelope in self.net.due(self.now_ms) {
             match (envelope.from, envelope.to) {
-                (Place::Node(node), Place::Manager(manager)) => self.manager_receives(manager, node, envelope.body),
-                (Place::Manager(manager), Place::Node(node)) => self.node_receives(node, manager, envelope.body),
+                (Host::Node(node), Host::Manager(manager)) => self.manager_receives(manager, node, envelope.body),
+                (Host::Manager(manager), Host::Node(node)) => self.node_receives(node, manager, envelope.body),
                 _ => {}
             }
         }
@@ -317,7 +322,7 @@ impl World {
     }
 
     pub fn managers_connected(&self, a: usize, b: usize) -> bool {
-        self.net.connected(Place::Manager(a), Place::Manager(b))
+        self.net.connected(Host::Manager(a), Host::Manager(b))
     }
 
     fn reaches_majority(&self, manager: usize) -> bool {
@@ -379,7 +384,7 @@ impl World {
             own.report_at_ms = now_ms + if updates.is_empty() { 0 } else { REPORT_MS };
             let target = own.target;
             if !updates.is_empty() {
-                self.net.send(now_ms, Place::Node(node), Place::Manager(target), Body::Status { updates });
+                self.net.send(now_ms, Host::Node(node), Host::Manager(target), Body::Status { updates });
             }
         }
     }
@@ -392,7 +397,7 @@ impl World {
         let generation = own.agent.generation();
         let body = if own.in_session { Body::Heartbeat { generation } } else { Body::Register };
         let target = own.target;
-        self.net.send(now_ms, Place::Node(node), Place::Manager(target), body);
+        self.net.send(now_ms, Host::Node(node), Host::Manager(target), body);
     }
 
     /// Forgets a node's session, as a restarted agent does.

@@ -9,7 +9,7 @@ use skep_model::task::TaskStatus;
 use skep_model::{Error, Result};
 use std::sync::Arc;
 
-/// A node was given its certificate and becomes a member, not heard of yet.
+/// A node was given its certificate and enters the swarm, not heard of yet.
 ///
 /// # Errors
 /// Its id is taken.
@@ -24,7 +24,7 @@ pub fn join_node(store: &Store, node: Node) -> Result<Vec<Write>> {
 /// when nothing changed.
 ///
 /// # Errors
-/// It is not a member (any more).
+/// It is not in the swarm (any more).
 pub fn node_ready(
     store: &Store,
     id: &NodeId,
@@ -44,7 +44,7 @@ pub fn node_ready(
 /// A heartbeat expired or a session ended.
 ///
 /// # Errors
-/// It is not a member (any more).
+/// It is not in the swarm (any more).
 pub fn node_state(store: &Store, id: &NodeId, state: NodeState, message: &str) -> Result<Vec<Write>> {
     change_node(store, id, |node| {
         node.status.state = state;

@@ -1,7 +1,7 @@
 //! A user's or a node's request becomes a command, or an error with the reference's
 //! text. Pure: the caller proposes the writes.
 
-mod attach;
+mod attachments;
 mod cluster;
 mod facts;
 mod lock_out;
@@ -12,7 +12,7 @@ mod secret;
 mod service;
 mod service_check;
 
-pub use attach::attach_containers;
+pub use attachments::set_attachments;
 pub use cluster::{Bootstrap, bootstrap, check_spec, update_cluster};
 pub use facts::{join_node, node_ready, node_state, task_status};
 pub use lock_out::{is_locked_out, lock_out};

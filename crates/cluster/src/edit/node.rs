@@ -1,4 +1,4 @@
-//! Members of the swarm.
+//! Nodes of the swarm.
 
 use super::{check_wish, not_found, precondition};
 use crate::command::{Key, Kind, Object, Write};
@@ -57,7 +57,7 @@ pub fn remove_node(store: &Store, id: &NodeId, force: bool) -> Result<Vec<Write>
 /// A node with a manager's certificate is about to take part in Raft, or has another address.
 ///
 /// # Errors
-/// It is not a member (any more), or not to be a manager (any more).
+/// It is not in the swarm (any more), or not to be a manager (any more).
 pub fn admit_manager(store: &Store, id: &NodeId, raft_id: u64, address: &str) -> Result<Vec<Write>> {
     let Some(present) = store.node(id.as_str()) else { return Err(not_found("node", id.as_str())) };
     if present.spec.role != Role::Manager {

@@ -24,8 +24,8 @@ mod waiting;
 mod why;
 
 pub(crate) use allocate::{
-    Family, VNI_MIN, VNI_OPTION, claim, families, first_host, free_subnet, free_subnet_ipv6, has_family, is_allocated,
-    is_overlay, next_free, note_last, overlapping, wanted_vni,
+    VNI_MIN, VNI_OPTION, claim, first_host, free_subnet, free_subnet_ipv6, has_family, is_allocated, next_free,
+    note_last, overlapping, wanted_vni,
 };
 pub(crate) use constraint::parse as parse_constraints;
 pub(crate) use overlay_keys::encrypts;

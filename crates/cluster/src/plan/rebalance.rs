@@ -212,7 +212,7 @@ impl Share {
         self.counts[from] -= 1;
         self.counts[to] += 1;
         loads.0[from].active = loads.0[from].active.saturating_sub(1);
-        let _reserved = loads.0[to].take(&self.filters);
+        let _reserved = loads.0[to].take(&self.filters.reservation);
         task
     }
 }

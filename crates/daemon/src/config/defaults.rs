@@ -70,7 +70,7 @@ pub(super) fn read(values: &Values, warnings: &mut Vec<String>) -> Result<Defaul
     Ok(Defaults {
         no_new_privileges: is("no-new-privileges", false),
         init: is("init", false),
-        shm_size: text("default-shm-size").map(skep_cli::parse_bytes).transpose()?.unwrap_or(0).unsigned_abs(),
+        shm_size: text("default-shm-size").map(parse_size).transpose()?.unwrap_or(0).unsigned_abs(),
         ulimits: list("default-ulimit").iter().map(|text| parse_limit(text)).collect::<Result<_>>()?,
         log: log(text("log-driver"), list("log-opt"), warnings)?,
         cgroupns_mode: word("default-cgroupns-mode", text("default-cgroupns-mode"), &["host", "private"])?,
@@ -200,6 +200,10 @@ fn parse_limit(text: &str) -> Result<Ulimit> {
     let Limit { soft, hard } = serde_json::from_value(limit)?;
     ensure!(hard == -1 || (soft != -1 && soft <= hard), "invalid default-ulimit \"{text}\": the soft limit is higher");
     Ok(Ulimit { name, soft, hard })
+}
+
+fn parse_size(text: &str) -> anyhow::Result<i64> {
+    skep_units::size::parse(text).ok_or_else(|| anyhow::anyhow!("invalid size: '{text}'"))
 }
 
 #[cfg(test)]

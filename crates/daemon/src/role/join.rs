@@ -1,9 +1,9 @@
 //! `swarm join`: a certificate first; what comes after it may take its time.
 
-use super::{Member, Shared, State};
-use crate::address::{self, Interface};
-use crate::membership::{Membership, Named};
-use crate::role_rules::{ALREADY_MEMBER, JOIN_TIMEOUT, source_address_towards};
+use super::rules::{ALREADY_IN_SWARM, JOIN_TIMEOUT};
+use super::{Participant, Shared, State};
+use crate::address::{self, Interface, source_address_towards};
+use crate::swarm_settings::{Named, SwarmSettings};
 use skep_api::backend::JoinRequest;
 use skep_model::{Error, Result};
 use std::net::SocketAddr;
@@ -16,30 +16,30 @@ const JOIN_MAX: Duration = Duration::from_secs(20);
 impl Shared {
     pub(crate) async fn join(&self, request: JoinRequest) -> Result<()> {
         if !matches!(self.state(), State::Outside) {
-            return Err(Error::unavailable(ALREADY_MEMBER));
+            return Err(Error::unavailable(ALREADY_IN_SWARM));
         }
         if request.remote_addrs.is_empty() {
             return Err(Error::invalid("at least 1 RemoteAddr is required to join"));
         }
-        let membership = self.joining(&request).await?;
+        let settings = self.joining(&request).await?;
         self.set(State::Pending);
-        let joined = self.try_join(request, membership).await;
+        let joined = self.try_join(request, settings).await;
         self.settle(&joined)?;
         if is_up(&*joined?).await { Ok(()) } else { Err(Error::unavailable(JOIN_TIMEOUT)) }
     }
 
-    /// With its certificate the node is a member, whatever it still waits for. A manager that
+    /// With its certificate the node is in the swarm, whatever it still waits for. A manager that
     /// others let in must not disappear again because it heard of that too late: they may be no
     /// majority without it.
-    async fn try_join(&self, request: JoinRequest, membership: Membership) -> Result<Arc<Member>> {
-        self.around.store.save(&membership)?;
+    async fn try_join(&self, request: JoinRequest, settings: SwarmSettings) -> Result<Arc<Participant>> {
+        self.around.store.save(&settings)?;
         let certificates = self.certificates();
         let (token, availability) = (&request.join_token, request.availability);
-        let identity = skep_agent::join(&certificates, &membership.managers, token, availability).await?;
-        self.member(membership, identity, None).await
+        let identity = skep_agent::join(&certificates, &settings.managers, token, availability).await?;
+        self.participate(settings, identity, None).await
     }
 
-    async fn joining(&self, request: &JoinRequest) -> Result<Membership> {
+    async fn joining(&self, request: &JoinRequest) -> Result<SwarmSettings> {
         let interfaces = address::interfaces();
         let managers: Vec<String> =
             request.remote_addrs.iter().map(|text| address::remote(text)).collect::<Result<_>>()?;
@@ -47,7 +47,7 @@ impl Shared {
         let advertise = self.advertise_to(&request.advertise_addr, &managers, listen, &interfaces).await?;
         let data_path = address::data_path(&request.data_path_addr, &interfaces)?;
         let data_path = data_path.or_else(|| advertise.map(|endpoint| endpoint.ip));
-        Ok(Membership {
+        Ok(SwarmSettings {
             listen_addr: SocketAddr::new(listen.ip, listen.port),
             advertise_addr: advertise.map(|endpoint| endpoint.to_string()).unwrap_or_default(),
             data_path_addr: data_path.map(|ip| ip.to_string()).unwrap_or_default(),
@@ -79,8 +79,8 @@ impl Shared {
 }
 
 /// Waits a moment until the node has a session, and its manager takes part if it is to have one.
-async fn is_up(member: &Member) -> bool {
-    let (mut view, mut manager) = (member.view.clone(), member.manager.clone());
+async fn is_up(participant: &Participant) -> bool {
+    let (mut view, mut manager) = (participant.view.clone(), participant.manager.clone());
     let up = async {
         let connected = view.wait_for(|view| view.connected).await.is_ok();
         connected && manager.wait_for(|manager| !manager.wanted || manager.control.is_some()).await.is_ok()

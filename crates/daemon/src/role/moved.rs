@@ -1,9 +1,9 @@
 //! A machine that gets another address, by DHCP or because it was moved: its node tells the swarm.
 
-use super::{Member, Shared, State};
-use crate::address::{self, Endpoint, Interface};
-use crate::membership::Membership;
-use crate::role_rules::{host_of, not_ready, outside};
+use super::rules::{not_ready, outside};
+use super::{Participant, Shared, State};
+use crate::address::{self, Endpoint, Interface, host_of};
+use crate::swarm_settings::SwarmSettings;
 use skep_api::backend::AddressRequest;
 use skep_model::{Error, Result};
 use std::net::{IpAddr, SocketAddr};
@@ -18,8 +18,8 @@ impl Shared {
     pub(super) async fn follow_addresses(self: Arc<Self>) {
         loop {
             tokio::time::sleep(LOOK_INTERVAL).await;
-            let State::Member(member) = self.state() else { continue };
-            if !is_gone(&member.membership, &address::interfaces()) {
+            let State::Participant(participant) = self.state() else { continue };
+            if !is_gone(&participant.settings, &address::interfaces()) {
                 continue;
             }
             let _changing = self.changing.lock().await;
@@ -30,78 +30,79 @@ impl Shared {
     }
 
     async fn move_to_present_addresses(&self) -> Result<()> {
-        let State::Member(member) = self.state() else { return Ok(()) };
-        let membership = self.with_present_addresses(member.membership.clone()).await?;
-        if membership == member.membership { Ok(()) } else { self.go_on_as(&member, membership).await }
+        let State::Participant(participant) = self.state() else { return Ok(()) };
+        let settings = self.with_present_addresses(participant.settings.clone()).await?;
+        if settings == participant.settings { Ok(()) } else { self.go_on_as(&participant, settings).await }
     }
 
     /// Takes other addresses from the user, named as when the node joined; empty ones stay.
     pub(crate) async fn readdress(&self, request: &AddressRequest) -> Result<()> {
         let AddressRequest { advertise_addr: advertise, data_path_addr: data_path, manager_addr } = request;
-        let member = match self.state() {
-            State::Member(member) => member,
+        let participant = match self.state() {
+            State::Participant(participant) => participant,
             State::Outside => return Err(outside()),
             State::Pending | State::Locked(_) | State::Broken(_) => return Err(not_ready()),
         };
         let interfaces = address::interfaces();
-        let mut membership = member.membership.clone();
+        let mut settings = participant.settings.clone();
         if !advertise.is_empty() {
-            let listen = Endpoint { ip: membership.listen_addr.ip(), port: membership.listen_addr.port() };
+            let listen = Endpoint { ip: settings.listen_addr.ip(), port: settings.listen_addr.port() };
             let endpoint = address::advertise(advertise, "", listen, &interfaces, &self.own_subnets())?;
-            membership.advertise(endpoint.to_string());
-            membership.named.advertise = Some(advertise.to_owned());
-            if membership.named.data_path.as_deref().is_none_or(str::is_empty) {
-                membership.data_path_addr = endpoint.ip.to_string();
+            settings.advertise(endpoint.to_string());
+            settings.named.advertise = Some(advertise.to_owned());
+            if settings.named.data_path.as_deref().is_none_or(str::is_empty) {
+                settings.data_path_addr = endpoint.ip.to_string();
             }
         }
         if let Some(ip) = address::data_path(data_path, &interfaces)? {
-            membership.data_path_addr = ip.to_string();
-            membership.named.data_path = Some(data_path.to_owned());
+            settings.data_path_addr = ip.to_string();
+            settings.named.data_path = Some(data_path.to_owned());
         }
         if !manager_addr.is_empty() {
-            membership.managers = vec![checked_manager(&member, manager_addr).await?];
+            settings.managers = vec![checked_manager(&participant, manager_addr).await?];
         }
-        self.around.store.save(&membership)?;
-        self.go_on_as(&member, membership).await
+        self.around.store.save(&settings)?;
+        self.go_on_as(&participant, settings).await
     }
 
     /// Starts the roles again with other addresses.
-    async fn go_on_as(&self, member: &Member, membership: Membership) -> Result<()> {
-        let Some(parts) = member.parts.lock().await.take() else { return Ok(()) };
+    async fn go_on_as(&self, participant: &Participant, settings: SwarmSettings) -> Result<()> {
+        let Some(parts) = participant.parts.lock().await.take() else { return Ok(()) };
         self.set(State::Pending);
         let identity = parts.identity.clone();
         parts.shutdown().await;
-        let member = self.member(membership, identity, None).await;
-        self.set(match &member {
-            Ok(member) => State::Member(member.clone()),
+        let participant = self.participate(settings, identity, None).await;
+        self.set(match &participant {
+            Ok(participant) => State::Participant(participant.clone()),
             Err(error) => State::Broken(error.message.clone()),
         });
-        member.map(drop)
+        participant.map(drop)
     }
 
     /// Finds addresses anew that this machine has no more, unless the user gave them.
-    pub(super) async fn with_present_addresses(&self, membership: Membership) -> Result<Membership> {
+    pub(super) async fn with_present_addresses(&self, settings: SwarmSettings) -> Result<SwarmSettings> {
         let interfaces = address::interfaces();
-        if !is_gone(&membership, &interfaces) {
-            return Ok(membership);
+        if !is_gone(&settings, &interfaces) {
+            return Ok(settings);
         }
-        let listen = Endpoint { ip: membership.listen_addr.ip(), port: membership.listen_addr.port() };
-        let Some(found) = self.found_again(&membership, listen, &interfaces).await else { return Ok(membership) };
-        let moved = moved(&membership, found, &interfaces);
-        if moved != membership {
+        let listen = Endpoint { ip: settings.listen_addr.ip(), port: settings.listen_addr.port() };
+        let Some(found) = self.found_again(&settings, listen, &interfaces).await else { return Ok(settings) };
+        let moved = moved(&settings, found, &interfaces);
+        if moved != settings {
             self.around.store.save(&moved)?;
-            tracing::info!(
-                from = membership.advertise_addr,
-                to = moved.advertise_addr,
-                "this machine has a new address"
-            );
+            tracing::info!(from = settings.advertise_addr, to = moved.advertise_addr, "this machine has a new address");
         }
         Ok(moved)
     }
 
-    /// The address that a new member would advertise. `None` while there is no way to the swarm, or several
+    /// The address that a joining node would advertise. `None` while there is no way to the swarm, or several
     /// addresses to choose from.
-    async fn found_again(&self, present: &Membership, listen: Endpoint, interfaces: &[Interface]) -> Option<Endpoint> {
+    async fn found_again(
+        &self,
+        present: &SwarmSettings,
+        listen: Endpoint,
+        interfaces: &[Interface],
+    ) -> Option<Endpoint> {
         let named = present.named.advertise.as_deref().unwrap_or_default();
         let found = if present.managers.is_empty() {
             let default = &self.around.default_advertise_addr;
@@ -114,9 +115,9 @@ impl Shared {
 }
 
 /// Completes what the user typed to `host:port`, at which a manager of this swarm must answer.
-async fn checked_manager(member: &Member, typed: &str) -> Result<String> {
+async fn checked_manager(participant: &Participant, typed: &str) -> Result<String> {
     let address = address::remote(typed)?;
-    let identity = member.parts.lock().await.as_ref().map(|parts| parts.identity.clone()).ok_or_else(not_ready)?;
+    let identity = participant.parts.lock().await.as_ref().map(|parts| parts.identity.clone()).ok_or_else(not_ready)?;
     match identity.connect(&address).await {
         Ok(_) => Ok(address),
         Err(error) => Err(Error::unavailable(format!(
@@ -126,7 +127,7 @@ async fn checked_manager(member: &Member, typed: &str) -> Result<String> {
 }
 
 /// Whether an address that was found, not given, is on no interface any more.
-fn is_gone(membership: &Membership, interfaces: &[Interface]) -> bool {
+fn is_gone(settings: &SwarmSettings, interfaces: &[Interface]) -> bool {
     let is_here = |text: &str| {
         let ip = host_of(text).parse::<IpAddr>();
         ip.is_ok_and(|ip| interfaces.iter().any(|interface| interface.addresses.contains(&ip)))
@@ -134,8 +135,8 @@ fn is_gone(membership: &Membership, interfaces: &[Interface]) -> bool {
     let gone = |named: &Option<String>, address: &str| {
         named.as_deref().is_some_and(is_found) && !address.is_empty() && !is_here(address)
     };
-    gone(&membership.named.advertise, &membership.advertise_addr)
-        || gone(&membership.named.data_path, &membership.data_path_addr)
+    gone(&settings.named.advertise, &settings.advertise_addr)
+        || gone(&settings.named.data_path, &settings.data_path_addr)
 }
 
 /// Whether the user named no address, at most an interface.
@@ -144,8 +145,8 @@ fn is_found(named: &str) -> bool {
     named.parse::<IpAddr>().is_err() && host.trim_matches(['[', ']']).parse::<IpAddr>().is_err()
 }
 
-/// The membership with `found` in place of what is gone.
-fn moved(present: &Membership, found: Endpoint, interfaces: &[Interface]) -> Membership {
+/// The settings with `found` in place of what is gone.
+fn moved(present: &SwarmSettings, found: Endpoint, interfaces: &[Interface]) -> SwarmSettings {
     let mut moved = present.clone();
     if present.named.advertise.as_deref().is_some_and(is_found) {
         moved.advertise(SocketAddr::new(found.ip, found.port).to_string());
@@ -163,7 +164,7 @@ fn moved(present: &Membership, found: Endpoint, interfaces: &[Interface]) -> Mem
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::membership::Named;
+    use crate::swarm_settings::Named;
 
     fn interfaces(address: &str) -> Vec<Interface> {
         let eth0 =
@@ -171,8 +172,8 @@ mod tests {
         vec![eth0]
     }
 
-    fn joined(advertise: Option<&str>, data_path: Option<&str>) -> Membership {
-        Membership {
+    fn joined(advertise: Option<&str>, data_path: Option<&str>) -> SwarmSettings {
+        SwarmSettings {
             listen_addr: "0.0.0.0:2377".parse().unwrap(),
             advertise_addr: "10.0.0.3:2377".into(),
             data_path_addr: "10.0.0.3".into(),
@@ -194,9 +195,9 @@ mod tests {
             (Some("[fd00::1]:2377"), Some("fd00::1"), false),
             (None, None, false),
         ] {
-            let membership = joined(advertise, data_path);
-            assert!(!is_gone(&membership, &interfaces("10.0.0.3")), "{advertise:?}");
-            assert_eq!(is_gone(&membership, &interfaces("10.0.0.33")), follows, "{advertise:?}");
+            let settings = joined(advertise, data_path);
+            assert!(!is_gone(&settings, &interfaces("10.0.0.3")), "{advertise:?}");
+            assert_eq!(is_gone(&settings, &interfaces("10.0.0.33")), follows, "{advertise:?}");
         }
     }
 

@@ -3,7 +3,7 @@
 
 use crate::address::DEFAULT_PORT;
 use crate::manager_keeper::ManagerState;
-use crate::membership::Membership;
+use crate::swarm_settings::SwarmSettings;
 use futures_util::{StreamExt, stream};
 use skep_identity::{Identity, notice};
 use skep_manager::Control;
@@ -20,8 +20,8 @@ const PAUSE_DIVISOR: u32 = 30;
 const CALLS_AT_ONCE: usize = 128;
 
 /// Runs until the node's roles end; returns at once on a node that never moved.
-pub(super) async fn send(membership: Membership, identity: Identity, manager: watch::Receiver<ManagerState>) {
-    let (Some(former), Ok(present)) = (membership.moved_from, membership.advertise_addr.parse()) else { return };
+pub(super) async fn send(settings: SwarmSettings, identity: Identity, manager: watch::Receiver<ManagerState>) {
+    let (Some(former), Ok(present)) = (settings.moved_from, settings.advertise_addr.parse()) else { return };
     // A copy of a manager's disk looks moved too, and must not take the original's workers away.
     if identity.connect(&former).await.is_ok() {
         tracing::info!(address = former, "a manager answers at this node's former address; workers are left to it");

@@ -1,19 +1,19 @@
 //! A locked manager hears its key.
 
+use super::rules::{not_ready, outside, worker};
 use super::{Shared, State};
-use crate::membership::Membership;
-use crate::role_rules::{not_ready, outside, worker};
+use crate::swarm_settings::SwarmSettings;
 use skep_identity::{IdentityError, UnlockKey};
 use skep_model::{Error, Result};
 
 impl Shared {
-    /// Takes up the membership that waited for the key.
+    /// Takes up the roles that waited for the key.
     pub(crate) async fn unlock(&self, key: &str) -> Result<()> {
-        let membership = match self.state() {
-            State::Locked(membership) => membership,
+        let settings = match self.state() {
+            State::Locked(settings) => settings,
             State::Outside => return Err(outside()),
-            State::Member(member) if !member.is_manager() => return Err(worker()),
-            State::Member(_) => return Err(Error::conflict("swarm is not locked")),
+            State::Participant(participant) if !participant.is_manager() => return Err(worker()),
+            State::Participant(_) => return Err(Error::conflict("swarm is not locked")),
             State::Pending | State::Broken(_) => return Err(not_ready()),
         };
         let key: UnlockKey = key.parse()?;
@@ -25,7 +25,7 @@ impl Shared {
         };
         self.vault.unlock(&key).map_err(refused)?;
         self.set(State::Pending);
-        let taken_up = self.take_up(Membership::clone(&membership)).await;
+        let taken_up = self.take_up(SwarmSettings::clone(&settings)).await;
         match taken_up {
             Ok(state) => {
                 self.set(state);

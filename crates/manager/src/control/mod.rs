@@ -5,23 +5,21 @@
 //! the reference's texts (`service x not found`, `rpc error: code = ... desc = ...`).
 
 mod changes;
-mod managers;
 mod names;
 mod orchestrate;
+mod raft_view;
 mod reach;
 mod swarm;
 
 use crate::dispatch::Tunnels;
-use crate::edit::edit;
 use crate::external_ca::ExternalSigner;
 use crate::lock::Settled;
-use crate::raft::{Member, Replicator};
+use crate::raft::{Member, Replicator, edit};
 use names::{known, resolve};
-use skep_cluster::Store;
 use skep_cluster::command::Write;
 use skep_cluster::edit as decide;
 use skep_cluster::ids::IdSource;
-use skep_cluster::plan;
+use skep_cluster::{Store, plan};
 use skep_model::id::{ConfigId, NetworkId, NodeId, SecretId, ServiceId};
 use skep_model::network::NetworkSpec;
 use skep_model::node::{Node, NodeSpec, Role};
@@ -34,7 +32,6 @@ use tokio::sync::watch;
 
 pub use changes::{Changed, ObjectChanges, ObjectKind};
 pub use orchestrate::{Move, Moves, TaskReason, Why};
-pub(crate) use swarm::fresh_token;
 pub use swarm::{JoinTokens, RotateFlags};
 
 /// Handle to the manager on this node. Cheap to clone.
@@ -128,7 +125,7 @@ impl Control {
 
     pub async fn update_node(&self, name: &str, version: u64, spec: NodeSpec) -> Result<()> {
         if spec.role == Role::Worker {
-            crate::managers::refresh(&self.replicator).await;
+            crate::raft::manager_status::refresh(&self.replicator).await;
         }
         self.edit(|store, _, _| {
             let id = self.find_node(store, name)?.id.clone();
@@ -138,7 +135,7 @@ impl Control {
     }
 
     pub async fn remove_node(&self, name: &str, force: bool) -> Result<()> {
-        crate::managers::refresh(&self.replicator).await;
+        crate::raft::manager_status::refresh(&self.replicator).await;
         self.edit(|store, now, _| {
             let id = self.find_node(store, name)?.id.clone();
             let mut writes = decide::remove_node(store, &id, force)?;

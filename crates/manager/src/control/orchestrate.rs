@@ -35,7 +35,7 @@ impl Control {
     pub fn why(&self, name: &str) -> Result<Why> {
         let store = self.store();
         let service = find_service(&store, name)?;
-        Ok(plan::why(&store, service, crate::raft::now()))
+        Ok(plan::why(&store, service, skep_os::now()))
     }
 
     /// Why one task is not as it should be: what is waited for in its service, and its own
@@ -47,7 +47,7 @@ impl Control {
         let Some(service) = owner else {
             return Err(Error::not_found(format!("service {} not found", task.service_id)));
         };
-        let mut told = plan::why(&store, service, crate::raft::now());
+        let mut told = plan::why(&store, service, skep_os::now());
         told.tasks.retain(|reason| *reason.task == *task.id.as_str());
         Ok(told)
     }

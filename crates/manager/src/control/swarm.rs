@@ -2,14 +2,15 @@
 
 use super::Control;
 use crate::blocking::blocking;
-use crate::raft::now;
+use crate::root::fresh_token;
 use crate::{backup, lock, rotation};
 use skep_cluster::command::{Object, Write};
 use skep_cluster::edit as decide;
-use skep_identity::{IdentityError, Issuer, JoinToken, RootDigest};
+use skep_identity::{IdentityError, Issuer};
 use skep_model::cluster::{Cluster, ClusterSpec, RootCa, SecretBytes};
 use skep_model::node::NodeDescription;
 use skep_model::{Error, Result};
+use skep_os::now;
 use std::sync::Arc;
 use zeroize::Zeroizing;
 
@@ -112,10 +113,4 @@ fn rotate_tokens(root_ca: &mut RootCa, rotate: RotateFlags) -> Result<()> {
         root_ca.manager_token = fresh_token(&root_ca.cert_pem)?;
     }
     Ok(())
-}
-
-/// A token for the swarm of this root.
-pub(crate) fn fresh_token(root_pem: &str) -> Result<String> {
-    let digest = RootDigest::of_pem(root_pem)?;
-    Ok(JoinToken::create(digest)?.to_text())
 }

@@ -1,7 +1,7 @@
 //! Secrets and configs that assignments only name, sent piece by piece to the agents that ask.
 
 use super::{Inner, Status, caller_of};
-use crate::access::Caller;
+use crate::caller::Caller;
 use crate::part_size::PartSize;
 use futures_util::Stream;
 use skep_cluster::assign::assignments;

@@ -1,8 +1,7 @@
 //! Watches for silence, and for changes of leadership: then nobody's state is known.
 
 use super::sessions::Sessions;
-use crate::edit::edit;
-use crate::raft::Replicator;
+use crate::raft::{Replicator, edit};
 use skep_cluster::command::WRITES_PER_COMMAND_MAX;
 use skep_cluster::edit::node_state;
 use skep_model::Error;

@@ -10,14 +10,14 @@ mod sessions;
 mod status;
 mod tunnels;
 
-use crate::access::Caller;
+use crate::caller::Caller;
+use crate::config::host_of;
 use crate::door::Refusals;
-use crate::edit::{edit, status_of};
-use crate::manager::host_of;
-use crate::raft::Replicator;
+use crate::grpc_status::status_of;
+use crate::raft::{Replicator, edit};
 use routes::Routes;
 use sessions::{Session, Sessions};
-use skep_cluster::edit::{attach_containers, node_ready};
+use skep_cluster::edit::{node_ready, set_attachments};
 use skep_model::id::NodeId;
 use skep_model::node::{NodeDescription, NodeState};
 use skep_model::task::TaskStatus;
@@ -374,7 +374,7 @@ impl skep_proto::dispatcher::dispatcher_server::Dispatcher for Dispatcher {
         let request = request.into_inner();
         inner.session_of(&node, &caller, &request.session_id)?;
         let wishes = decode(&request.wishes)?;
-        let attached = edit(&inner.replicator, |store, _, _| attach_containers(store, &node, &wishes));
+        let attached = edit(&inner.replicator, |store, _, _| set_attachments(store, &node, &wishes));
         let attached = encode(&attached.await.map_err(status_of)?);
         Ok(Response::new(AttachContainersResponse { attached }))
     }

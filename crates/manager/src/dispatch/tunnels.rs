@@ -181,7 +181,7 @@ impl Tunnels {
         mut incoming: Streaming<TunnelPiece>,
     ) -> Result<ReceiverStream<Result<TunnelPiece, Status>>, Status> {
         let node = NodeId::from(first_target(&mut incoming).await?.as_str());
-        let towards_node = self.ask(&node).await.map_err(crate::edit::status_of)?;
+        let towards_node = self.ask(&node).await.map_err(crate::grpc_status::status_of)?;
         let (outgoing, pieces) = mpsc::channel(PIECES_QUEUED_MAX);
         self.carry(towards_node, incoming, outgoing, Ok, None);
         Ok(ReceiverStream::new(pieces))

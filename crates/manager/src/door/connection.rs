@@ -1,8 +1,8 @@
 //! An accepted connection that knows who is at the other end and when it must end.
 
 use super::connections::Entry;
-use super::places::Place;
-use crate::access::Caller;
+use super::quota::QuotaPermit;
+use crate::caller::Caller;
 use skep_identity::Peer;
 use skep_identity::net::TcpStream;
 use std::future::Future;
@@ -27,22 +27,22 @@ pub(crate) struct Limits {
     caller: Caller,
     end: End,
     _entry: Option<Entry>,
-    _place: Option<Place>,
+    _guest_permit: Option<QuotaPermit>,
     _permit: Option<OwnedSemaphorePermit>,
 }
 
 impl Limits {
-    pub(super) fn member(address: SocketAddr, peer: Peer, entry: Entry) -> Self {
+    pub(super) fn node(address: SocketAddr, peer: Peer, entry: Entry) -> Self {
         let caller = Caller { peer: Some(peer), address };
         let end = Box::pin(entry.cut.clone().cancelled_owned());
-        Self { caller, end, _entry: Some(entry), _place: None, _permit: None }
+        Self { caller, end, _entry: Some(entry), _guest_permit: None, _permit: None }
     }
 
-    /// No member: without a certificate, or with one that is worth nothing any more.
-    pub(super) fn guest(address: SocketAddr, peer: Option<Peer>, place: Place) -> Self {
+    /// A caller that is not in the swarm: without a certificate, or with one that is worth nothing any more.
+    pub(super) fn guest(address: SocketAddr, peer: Option<Peer>, permit: QuotaPermit) -> Self {
         let caller = Caller { peer, address };
         let end = Box::pin(tokio::time::sleep(GUEST_STAY_MAX));
-        Self { caller, end, _entry: None, _place: Some(place), _permit: None }
+        Self { caller, end, _entry: None, _guest_permit: Some(permit), _permit: None }
     }
 
     pub(super) fn with_permit(self, permit: Option<OwnedSemaphorePermit>) -> Self {

@@ -5,7 +5,7 @@
 
 mod connection;
 mod connections;
-mod places;
+mod quota;
 mod refusals;
 
 pub(crate) use connection::Connection;
@@ -14,7 +14,7 @@ pub(crate) use refusals::Refusals;
 use crate::store_handle::{Changes, StoreHandle};
 use connection::Limits;
 use connections::Connections;
-use places::{Place, Places};
+use quota::{Quota, QuotaPermit};
 use skep_cluster::command::Kind;
 use skep_cluster::edit::is_locked_out;
 use skep_identity::net::{TcpListener, TcpStream};
@@ -37,7 +37,7 @@ const HANDSHAKES_MAX: usize = 512;
 /// Keeps one address from using up the quota by doing nothing. Nodes that lost their manager together and come from
 /// behind one address try again.
 const HANDSHAKES_PER_ADDRESS_MAX: usize = 256;
-/// Finished connections of callers that are no members: joining nodes, and removed ones.
+/// Finished connections of callers outside the swarm: joining nodes, and removed ones.
 const GUESTS_MAX: usize = 256;
 /// Enough for a rack of machines that join together from behind one router.
 const GUESTS_PER_ADDRESS_MAX: usize = 128;
@@ -51,14 +51,14 @@ pub(crate) struct Door {
     store: StoreHandle,
     refusals: Arc<Refusals>,
     connections: Connections,
-    handshakes: Places,
-    guests: Places,
+    handshakes: Quota,
+    guests: Quota,
 }
 
 impl Door {
     pub(crate) fn new(identity: Identity, store: StoreHandle, refusals: Arc<Refusals>) -> Arc<Self> {
-        let handshakes = Places::new(HANDSHAKES_MAX, HANDSHAKES_PER_ADDRESS_MAX);
-        let guests = Places::new(GUESTS_MAX, GUESTS_PER_ADDRESS_MAX);
+        let handshakes = Quota::new(HANDSHAKES_MAX, HANDSHAKES_PER_ADDRESS_MAX);
+        let guests = Quota::new(GUESTS_MAX, GUESTS_PER_ADDRESS_MAX);
         Arc::new(Self { identity, store, refusals, connections: Connections::default(), handshakes, guests })
     }
 
@@ -130,10 +130,10 @@ impl Door {
         if is_locked_out(&self.store.snapshot(), &peer.node_id) {
             return Ok((stream, Limits::guest(address, Some(peer), self.guest(address)?)));
         }
-        Ok((stream, Limits::member(address, peer, entry)))
+        Ok((stream, Limits::node(address, peer, entry)))
     }
 
-    fn guest(&self, address: SocketAddr) -> Result<Place, String> {
+    fn guest(&self, address: SocketAddr) -> Result<QuotaPermit, String> {
         self.guests.take(address.ip()).ok_or_else(|| "too many callers that are no members".to_owned())
     }
 

@@ -4,14 +4,14 @@
 use super::epoch::Epoch;
 use super::former;
 use super::machine::Machine;
-use super::members::own_raft_id;
-use super::now;
+use super::member_id::own_raft_id;
 use super::seal::Seal;
 use super::seed::index_of_new_life;
 use super::snapshot::SnapshotFile;
 use super::types::{LogId, Member, Membership, Vote};
 use openraft::storage::{RaftLogStorage, RaftStateMachine};
 use openraft::{RaftLogReader, RaftSnapshotBuilder};
+use skep_os::now;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::Path;

@@ -3,11 +3,11 @@
 //! as it is at that entry, and tells it with its messages. One that differs from its leader gives
 //! its store up and begins anew with the leader's.
 
-use super::former;
 use super::members::CHANGE_TIMEOUT;
-use super::{Member, NotAdmitted, Replicator};
+use super::network::Digests;
+use super::{Member, NotAdmitted, Replicator, former};
 use crate::blocking::blocking;
-use crate::news::name_of;
+use crate::node_name::name_of;
 use openraft::async_runtime::WatchReceiver;
 use sha2::{Digest, Sha256};
 use skep_cluster::Store;
@@ -15,7 +15,7 @@ use skep_cluster::edit::has_quorum;
 use skep_model::{Error, Result};
 use skep_proto::raft::StoreDigest;
 use skep_recurring::Recurring;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::io;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -37,9 +37,6 @@ enum Release {
     /// Nobody who leads has answered.
     Unknown,
 }
-
-/// The store digest that each member reported last.
-pub(super) type Digests = BTreeMap<u64, StoreDigest>;
 
 impl Replicator {
     /// Compares until `stop`.

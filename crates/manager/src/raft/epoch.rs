@@ -2,8 +2,8 @@
 //! manager (`--force-new-cluster`) begins another one, so that managers of the old one, who may
 //! still be a majority among themselves, are not heard any more.
 
-use super::members::damaged;
-use super::seal::write_atomic;
+use super::member_id::damaged;
+use skep_os::AtomicFile;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -37,7 +37,7 @@ impl Epoch {
     /// Durable when it returns.
     pub(crate) fn set(&self, value: u64) -> io::Result<()> {
         let mut present = self.value();
-        write_atomic(&self.path, value.to_string().as_bytes())?;
+        AtomicFile::new(&self.path).write(value.to_string().as_bytes())?;
         *present = value;
         Ok(())
     }

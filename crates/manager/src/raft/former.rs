@@ -4,10 +4,11 @@
 //! and what the former one left is kept aside until then.
 
 use super::log::LogStore;
-use super::members::{MEMBER_ID_FILE, own_raft_id};
-use super::seal::{Seal, write_atomic};
+use super::member_id::{JOINED_FILE, MEMBER_ID_FILE, own_raft_id};
+use super::seal::Seal;
 use super::types::Membership;
 use skep_model::Error;
+use skep_os::AtomicFile;
 use skep_records::OpenError;
 use std::fs;
 use std::io;
@@ -15,15 +16,14 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
-/// In the Raft folder once this node is a member. From then on there are a vote and a log.
-pub(crate) const JOINED_FILE: &str = "joined";
 /// Says that the member is given up. It holds that one's Raft id as soon as its files are aside.
 const GIVEN_UP_FILE: &str = "given-up";
 /// Where they are then.
 const ASIDE_DIR: &str = "former";
 /// Its age says when this node last began anew by itself.
 const BEGAN_FILE: &str = "began-anew";
-/// The data key is the node's, not the member's, and opens its certificate too.
+/// The data key is the node's, not the member's, and opens its certificate too. Its temporary file has the
+/// same prefix after a dot.
 const DATA_KEY_PREFIX: &str = "data.";
 /// A node whose store differs again and again has a fault that beginning anew does not mend.
 const BEGIN_INTERVAL: Duration = Duration::from_secs(3600);
@@ -35,7 +35,7 @@ pub(crate) fn is_given_up(dir: &Path) -> bool {
 
 /// From here on the member of the folder `dir` is not started again.
 pub(super) fn give_up(dir: &Path) -> io::Result<()> {
-    write_atomic(&dir.join(GIVEN_UP_FILE), b"")
+    AtomicFile::new(&dir.join(GIVEN_UP_FILE)).write(b"")
 }
 
 /// It goes on after all.
@@ -44,7 +44,7 @@ pub(super) fn take_back(dir: &Path) -> io::Result<()> {
 }
 
 pub(super) fn note_beginning(dir: &Path) -> io::Result<()> {
-    write_atomic(&dir.join(BEGAN_FILE), b"")
+    AtomicFile::new(&dir.join(BEGAN_FILE)).write(b"")
 }
 
 /// Whether this node began anew so short ago that it should not do so again.
@@ -78,11 +78,11 @@ pub(crate) fn set_aside(dir: &Path) -> io::Result<Option<u64>> {
     for entry in fs::read_dir(dir)? {
         let name = entry?.file_name();
         let stays = [GIVEN_UP_FILE, ASIDE_DIR, BEGAN_FILE].iter().any(|kept| name == **kept);
-        if !stays && !name.to_string_lossy().starts_with(DATA_KEY_PREFIX) {
+        if !stays && !name.to_string_lossy().trim_start_matches('.').starts_with(DATA_KEY_PREFIX) {
             fs::rename(dir.join(&name), aside.join(&name))?;
         }
     }
-    write_atomic(&mark, id.to_string().as_bytes())?;
+    AtomicFile::new(&mark).write(id.to_string().as_bytes())?;
     Ok(Some(id))
 }
 

@@ -11,6 +11,9 @@ use skep_cluster::Store;
 use std::io;
 use std::sync::Arc;
 
+/// Openraft, running our state machine.
+pub(crate) type RaftHandle = openraft::Raft<TypeConfig, Machine>;
+
 /// Applies entries to the store.
 pub(crate) struct Machine {
     store: StoreHandle,

@@ -1,13 +1,11 @@
 //! Raft membership: joining, leaving, and the members' reachability.
 
 use super::carry::while_it_moves;
-use super::former::JOINED_FILE;
 use super::network::{ANYBODY, answer_of};
-use super::seal::write_atomic;
-use super::types::{Member, TypeConfig};
-use super::{Error, Leadership, Replicator};
-use crate::edit::{edit, status_of};
-use crate::news::name_of;
+use super::types::{Member, Members, TypeConfig};
+use super::{Error, Leadership, Replicator, edit};
+use crate::grpc_status::status_of;
+use crate::node_name::name_of;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{ClientWriteError, RaftError};
 use openraft::raft::ClientWriteResponse;
@@ -16,9 +14,6 @@ use serde::{Deserialize, Serialize};
 use skep_cluster::edit as decide;
 use skep_model::node::{NodeSpec, Role};
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
-use std::io;
-use std::path::Path;
 use std::time::Duration;
 use tonic::Status;
 
@@ -34,9 +29,6 @@ pub(super) const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a new manager may be known to nobody who can admit it, counted from the leader's last word.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(90);
-
-/// In the Raft folder.
-pub(super) const MEMBER_ID_FILE: &str = "member-id";
 
 /// Body of the `Join`, `Leave` and `BeginAnew` calls.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -59,21 +51,6 @@ type Changed = Result<ClientWriteResponse<TypeConfig>, RaftError<TypeConfig, Cli
 pub(crate) enum NotAdmitted {
     NotLeader(Option<Member>),
     Refused(Status),
-}
-
-/// The voters, those who are to become voters, and who leads them.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub(crate) struct Members {
-    pub(crate) voters: BTreeMap<u64, Member>,
-    pub(crate) learners: BTreeMap<u64, Member>,
-    pub(crate) leader: Option<u64>,
-}
-
-impl Members {
-    /// Voters and learners.
-    pub(crate) fn all(&self) -> impl Iterator<Item = (&u64, &Member)> {
-        self.voters.iter().chain(&self.learners)
-    }
 }
 
 impl Replicator {
@@ -295,7 +272,7 @@ impl Replicator {
     /// On the leader: demotes a node by its own wish and takes it out of Raft.
     pub(crate) async fn dismiss(&self, leave: &Join) -> Result<(), NotAdmitted> {
         self.check_leads().await?;
-        crate::managers::refresh(self).await;
+        super::manager_status::refresh(self).await;
         let id = &leave.member.node_id;
         let demoted = edit(self, |store, _, _| {
             let Some(node) = store.node(id.as_str()) else { return Ok(((), Vec::new())) };
@@ -382,25 +359,4 @@ fn changed(result: Changed) -> Result<(), NotAdmitted> {
 
 fn refused(reason: &str) -> NotAdmitted {
     NotAdmitted::Refused(Status::unavailable(reason))
-}
-
-/// A file of the Raft folder that nothing else replaces.
-pub(super) fn damaged(path: &Path) -> io::Error {
-    let way_out = "put it back from a backup, or make this node leave (\"skep swarm leave --force\") and join again";
-    io::Error::new(io::ErrorKind::InvalidData, format!("{} is damaged: {way_out}", path.display()))
-}
-
-/// This manager's member id: that of its folder, or `new_id` for a new one.
-pub(super) fn own_raft_id(dir: &Path, new_id: u64) -> io::Result<u64> {
-    let path = dir.join(MEMBER_ID_FILE);
-    match fs::read_to_string(&path) {
-        Ok(text) => text.trim().parse().map_err(|_| damaged(&path)),
-        // A member that takes another id would speak for whoever has it.
-        Err(e) if e.kind() == io::ErrorKind::NotFound && dir.join(JOINED_FILE).exists() => Err(damaged(&path)),
-        Err(e) if e.kind() == io::ErrorKind::NotFound => {
-            write_atomic(&path, new_id.to_string().as_bytes())?;
-            Ok(new_id)
-        }
-        Err(e) => Err(e),
-    }
 }

@@ -2,11 +2,11 @@
 
 mod addresses;
 mod anew;
-mod carried;
 mod carry;
 mod compact;
 mod compare;
 mod dump;
+mod edit;
 mod election;
 mod epoch;
 pub(crate) mod former;
@@ -14,6 +14,8 @@ mod leadership;
 mod links;
 mod log;
 mod machine;
+pub(crate) mod manager_status;
+pub(crate) mod member_id;
 mod members;
 mod network;
 mod pace;
@@ -32,7 +34,7 @@ use crate::store_handle::StoreHandle;
 use epoch::Epoch;
 use futures_util::future::BoxFuture;
 use leadership::{Contact, Won, nobody};
-use machine::Machine;
+use machine::{Machine, RaftHandle};
 use network::{Network, answer_of};
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{ClientWriteError, RaftError};
@@ -44,8 +46,9 @@ use skep_cluster::command::{Command, Write};
 use skep_cluster::ids::IdSource;
 use skep_cluster::store::{Applied, Rejection};
 use skep_identity::{Identity, Vault};
+use skep_model::Error;
 use skep_model::id::NodeId;
-use skep_model::{Error, Timestamp};
+use skep_os::now;
 use snapshot::SnapshotFile;
 use std::collections::BTreeMap;
 use std::os::unix::fs::DirBuilderExt;
@@ -53,17 +56,17 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Mutex, watch};
-use types::{Outcome, Proposal, RaftHandle};
+use types::{Outcome, Proposal};
 
 pub use dump::DumpSummary;
 pub(crate) use dump::dump;
+pub(crate) use edit::edit;
 pub(crate) use leadership::Leadership;
-pub(crate) use members::{Members, NotAdmitted};
+pub(crate) use members::NotAdmitted;
 pub(crate) use network::{ANYBODY, RAFT_MESSAGE_BYTES_MAX};
-pub(crate) use seal::write_atomic;
 pub(crate) use service::RaftService;
 pub use state::RaftState;
-pub(crate) use types::Member;
+pub(crate) use types::{Member, Members};
 
 /// Election and heartbeat for managers in one data centre: a new leader within a second. The
 /// longest timeout is also the leader's lease, before which nobody stands for election; the
@@ -147,7 +150,7 @@ impl Replicator {
         // With another data key nothing here can be read, though nothing is damaged.
         log.read_vote().await.map_err(failed)?;
         let log_closed = log.closed();
-        let raft_id = members::own_raft_id(dir, new_raft_id).map_err(failed)?;
+        let raft_id = member_id::own_raft_id(dir, new_raft_id).map_err(failed)?;
         let snapshot_file = SnapshotFile::new(dir, seal);
         let machine = Machine::open(snapshot_file.clone());
         let (mut machine, store) = machine.map_err(|error| former::without_snapshot(dir, &error))?;
@@ -374,11 +377,6 @@ impl Replicator {
             tracing::warn!("the Raft log is still open");
         }
     }
-}
-
-/// The wall clock. Time in commands is stamped by whoever proposes.
-pub(crate) fn now() -> Timestamp {
-    Timestamp::from_chrono(chrono::Utc::now())
 }
 
 fn config() -> Config {

@@ -2,18 +2,18 @@
 
 use super::addresses::Addresses;
 use super::carry;
-use super::compare::Digests;
 use super::epoch::Epoch;
 use super::links::{self, Lane, Links};
 use super::log::weight_of;
-use super::members::Members;
 use super::pace::Pace;
-use super::types::{Member, Snapshot, SnapshotMeta, TypeConfig, Vote};
+use super::types::{Member, Members, Snapshot, SnapshotMeta, TypeConfig, Vote};
 use crate::blocking::blocking;
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::RPCOption;
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, VoteRequest, VoteResponse};
-use openraft::raft::{TransferLeaderRequest, TransferLeaderResponse};
+use openraft::raft::{
+    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
+    VoteRequest, VoteResponse,
+};
 use openraft::{OptionalSend, RaftNetworkFactory, RaftNetworkV2};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -55,6 +55,9 @@ pub(crate) struct SnapshotHeader {
     #[serde(default)]
     pub(crate) target: u64,
 }
+
+/// The store digest that each member reported last.
+pub(super) type Digests = BTreeMap<u64, StoreDigest>;
 
 /// A client and the address it is for.
 type Kept = (String, RaftClient<Channel>);

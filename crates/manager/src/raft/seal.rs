@@ -4,14 +4,9 @@
 //! it was written to, so that records cannot be swapped.
 
 use skep_identity::{Vault, open_sealed, seal};
-use std::fs::{self, OpenOptions};
-use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
-use std::path::Path;
+use std::io;
 use std::sync::Arc;
 use zeroize::Zeroizing;
-
-const KEY_MODE: u32 = 0o600;
 
 /// Seals and opens records with this manager's data key.
 #[derive(Clone)]
@@ -35,19 +30,6 @@ impl Seal {
     pub(crate) fn open(&self, place: &[u8], record: &[u8]) -> io::Result<Vec<u8>> {
         let damaged = || io::Error::new(io::ErrorKind::InvalidData, "record is damaged or of another data key");
         open_sealed(&self.key, place, record).map_err(|_| damaged())
-    }
-}
-
-/// Replaces a private file; durable when it returns.
-pub(crate) fn write_atomic(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    let temp = path.with_extension("tmp");
-    let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(KEY_MODE).open(&temp)?;
-    file.write_all(bytes)?;
-    file.sync_all()?;
-    fs::rename(&temp, path)?;
-    match path.parent() {
-        Some(dir) => fs::File::open(dir)?.sync_all(),
-        None => Ok(()),
     }
 }
 

@@ -3,11 +3,12 @@
 use super::epoch::{Epoch, FIRST};
 use super::snapshot::SnapshotFile;
 use super::types::{LogId, Member, Membership, SnapshotMeta};
-use super::{Replicator, Seal, members, now};
+use super::{Replicator, Seal, member_id};
 use openraft::impls::leader_id_adv::LeaderId;
 use skep_cluster::Store;
 use skep_identity::Vault;
 use skep_model::{Error, Timestamp};
+use skep_os::now;
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
@@ -19,7 +20,7 @@ impl Replicator {
         let failed =
             |e: std::io::Error| Error::internal(format!("cannot write the Raft files in {}: {e}", dir.display()));
         std::fs::DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(failed)?;
-        members::own_raft_id(dir, raft_id).map_err(failed)?;
+        member_id::own_raft_id(dir, raft_id).map_err(failed)?;
         // Managers of the swarm that the store is of are not listened to.
         Epoch::open(dir).and_then(|epoch| epoch.set(rand::random::<u64>().max(FIRST + 1))).map_err(failed)?;
         let seal = Seal::of(vault)?;

@@ -1,14 +1,16 @@
 //! The other managers' calls to this one.
 
-use super::carried::{self, Carried};
+use crate::caller::Caller;
+use crate::node_name::name_of;
+mod carried;
+
 use super::carry::{Purpose, WHOLE_BYTES_MAX};
 use super::members::{Join, NotAdmitted};
 use super::network::{ANYBODY, SnapshotHeader, answer_of};
 use super::types::{Member, Outcome, Proposal, Snapshot, TypeConfig};
 use super::{HEARTBEAT_INTERVAL, Replicator};
-use crate::access::Caller;
 use crate::blocking::blocking;
-use crate::news::name_of;
+use carried::Carried;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{ClientWriteError, RaftError};
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest};
@@ -23,7 +25,7 @@ use std::sync::Arc;
 use tonic::{Request, Response, Status, Streaming};
 
 /// A snapshot larger than this is refused: it would not fit into memory.
-pub(super) const SNAPSHOT_BYTES_MAX: usize = 1024 * 1024 * 1024;
+const SNAPSHOT_BYTES_MAX: usize = 1024 * 1024 * 1024;
 
 /// Answer to a forwarded write.
 #[derive(Debug, Serialize, Deserialize)]
@@ -219,18 +221,14 @@ impl Raft for RaftService {
 
 impl RaftService {
     /// Decodes a snapshot's header, and checks its target and epoch.
-    pub(super) fn open_header(&self, header: &[u8]) -> Result<SnapshotHeader, Status> {
+    fn open_header(&self, header: &[u8]) -> Result<SnapshotHeader, Status> {
         let header: SnapshotHeader = decode(header)?;
         self.check_target(header.target)?;
         self.replicator.network.epoch().check(header.epoch, true)?;
         Ok(header)
     }
 
-    pub(super) async fn install(
-        &self,
-        header: SnapshotHeader,
-        snapshot: Vec<u8>,
-    ) -> Result<Response<RaftMessage>, Status> {
+    async fn install(&self, header: SnapshotHeader, snapshot: Vec<u8>) -> Result<Response<RaftMessage>, Status> {
         let snapshot = Snapshot { meta: header.meta, snapshot };
         let answer = self.replicator.raft.install_full_snapshot(header.vote, snapshot).await;
         self.answer(answer)
@@ -245,7 +243,7 @@ impl RaftService {
     }
 
     /// Bytes of a member have come. Those of the leader show that it is there.
-    pub(super) fn note_bytes(&self, sender: u64) {
+    fn note_bytes(&self, sender: u64) {
         if sender != ANYBODY && self.replicator.raft.metrics().borrow_watched().current_leader == Some(sender) {
             self.replicator.contact.note();
         }

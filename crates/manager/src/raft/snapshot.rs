@@ -1,7 +1,8 @@
 //! The newest snapshot as one sealed file.
 
-use super::seal::{Seal, write_atomic};
+use super::seal::Seal;
 use super::types::SnapshotMeta;
+use skep_os::AtomicFile;
 use std::collections::BTreeSet;
 use std::fs;
 use std::io;
@@ -35,7 +36,7 @@ impl SnapshotFile {
         plain.extend_from_slice(store);
         let mut file = MAGIC.to_vec();
         file.extend_from_slice(&self.seal.seal(MAGIC, &plain)?);
-        write_atomic(&self.path, &file)
+        AtomicFile::new(&self.path).write(&file)
     }
 
     /// Keeps the snapshot at `index` beside those before it, of which the newest `kept` stay.

@@ -4,6 +4,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use skep_cluster::Command;
 use skep_cluster::store::{Applied, Rejection};
 use skep_model::id::NodeId;
+use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
@@ -22,7 +23,6 @@ pub(crate) type Vote = openraft::alias::VoteOf<TypeConfig>;
 pub(crate) type SnapshotMeta = openraft::alias::SnapshotMetaOf<TypeConfig>;
 pub(crate) type Snapshot = openraft::alias::SnapshotOf<TypeConfig, Vec<u8>>;
 pub(crate) type Membership = openraft::alias::StoredMembershipOf<TypeConfig>;
-pub(crate) type RaftHandle = openraft::Raft<TypeConfig, super::machine::Machine>;
 
 /// A command on its way through the log; shared, for openraft copies entries.
 #[derive(Debug, Clone, PartialEq)]
@@ -73,4 +73,19 @@ pub(crate) struct Member {
     pub(crate) node_id: NodeId,
     /// `host:port` of its gRPC listener.
     pub(crate) address: String,
+}
+
+/// The voters, those who are to become voters, and who leads them.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub(crate) struct Members {
+    pub(crate) voters: BTreeMap<u64, Member>,
+    pub(crate) learners: BTreeMap<u64, Member>,
+    pub(crate) leader: Option<u64>,
+}
+
+impl Members {
+    /// Voters and learners.
+    pub(crate) fn all(&self) -> impl Iterator<Item = (&u64, &Member)> {
+        self.voters.iter().chain(&self.learners)
+    }
 }

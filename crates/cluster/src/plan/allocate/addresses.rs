@@ -1,35 +1,13 @@
 //! Addresses of a network, given out in turn: one just freed is not reused at once,
 //! because caches and connections out there may still mean its last holder.
 
+use crate::overlay::{Family, families, is_overlay};
 use crate::store::{Holder, Store};
 use ipnet::IpNet;
 use skep_model::network::{IpamConfig, NetworkSpec};
 use skep_model::service::ClusterNetwork;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
-
-/// Internet protocol version of an address.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Family {
-    V4,
-    V6,
-}
-
-impl Family {
-    pub(crate) fn of(address: IpAddr) -> Self {
-        if address.is_ipv4() { Self::V4 } else { Self::V6 }
-    }
-}
-
-/// The families that everybody on a network has an address of.
-pub(crate) fn families(network: &ClusterNetwork) -> &'static [Family] {
-    if network.spec.enable_ipv6 { &[Family::V4, Family::V6] } else { &[Family::V4] }
-}
-
-/// Carried between nodes, so its addresses are ours to give.
-pub(crate) fn is_overlay(network: &ClusterNetwork) -> bool {
-    !network.node_local && network.spec.driver == "overlay"
-}
 
 /// A network's subnet that overlaps this one.
 pub(crate) fn overlapping(spec: &NetworkSpec, subnet: &IpNet) -> Option<IpNet> {

@@ -6,9 +6,7 @@ mod networks;
 mod services;
 mod tasks;
 
-pub(crate) use addresses::{
-    Family, any_is_nearly_full, claim, families, first_host, is_overlay, next_free, note_last, overlapping,
-};
+pub(crate) use addresses::{any_is_nearly_full, claim, first_host, next_free, note_last, overlapping};
 pub(crate) use networks::{
     VNI_MIN, VNI_OPTION, free_subnet, free_subnet_ipv6, has_family, is_allocated, networks, wanted_vni,
 };

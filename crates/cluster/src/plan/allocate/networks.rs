@@ -1,6 +1,7 @@
 //! Subnets and VXLAN identifiers for new networks.
 
-use super::addresses::{Family, first_host, is_overlay, overlaps};
+use super::addresses::{first_host, overlaps};
+use crate::overlay::{Family, is_overlay};
 use crate::plan::draft::Draft;
 use crate::store::Store;
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};

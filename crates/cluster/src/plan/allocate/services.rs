@@ -1,7 +1,8 @@
 //! Virtual addresses and published ports of services.
 
-use super::addresses::{Family, families, is_overlay, next_free, note_last};
+use super::addresses::{next_free, note_last};
 use super::networks::is_allocated;
+use crate::overlay::{Family, families, is_overlay};
 use crate::plan::draft::Draft;
 use crate::store::Store;
 use skep_model::network::Protocol;

@@ -1,9 +1,10 @@
 //! Addresses of tasks, and of every node's balancer on the networks its tasks use.
 
-use super::addresses::{Family, families, is_overlay, next_free, note_last};
+use super::addresses::{next_free, note_last};
 use super::networks::is_allocated;
 use super::services::unallocated;
 use crate::assign::networks_in_use;
+use crate::overlay::{Family, families, is_overlay};
 use crate::plan::draft::Draft;
 use crate::plan::waiting::Waiters;
 use crate::store::Store;

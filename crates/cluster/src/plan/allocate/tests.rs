@@ -1,6 +1,6 @@
 use super::{claim, next_free};
 use crate::command::{Object, Write};
-use crate::plan::Family;
+use crate::overlay::Family;
 use crate::testing::{World, spec};
 use ipnet::IpNet;
 use skep_model::network::{IpamConfig, NetworkSpec};

@@ -1,12 +1,10 @@
 //! Which nodes may take a task, and the words for why not.
 
-use super::load::NodeLoad;
+use super::load::{NodeLoad, Reservation};
 use crate::assign::is_encrypted;
 use crate::plan::constraint::{self, Constraint};
 use crate::store::Store;
-use skep_model::network::Protocol;
 use skep_model::node::{Availability, ENCRYPTION_PLUGIN, Node, NodeState};
-use skep_model::service::PublishMode;
 use skep_model::task::Task;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,15 +22,12 @@ pub(super) enum Failed {
 
 /// A task's requirements, parsed once for all nodes.
 pub(crate) struct Filters {
-    pub(super) nano_cpus: i64,
-    pub(super) memory_bytes: i64,
-    pub(super) generic: BTreeMap<String, i64>,
+    pub(crate) reservation: Reservation,
     /// (type, name)
     pub(super) plugins: BTreeSet<(String, String)>,
     /// `None` when malformed: no node matches.
     pub(super) constraints: Option<Vec<Constraint>>,
     pub(super) platforms: Vec<skep_model::node::Platform>,
-    pub(super) host_ports: BTreeSet<(Protocol, u16)>,
     pub(super) max_replicas: u32,
 }
 
@@ -41,13 +36,10 @@ impl Filters {
         let spec = &task.spec;
         let max_replicas = if task.slot == 0 { 0 } else { spec.placement.max_replicas_per_node };
         Self {
-            nano_cpus: spec.resources.reserve_nano_cpus,
-            memory_bytes: spec.resources.reserve_memory_bytes,
-            generic: spec.resources.reserve_generic.clone(),
+            reservation: Reservation::of(task),
             plugins: plugins(store, task),
             constraints: constraint::parse(&spec.placement.constraints).ok(),
             platforms: spec.placement.platforms.clone(),
-            host_ports: host_ports(task).collect(),
             max_replicas: u32::try_from(max_replicas).unwrap_or(u32::MAX),
         }
     }
@@ -82,9 +74,10 @@ impl Filters {
 
     /// A reservation of zero is none and fits on any node, even an overfull one.
     fn has_resources(&self, load: &NodeLoad) -> bool {
-        (self.nano_cpus == 0 || self.nano_cpus <= load.nano_cpus_left)
-            && (self.memory_bytes == 0 || self.memory_bytes <= load.memory_bytes_left)
-            && self.generic.iter().all(|(kind, count)| *count == 0 || *count <= load.generic_left(kind))
+        let wanted = &self.reservation;
+        (wanted.nano_cpus == 0 || wanted.nano_cpus <= load.nano_cpus_left)
+            && (wanted.memory_bytes == 0 || wanted.memory_bytes <= load.memory_bytes_left)
+            && wanted.generic.iter().all(|(kind, count)| *count == 0 || *count <= load.generic_left(kind))
     }
 
     /// A node that says nothing of a type of plugin is taken at its word for the others only.
@@ -99,7 +92,7 @@ impl Filters {
     }
 
     fn ports_are_free(&self, load: &NodeLoad) -> bool {
-        self.host_ports.iter().all(|port| !load.host_ports.contains(port))
+        self.reservation.host_ports.iter().all(|port| !load.host_ports.contains(port))
     }
 
     fn may_have_another(&self, of_service: u32) -> bool {
@@ -109,13 +102,6 @@ impl Filters {
 
 fn is_ready(node: &Node) -> bool {
     node.status.state == NodeState::Ready && node.spec.availability == Availability::Active
-}
-
-/// Ports the task binds on its own node.
-pub(super) fn host_ports(task: &Task) -> impl Iterator<Item = (Protocol, u16)> + '_ {
-    let ports = task.endpoint.ports.iter();
-    let bound = ports.filter(|port| port.publish_mode == PublishMode::Host && port.published_port != 0);
-    bound.map(|port| (port.protocol, port.published_port))
 }
 
 /// Drivers of volumes, networks and logs that the task's node must have.

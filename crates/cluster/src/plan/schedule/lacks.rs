@@ -36,7 +36,7 @@ pub(crate) fn lacks(store: &Store, task: &Task) -> Vec<String> {
     let platforms: Vec<String> =
         filters.platforms.iter().map(|wanted| format!("{}/{}", wanted.os, wanted.architecture)).collect();
     let ports: Vec<String> =
-        filters.host_ports.iter().map(|(protocol, port)| format!("{port}/{}", protocol.as_str())).collect();
+        filters.reservation.host_ports.iter().map(|(protocol, port)| format!("{port}/{}", protocol.as_str())).collect();
     let plugins: Vec<String> = filters.plugins.iter().map(|(kind, name)| format!("{kind} {name}")).collect();
     for (kind, text) in [
         (Failed::Plugin, format!("a plugin of these is missing: {}", plugins.join(", "))),
@@ -89,9 +89,9 @@ fn resources(filters: &Filters, failed: &[&NodeLoad]) -> Vec<String> {
     let mut lines = Vec::new();
     let memory = |bytes: i64| format!("{} GiB", rounded(bytes as f64 / GIB));
     let processors = |nano: i64| rounded(nano as f64 / NANO_CPUS);
-    lines.extend(most(failed, filters.memory_bytes, |load| load.memory_bytes_left, "of memory", memory));
-    lines.extend(most(failed, filters.nano_cpus, |load| load.nano_cpus_left, "CPUs", processors));
-    for (kind, count) in &filters.generic {
+    lines.extend(most(failed, filters.reservation.memory_bytes, |load| load.memory_bytes_left, "of memory", memory));
+    lines.extend(most(failed, filters.reservation.nano_cpus, |load| load.nano_cpus_left, "CPUs", processors));
+    for (kind, count) in &filters.reservation.generic {
         lines.extend(most(failed, *count, |load| load.generic_left(kind), kind, |count| count.to_string()));
     }
     if lines.is_empty() && !failed.is_empty() {

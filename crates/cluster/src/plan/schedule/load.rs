@@ -1,10 +1,10 @@
 //! The tasks, resources and host ports in use on each node.
 
-use super::filter::{Filters, host_ports};
 use crate::store::Store;
 use skep_model::Timestamp;
 use skep_model::network::Protocol;
 use skep_model::node::Node;
+use skep_model::service::PublishMode;
 use skep_model::task::{AssignedResource, Task, TaskState};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -25,6 +25,26 @@ pub(crate) struct NodeLoad {
     pub(super) host_ports: BTreeSet<(Protocol, u16)>,
     /// It was given a task in this plan.
     pub(super) is_touched: bool,
+}
+
+/// The resources and host ports that a task takes from its node.
+pub(crate) struct Reservation {
+    pub(super) nano_cpus: i64,
+    pub(super) memory_bytes: i64,
+    pub(super) generic: BTreeMap<String, i64>,
+    pub(super) host_ports: BTreeSet<(Protocol, u16)>,
+}
+
+impl Reservation {
+    pub(super) fn of(task: &Task) -> Self {
+        let resources = &task.spec.resources;
+        Self {
+            nano_cpus: resources.reserve_nano_cpus,
+            memory_bytes: resources.reserve_memory_bytes,
+            generic: resources.reserve_generic.clone(),
+            host_ports: host_ports(task).collect(),
+        }
+    }
 }
 
 /// Every node, in the order of ids.
@@ -125,10 +145,10 @@ impl NodeLoad {
 
     /// Takes a task that passed the filters, and says which resources it gets: of those
     /// with names the first free ones.
-    pub(crate) fn take(&mut self, filters: &Filters) -> BTreeMap<String, AssignedResource> {
+    pub(crate) fn take(&mut self, reservation: &Reservation) -> BTreeMap<String, AssignedResource> {
         self.active += 1;
-        self.spend(filters.nano_cpus, filters.memory_bytes);
-        self.host_ports.extend(&filters.host_ports);
+        self.spend(reservation.nano_cpus, reservation.memory_bytes);
+        self.host_ports.extend(&reservation.host_ports);
         let take = |(kind, count): (&String, &i64)| {
             let given = match self.named_left.get_mut(kind) {
                 Some(left) => {
@@ -144,7 +164,7 @@ impl NodeLoad {
             };
             (kind.clone(), given)
         };
-        filters.generic.iter().map(take).collect()
+        reservation.generic.iter().map(take).collect()
     }
 
     /// The value of a label to spread over; a missing label is an empty one.
@@ -159,4 +179,11 @@ impl NodeLoad {
         };
         labels.get(&key[prefix..]).map_or("", String::as_str)
     }
+}
+
+/// Ports the task binds on its own node.
+fn host_ports(task: &Task) -> impl Iterator<Item = (Protocol, u16)> + '_ {
+    let ports = task.endpoint.ports.iter();
+    let bound = ports.filter(|port| port.publish_mode == PublishMode::Host && port.published_port != 0);
+    bound.map(|port| (port.protocol, port.published_port))
 }

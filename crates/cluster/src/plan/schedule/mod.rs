@@ -53,7 +53,7 @@ fn confirm(draft: &mut Draft<'_>, loads: &mut Loads, task: &Task) {
     let load = &mut loads.0[at];
     match filters.failing(load, u32::try_from(of_service).unwrap_or(u32::MAX)) {
         None => {
-            let resources = load.take(&filters);
+            let resources = load.take(&filters.reservation);
             let message = "scheduler confirmed task can run on preassigned node";
             assign(draft, task.id.as_str(), load, resources, message);
         }
@@ -83,7 +83,7 @@ fn place(draft: &mut Draft<'_>, loads: &mut Loads, service: &str, tasks: &[Waite
         let Some(at) = tree.take(&|at| filters.fits(&loads.0[at], counts[at])) else { break };
         counts[at] += 1;
         let load = &mut loads.0[at];
-        let resources = load.take(&filters);
+        let resources = load.take(&filters.reservation);
         assign(draft, id, load, resources, "scheduler assigned task to node");
         left.next();
     }

@@ -1,7 +1,7 @@
 //! The state that a healed swarm must converge to.
 
-use crate::load::is_bad;
 use crate::world::World;
+use crate::world::load::is_bad;
 use skep_cluster::assign::assignments;
 use skep_cluster::store::Store;
 use skep_model::node::{Availability, NodeState};

@@ -2,7 +2,8 @@
 
 use crate::assign::is_encrypted;
 use crate::command::{Key, Kind, Object, Write};
-use crate::plan::{Family, claim, encrypts, families, is_allocated, is_overlay, next_free, note_last};
+use crate::overlay::{Family, families, is_overlay};
+use crate::plan::{claim, encrypts, is_allocated, next_free, note_last};
 use crate::store::Store;
 use skep_model::id::{NetworkId, NodeId};
 use skep_model::node::{Attached, AttachmentWish, ContainerAttachment, Node};
@@ -22,9 +23,9 @@ type Wishes = BTreeMap<skep_model::id::AttachmentId, AttachmentWish>;
 /// names no more is given back, and what it has keeps its addresses.
 ///
 /// # Errors
-/// The node is not a member (any more), or asks for too much. What cannot be given to one
+/// The node is not in the swarm (any more), or asks for too much. What cannot be given to one
 /// container is told beside what the others got.
-pub fn attach_containers(store: &Store, id: &NodeId, wishes: &Wishes) -> Result<(Attached, Vec<Write>)> {
+pub fn set_attachments(store: &Store, id: &NodeId, wishes: &Wishes) -> Result<(Attached, Vec<Write>)> {
     let Some(present) = store.node(id.as_str()) else { return Err(super::not_found("node", id.as_str())) };
     if wishes.len() > ATTACHMENTS_MAX || wishes.values().any(|wish| wish.names.len() > NAMES_MAX) {
         return Err(super::invalid("too many containers or names"));
@@ -151,11 +152,11 @@ mod tests {
         world
     }
 
-    fn attach(world: &mut World, node: &str, wishes: &Wishes) -> Attached {
-        let (attached, writes) = attach_containers(&world.store, &node.into(), wishes).unwrap();
+    fn request_attachments(world: &mut World, node: &str, wishes: &Wishes) -> Attached {
+        let (attached, writes) = set_attachments(&world.store, &node.into(), wishes).unwrap();
         world.apply(writes).unwrap();
         world.work();
-        let (again, writes) = attach_containers(&world.store, &node.into(), wishes).unwrap();
+        let (again, writes) = set_attachments(&world.store, &node.into(), wishes).unwrap();
         assert_eq!((&again, writes), (&attached, Vec::new()), "the same wish changes nothing");
         attached
     }
@@ -165,7 +166,7 @@ mod tests {
     }
 
     fn refusal(world: &World, wish: AttachmentWish) -> String {
-        let (attached, writes) = attach_containers(&world.store, &"n2".into(), &wishes([("x", wish)])).unwrap();
+        let (attached, writes) = set_attachments(&world.store, &"n2".into(), &wishes([("x", wish)])).unwrap();
         assert_eq!(writes, Vec::new());
         attached.refused["x"].message.clone()
     }
@@ -173,17 +174,17 @@ mod tests {
     #[test]
     fn containers_get_addresses_of_their_own_and_give_them_back() {
         let mut world = world();
-        let early = attach_containers(&world.store, &"n1".into(), &wishes([("a", wish("open", &[], "one"))])).unwrap();
+        let early = set_attachments(&world.store, &"n1".into(), &wishes([("a", wish("open", &[], "one"))])).unwrap();
         assert_eq!(early.0.refused["a"], Error::unavailable("network open has no subnet yet"));
         world.work();
         let both = wishes([("a", wish("open", &[], "one")), ("b", wish("open", &["10.7.0.77"], "two"))]);
-        let first = attach(&mut world, "n1", &both);
+        let first = request_attachments(&mut world, "n1", &both);
         assert_eq!((address(&first, "a"), address(&first, "b")), ("10.7.0.2/24".into(), "10.7.0.77/24".into()));
         assert!(refusal(&world, wish("open", &["10.7.0.77"], "x")).ends_with("Address already in use"));
-        let other = attach(&mut world, "n2", &wishes([("c", wish("open", &[], "three"))]));
+        let other = request_attachments(&mut world, "n2", &wishes([("c", wish("open", &[], "three"))]));
         assert!(![address(&first, "a"), address(&first, "b")].contains(&address(&other, "c")));
-        attach(&mut world, "n1", &wishes([("a", wish("open", &[], "one"))]));
-        attach(&mut world, "n2", &wishes([("c", wish("open", &["10.7.0.77"], "three"))]));
+        request_attachments(&mut world, "n1", &wishes([("a", wish("open", &[], "one"))]));
+        request_attachments(&mut world, "n2", &wishes([("c", wish("open", &["10.7.0.77"], "three"))]));
     }
 
     #[test]
@@ -197,11 +198,11 @@ mod tests {
         let text = "invalid config for network open: no configured subnet contains IP address 10.9.9.9";
         assert_eq!(refusal(&world, wish("open", &["10.9.9.9"], "x")), text);
         assert_eq!(refusal(&world, wish("open", &["10.7.0.1"], "x")), "Address already in use", "the gateway's");
-        attach(&mut world, "n1", &wishes([("a", wish("open", &[], "one"))]));
+        request_attachments(&mut world, "n1", &wishes([("a", wish("open", &[], "one"))]));
         let id = world.store.network_by_name("open").unwrap().id.clone();
         let error = crate::edit::remove_network(&world.store, &id).unwrap_err().message;
         assert!(error.ends_with(&format!("network {id} is in use by a container on node n1")), "{error}");
-        attach(&mut world, "n1", &Wishes::new());
+        request_attachments(&mut world, "n1", &Wishes::new());
         world.apply(crate::edit::remove_network(&world.store, &id).unwrap()).unwrap();
     }
 
@@ -209,9 +210,9 @@ mod tests {
     fn whoever_shares_the_network_finds_the_container_and_nobody_else() {
         let mut world = world();
         world.work();
-        attach(&mut world, "n1", &wishes([("a", wish("open", &[], "one"))]));
+        request_attachments(&mut world, "n1", &wishes([("a", wish("open", &[], "one"))]));
         assert_eq!(assignments(&world.store, &"n2".into()).network.networks.len(), 1, "the mesh alone");
-        attach(&mut world, "n2", &wishes([("b", wish("open", &[], "two"))]));
+        request_attachments(&mut world, "n2", &wishes([("b", wish("open", &[], "two"))]));
         let state = assignments(&world.store, &"n2".into()).network;
         let names: Vec<&str> = state.services.iter().map(|service| service.name.as_str()).collect();
         assert_eq!(names, ["one", "two"]);

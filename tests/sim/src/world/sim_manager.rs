@@ -1,6 +1,6 @@
 //! One manager: its copy of the store, and what it does while it thinks it leads.
 
-use crate::net::{Body, Place};
+use crate::net::{Body, Host};
 use crate::raft::{Committed, Origin};
 use crate::sabotage::Sabotage;
 use crate::world::World;
@@ -32,7 +32,7 @@ pub struct Session {
 }
 
 #[derive(Default)]
-pub struct Manager {
+pub struct SimManager {
     pub up: bool,
     pub store: Store,
     snapshot: Vec<u8>,
@@ -52,7 +52,7 @@ pub struct Manager {
     derived_at: u64,
 }
 
-impl Manager {
+impl SimManager {
     /// Everything in memory is lost; the log and the last snapshot are not.
     pub fn crash(&mut self) {
         let snapshot = std::mem::take(&mut self.snapshot);
@@ -165,7 +165,7 @@ impl World {
         let (again, done): (Vec<_>, Vec<_>) =
             updates.into_iter().partition(|(id, _)| dropped.iter().any(|key| key.id == *id));
         let reports = done.into_iter().map(|(id, status)| (id, status.state)).collect();
-        self.net.send(self.now_ms, Place::Manager(manager), Place::Node(node), Body::Stored { reports });
+        self.net.send(self.now_ms, Host::Manager(manager), Host::Node(node), Body::Stored { reports });
         if !again.is_empty() && attempts < STATUS_ATTEMPTS_MAX {
             self.apply_some(manager, usize::MAX);
             self.propose_status(manager, node, again, attempts + 1);
@@ -183,7 +183,7 @@ impl World {
         let Ok(writes) = edit::task_status(&self.managers[manager].store, &id, &updates) else { return };
         if writes.is_empty() {
             let reports = updates.into_iter().map(|(id, status)| (id, status.state)).collect();
-            self.net.send(self.now_ms, Place::Manager(manager), Place::Node(node), Body::Stored { reports });
+            self.net.send(self.now_ms, Host::Manager(manager), Host::Node(node), Body::Stored { reports });
             return;
         }
         self.propose(manager, writes, true, Origin::Status { node, updates, attempts });
@@ -204,7 +204,7 @@ impl World {
         }
         if !self.managers[manager].leading {
             let hint = self.raft.leader.filter(|leader| self.managers_connected(*leader, manager));
-            self.net.send(self.now_ms, Place::Manager(manager), Place::Node(node), Body::NotLeader { hint });
+            self.net.send(self.now_ms, Host::Manager(manager), Host::Node(node), Body::NotLeader { hint });
             return;
         }
         let now_ms = self.now_ms;
@@ -213,7 +213,7 @@ impl World {
             return;
         }
         let Some(session) = self.managers[manager].sessions.get_mut(&node) else {
-            self.net.send(now_ms, Place::Manager(manager), Place::Node(node), Body::Unknown);
+            self.net.send(now_ms, Host::Manager(manager), Host::Node(node), Body::Unknown);
             return;
         };
         session.heard_at_ms = now_ms;
@@ -235,7 +235,7 @@ impl World {
         }
         let session = Session { heard_at_ms: self.now_ms, sent: None, sent_at_ms: 0, confirmed: 0 };
         self.managers[manager].sessions.insert(node, session);
-        self.net.send(self.now_ms, Place::Manager(manager), Place::Node(node), Body::Registered);
+        self.net.send(self.now_ms, Host::Manager(manager), Host::Node(node), Body::Registered);
     }
 
     /// One round of everything a leader does.
@@ -348,7 +348,7 @@ impl World {
                 session.sent_at_ms = self.now_ms;
             }
             let body = Body::Assign { generation, set };
-            self.net.send(self.now_ms, Place::Manager(manager), Place::Node(node), body);
+            self.net.send(self.now_ms, Host::Manager(manager), Host::Node(node), body);
         }
     }
 }

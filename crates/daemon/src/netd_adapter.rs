@@ -10,10 +10,10 @@ use skep_model::netstate::{AttachRequest, DesiredNetwork, EndpointNames, LocalNe
 use skep_netd::client::NetdClient;
 
 /// [`Attach`] and [`NodeNetwork`] over [`NetdClient`].
-pub(crate) struct NetdAttach(pub(crate) NetdClient);
+pub(crate) struct NetdAdapter(pub(crate) NetdClient);
 
 #[async_trait]
-impl Attach for NetdAttach {
+impl Attach for NetdAdapter {
     async fn sync(&self, state: LocalNetState) -> Result<()> {
         self.0.sync_local(state).await?;
         // Its own log is elsewhere, and what it cannot mend has to be read.
@@ -49,7 +49,7 @@ impl Attach for NetdAttach {
 }
 
 #[async_trait]
-impl NodeNetwork for NetdAttach {
+impl NodeNetwork for NetdAdapter {
     async fn status(&self) -> Result<NetdStatus> {
         self.0.status().await
     }

@@ -58,7 +58,7 @@ impl Attachments {
     /// # Errors
     /// There is no such network, it is not open to containers, or it has no such address;
     /// `Unavailable` when no manager answers.
-    pub async fn attach(&self, wish: AttachmentWish) -> Result<Attachment> {
+    pub async fn request(&self, wish: AttachmentWish) -> Result<Attachment> {
         let id = AttachmentId(swarm_id(rand::random()));
         let mut attached = self.attached.subscribe();
         self.pending.send_modify(|pending| drop(pending.insert(id.clone(), wish.clone())));

@@ -2,17 +2,14 @@
 //! answers, on every manager where the others are and where it is itself. The leader also
 //! takes out of Raft who is not to be a manager any more.
 
-use crate::edit::edit;
-use crate::raft::{Member, Members, NotAdmitted, Replicator};
+use crate::raft::{Member, Members, NotAdmitted, Replicator, manager_status};
 use crate::store_handle::Changes;
 use skep_cluster::Store;
-use skep_cluster::command::{Object, Write};
 use skep_cluster::edit::has_quorum;
 use skep_model::Error;
-use skep_model::node::{ManagerStatus, Node, Role};
+use skep_model::node::Role;
 use skep_recurring::Recurring;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::broadcast;
 use tokio::sync::broadcast::error::RecvError;
@@ -21,8 +18,6 @@ use tokio_util::sync::CancellationToken;
 
 /// How often the leader looks who still answers, and a follower tries to tell a new address.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
-/// How long a manager waits for what the leader records of the members at once.
-const RECORD_TIMEOUT: Duration = Duration::from_secs(2);
 /// How often a leader may make room for one that reaches more: where nobody reaches everybody,
 /// leadership must not go round and round.
 const STEP_ASIDE_INTERVAL: Duration = Duration::from_secs(60);
@@ -50,7 +45,7 @@ pub(crate) async fn run(replicator: Replicator, own: Member, stop: CancellationT
         let announced = announce(&replicator, &members, &own, &troubles).await;
         let leads = replicator.is_leader();
         if leads {
-            record(&replicator, &members, &troubles).await;
+            manager_status::record(&replicator, &members, &troubles.record).await;
             dismiss(&replicator, &troubles).await;
             if stepped_aside.is_none_or(|at| at.elapsed() > STEP_ASIDE_INTERVAL)
                 && let Some(better) = better_leader(&members, &replicator.reachable(), &replicator.heard_by())
@@ -109,72 +104,6 @@ async fn announce(replicator: &Replicator, members: &Members, own: &Member, trou
         }
     }
     false
-}
-
-/// Brings the managers' status up to date before a decision that depends on it: the leader records it, another
-/// manager waits until the leader has recorded who votes, which follows a change of the members.
-pub(crate) async fn refresh(replicator: &Replicator) {
-    if replicator.is_leader() {
-        return record(replicator, &replicator.members(), &Troubles::default()).await;
-    }
-    let mut version = replicator.store().version();
-    let recorded = async {
-        loop {
-            version.borrow_and_update();
-            if votes_are_recorded(&replicator.store().snapshot(), &replicator.members()) {
-                return;
-            }
-            if version.changed().await.is_err() {
-                return;
-            }
-        }
-    };
-    // Without a leader nobody records them, and the decision cannot be committed either.
-    let _ = tokio::time::timeout(RECORD_TIMEOUT, recorded).await;
-}
-
-fn votes_are_recorded(store: &Store, members: &Members) -> bool {
-    let votes = |member: &Member| {
-        let node = store.node(member.node_id.as_str());
-        node.is_none_or(|node| node.manager_status.as_ref().is_some_and(|status| !status.learner))
-    };
-    members.voters.values().all(votes)
-}
-
-async fn record(replicator: &Replicator, members: &Members, troubles: &Troubles) {
-    let reachable = replicator.reachable();
-    let recorded = edit(replicator, |store, _, _| Ok(((), outdated(store, members, &reachable))));
-    if let Err(error) = recorded.await
-        && troubles.record.failed(&error, std::time::Instant::now()).is_some()
-    {
-        tracing::warn!(%error, "cannot record the managers' states");
-    }
-}
-
-/// The nodes whose manager status is not what it should be, corrected.
-fn outdated(store: &Store, members: &Members, reachable: &BTreeSet<u64>) -> Vec<Write> {
-    let status_of = |node: &Node| {
-        let (id, member) = members.all().find(|(_, member)| member.node_id == node.id)?;
-        Some(ManagerStatus {
-            raft_id: *id,
-            address: member.address.clone(),
-            leader: members.leader == Some(*id),
-            reachable: reachable.contains(id),
-            learner: members.learners.contains_key(id),
-        })
-    };
-    let mut writes = Vec::new();
-    for node in store.nodes() {
-        // One that was let in but is no member yet keeps its place; it cannot answer.
-        let comes =
-            |known: &ManagerStatus| ManagerStatus { leader: false, reachable: false, learner: true, ..known.clone() };
-        let waits = node.manager_status.as_ref().filter(|_| node.spec.role == Role::Manager).map(comes);
-        let manager_status = status_of(node).or(waits);
-        if node.manager_status != manager_status {
-            writes.push(Write::put(Object::Node(Arc::new(Node { manager_status, ..Node::clone(node) }))));
-        }
-    }
-    writes
 }
 
 /// The leader's next step to remove a demoted member.
@@ -237,27 +166,9 @@ fn next_step(store: &Store, members: &Members, own: u64, reachable: &BTreeSet<u6
 #[cfg(test)]
 mod tests {
     use super::*;
-    use skep_cluster::Command;
-
-    #[test]
-    fn a_new_voter_is_waited_for_until_the_leader_has_recorded_it() {
-        let members = Members { voters: [member(1), member(2)].into(), ..Members::default() };
-        let recorded = |learner: &[bool]| {
-            let mut store = store(&[1, 2]);
-            let writes = (1..).zip(learner).map(|(number, learner)| {
-                let id = format!("n{number}");
-                let status = ManagerStatus { raft_id: number, learner: *learner, ..ManagerStatus::default() };
-                let node = Node { manager_status: Some(status), ..Node::clone(store.node(&id).unwrap()) };
-                Write::put(Object::Node(Arc::new(node)))
-            });
-            let writes = writes.collect();
-            store.apply(2, &Command { id: "2".into(), writes, ..Command::default() }).unwrap();
-            votes_are_recorded(&store, &members)
-        };
-        assert!(!recorded(&[false]), "n2 has no status yet");
-        assert!(!recorded(&[false, true]), "n2 was let in and did not vote yet");
-        assert!(recorded(&[false, false]));
-    }
+    use skep_cluster::{Command, Object, Write};
+    use skep_model::node::Node;
+    use std::sync::Arc;
 
     /// A store with the nodes `n1` to `n3`, of which those named are to be managers.
     fn store(managers: &[u64]) -> Store {

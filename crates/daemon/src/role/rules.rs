@@ -1,20 +1,19 @@
 //! Preconditions for founding, joining and leaving a swarm, and Docker's error texts for them.
 
-use crate::role::State;
+use super::State;
 use ipnet::IpNet;
 use skep_api::backend::InitRequest;
 use skep_manager::Control;
 use skep_model::{Error, Result};
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 
 const SUBNET_SIZE_MAX: u8 = 29;
 /// Prefix length of subnets that are taken from the pools.
 const SUBNET_SIZE_DEFAULT: u8 = 24;
 const DATA_PATH_PORTS: std::ops::RangeInclusive<u16> = 1024..=49151;
 const NOT_A_MANAGER: &str = "This node is not a swarm manager.";
-pub(crate) const ALREADY_MEMBER: &str = "This node is already part of a swarm. Use \"docker swarm leave\" to leave this swarm \
+pub(crate) const ALREADY_IN_SWARM: &str = "This node is already part of a swarm. Use \"docker swarm leave\" to leave this swarm \
      and join another one.";
-const NO_MEMBER: &str = "This node is not part of a swarm";
+const NOT_IN_SWARM: &str = "This node is not part of a swarm";
 pub(crate) const JOIN_TIMEOUT: &str = "Timeout was reached before node joined. The attempt to join the swarm will continue in \
      the background. Use the \"docker info\" command to see the current swarm status of your node.";
 const LEAVING_MANAGER: &str = "You are attempting to leave the swarm on a node that is participating as a manager. ";
@@ -47,12 +46,12 @@ pub(crate) fn not_ready() -> Error {
 /// are there, which may be the last with the swarm's state.
 pub(crate) fn may_leave(state: &State, has_manager: bool, force: bool) -> Result<()> {
     match state {
-        State::Outside => Err(Error::unavailable(NO_MEMBER)),
+        State::Outside => Err(Error::unavailable(NOT_IN_SWARM)),
         _ if force => Ok(()),
         State::Locked(_) => Err(Error::unavailable(LEAVING_LOCKED)),
-        State::Member(member) if member.is_manager() => check_leave(member.control()),
+        State::Participant(participant) if participant.is_manager() => check_leave(participant.control()),
         State::Pending | State::Broken(_) if has_manager => check_leave(None),
-        State::Member(_) | State::Pending | State::Broken(_) => Ok(()),
+        State::Participant(_) | State::Pending | State::Broken(_) => Ok(()),
     }
 }
 
@@ -113,64 +112,9 @@ pub(crate) fn check_init(request: &InitRequest) -> Result<()> {
     Ok(())
 }
 
-/// Where the agent of this node reaches the manager of this node.
-pub(crate) fn own_listener(listen: SocketAddr) -> SocketAddr {
-    let ip = match listen.ip() {
-        IpAddr::V4(ip) if ip.is_unspecified() => IpAddr::V4(Ipv4Addr::LOCALHOST),
-        IpAddr::V6(ip) if ip.is_unspecified() => IpAddr::V6(Ipv6Addr::LOCALHOST),
-        ip => ip,
-    };
-    SocketAddr::new(ip, listen.port())
-}
-
-/// The address that packets to the first of `managers` (`host:port`) that there is a way to leave from.
-pub(crate) async fn source_address_towards(managers: &[String]) -> Option<IpAddr> {
-    for manager in managers {
-        let found = tokio::net::lookup_host(manager).await.ok().and_then(|mut found| found.find_map(source_towards));
-        if found.is_some() {
-            return found;
-        }
-    }
-    None
-}
-
-/// Connecting a UDP socket sends nothing.
-fn source_towards(manager: SocketAddr) -> Option<IpAddr> {
-    let any = if manager.is_ipv4() { IpAddr::V4(Ipv4Addr::UNSPECIFIED) } else { IpAddr::V6(Ipv6Addr::UNSPECIFIED) };
-    let socket = UdpSocket::bind((any, 0)).ok()?;
-    socket.connect(manager).ok()?;
-    let source = socket.local_addr().ok()?.ip();
-    (!source.is_unspecified()).then_some(source)
-}
-
-/// `host` of `host:port`.
-pub(crate) fn host_of(address: &str) -> String {
-    address.parse::<SocketAddr>().map_or_else(|_| address.to_owned(), |address| address.ip().to_string())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn the_agent_reaches_its_own_manager() {
-        let check = |listen: &str, expect: &str| {
-            assert_eq!(own_listener(listen.parse().unwrap()).to_string(), expect);
-        };
-        check("0.0.0.0:2377", "127.0.0.1:2377");
-        check("[::]:2377", "[::1]:2377");
-        check("10.0.0.1:2377", "10.0.0.1:2377");
-    }
-
-    #[tokio::test]
-    async fn the_way_to_loopback_starts_at_loopback() {
-        let towards = async |managers: &[&str]| {
-            source_address_towards(&managers.iter().map(|text| (*text).to_owned()).collect::<Vec<_>>()).await
-        };
-        assert_eq!(towards(&["127.0.0.1:2377"]).await, Some(IpAddr::V4(Ipv4Addr::LOCALHOST)));
-        assert!(towards(&["not an address", "localhost:2377"]).await.is_some_and(|ip| ip.is_loopback()));
-        assert_eq!(towards(&["not an address"]).await, None);
-    }
 
     #[test]
     fn a_manager_that_is_not_up_leaves_only_by_force() {

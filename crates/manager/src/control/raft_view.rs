@@ -12,12 +12,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// The leader, and the reachable members where this manager must judge for itself.
-pub(super) struct Seen {
+pub(super) struct RaftView {
     leader: Option<NodeId>,
     reachable: Option<BTreeSet<u64>>,
 }
 
-impl Seen {
+impl RaftView {
     /// The node with its manager status as it is now.
     pub(super) fn correct(&self, node: &Arc<Node>) -> Arc<Node> {
         let Some(stored) = &node.manager_status else { return node.clone() };
@@ -70,8 +70,8 @@ impl Control {
         (store.index(), hex::encode(Sha256::digest(store.to_bytes())))
     }
 
-    pub(super) fn seen_managers(&self) -> Seen {
+    pub(super) fn seen_managers(&self) -> RaftView {
         let leader = self.replicator.leader().map(|leader| leader.node_id);
-        Seen { leader, reachable: self.replicator.reachable_here() }
+        RaftView { leader, reachable: self.replicator.reachable_here() }
     }
 }

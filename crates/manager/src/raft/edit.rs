@@ -1,14 +1,14 @@
 //! From a decision on the present store to a committed command, tried again when
 //! something else was faster.
 
+use super::{ProposeError, Replicator};
 use crate::ids::RandomIds;
-use crate::raft::{ProposeError, Replicator, now};
 use skep_cluster::command::Write;
 use skep_cluster::ids::IdSource;
 use skep_cluster::store::{Rejection, Store};
-use skep_model::{Error, ErrorKind, Result, Timestamp};
+use skep_model::{Error, Result, Timestamp};
+use skep_os::now;
 use std::time::Duration;
-use tonic::Status;
 
 /// Tries before a write that is always overtaken is given up.
 const TRIES_MAX: usize = 16;
@@ -39,19 +39,4 @@ pub(crate) async fn edit<T>(
         }
     }
     Err(Error::invalid("rpc error: code = Unknown desc = update out of sequence"))
-}
-
-/// A model error as a gRPC status.
-pub(crate) fn status_of(error: Error) -> Status {
-    match error.kind {
-        ErrorKind::NotFound => Status::not_found(error.message),
-        ErrorKind::InvalidArgument => Status::invalid_argument(error.message),
-        ErrorKind::Conflict => Status::failed_precondition(error.message),
-        ErrorKind::NotModified => Status::already_exists(error.message),
-        ErrorKind::Forbidden => Status::permission_denied(error.message),
-        ErrorKind::Unauthenticated => Status::unauthenticated(error.message),
-        ErrorKind::Unavailable => Status::unavailable(error.message),
-        ErrorKind::NotImplemented => Status::unimplemented(error.message),
-        ErrorKind::Internal => Status::internal(error.message),
-    }
 }

@@ -1,8 +1,8 @@
 //! Large messages from other managers, which come in parts.
 
-use super::carry::Purpose;
-use super::network::RAFT_MESSAGE_BYTES_MAX;
-use super::service::{RaftService, SNAPSHOT_BYTES_MAX};
+use super::{RaftService, SNAPSHOT_BYTES_MAX};
+use crate::raft::carry::Purpose;
+use crate::raft::network::RAFT_MESSAGE_BYTES_MAX;
 use futures_util::Stream;
 use skep_proto::raft::raft_server::Raft;
 use skep_proto::raft::{CarriedAnswer, CarriedPart, RaftMessage};

@@ -1,12 +1,12 @@
-//! A limited number of places, of which no address gets all.
+//! A limited number of permits, of which no address gets all.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// Counts who has a place.
+/// Counts the permits that are taken.
 #[derive(Clone)]
-pub(super) struct Places {
+pub(super) struct Quota {
     max: usize,
     max_per_address: usize,
     counts: Arc<Mutex<Counts>>,
@@ -19,18 +19,18 @@ struct Counts {
 }
 
 /// Taken until this is dropped.
-pub(super) struct Place {
+pub(super) struct QuotaPermit {
     counts: Arc<Mutex<Counts>>,
     address: IpAddr,
 }
 
-impl Places {
+impl Quota {
     pub(super) fn new(max: usize, max_per_address: usize) -> Self {
         Self { max, max_per_address, counts: Arc::default() }
     }
 
     /// `None`: too many are taken already.
-    pub(super) fn take(&self, address: IpAddr) -> Option<Place> {
+    pub(super) fn take(&self, address: IpAddr) -> Option<QuotaPermit> {
         let mut counts = self.counts.lock().unwrap_or_else(PoisonError::into_inner);
         let of_address = counts.by_address.get(&address).copied().unwrap_or(0);
         if counts.all >= self.max || of_address >= self.max_per_address {
@@ -38,11 +38,11 @@ impl Places {
         }
         counts.all += 1;
         counts.by_address.insert(address, of_address + 1);
-        Some(Place { counts: self.counts.clone(), address })
+        Some(QuotaPermit { counts: self.counts.clone(), address })
     }
 }
 
-impl Drop for Place {
+impl Drop for QuotaPermit {
     fn drop(&mut self) {
         let mut counts = self.counts.lock().unwrap_or_else(PoisonError::into_inner);
         counts.all -= 1;
@@ -65,22 +65,22 @@ mod tests {
 
     #[test]
     fn no_address_gets_every_place() {
-        let places = Places::new(8, 5);
-        let mut of_one: Vec<_> = (0..5).map(|_| places.take(address(1)).unwrap()).collect();
-        assert!(places.take(address(1)).is_none());
-        let of_another = places.take(address(2));
+        let quota = Quota::new(8, 5);
+        let mut of_one: Vec<_> = (0..5).map(|_| quota.take(address(1)).unwrap()).collect();
+        assert!(quota.take(address(1)).is_none());
+        let of_another = quota.take(address(2));
         assert!(of_another.is_some());
         of_one.pop();
-        assert!(places.take(address(1)).is_some());
+        assert!(quota.take(address(1)).is_some());
     }
 
     #[test]
     fn all_together_have_a_limit_and_leave_no_trace() {
-        let places = Places::new(8, 5);
-        let many: Vec<_> = (0..8).map(|n| places.take(address(n)).unwrap()).collect();
-        assert!(places.take(address(250)).is_none());
+        let quota = Quota::new(8, 5);
+        let many: Vec<_> = (0..8).map(|n| quota.take(address(n)).unwrap()).collect();
+        assert!(quota.take(address(250)).is_none());
         drop(many);
-        let counts = places.counts.lock().unwrap();
+        let counts = quota.counts.lock().unwrap();
         assert!(counts.all == 0 && counts.by_address.is_empty());
     }
 }

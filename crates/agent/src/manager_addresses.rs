@@ -1,4 +1,4 @@
-//! Which manager to talk to: any that has not failed, else the one whose failure is longest ago. An address
+//! Picks the manager to talk to: any that has not failed, else the one whose failure is longest ago. An address
 //! that nobody has any more costs a time-out, so it is tried once a round and no more often.
 
 use rand::Rng;
@@ -8,9 +8,9 @@ use std::collections::BTreeMap;
 
 /// Addresses of managers, never empty once it was filled, each with the serial number of its last failure.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Managers(BTreeMap<String, Option<u64>>);
+pub(crate) struct ManagerAddresses(BTreeMap<String, Option<u64>>);
 
-impl Managers {
+impl ManagerAddresses {
     pub(crate) fn new(addresses: impl IntoIterator<Item = String>) -> Self {
         Self(addresses.into_iter().map(|address| (address, None)).collect())
     }
@@ -60,7 +60,7 @@ mod tests {
 
     #[test]
     fn all_managers_are_tried_before_one_is_tried_again() {
-        let mut managers = Managers::new(["a", "b", "c"].map(str::to_owned));
+        let mut managers = ManagerAddresses::new(["a", "b", "c"].map(str::to_owned));
         let mut random = StdRng::seed_from_u64(1);
         for _ in 0..10 {
             let mut round = [(); 3].map(|()| {
@@ -77,7 +77,7 @@ mod tests {
 
     #[test]
     fn the_list_of_the_managers_wins_unless_empty() {
-        let mut managers = Managers::new(["a".to_owned()]);
+        let mut managers = ManagerAddresses::new(["a".to_owned()]);
         managers.replace(&[]);
         assert_eq!(managers.addresses(), ["a"]);
         managers.replace(&[manager("b"), manager("c"), manager("")]);
@@ -86,6 +86,6 @@ mod tests {
 
     #[test]
     fn no_manager_no_choice() {
-        assert_eq!(Managers::default().pick(&mut StdRng::seed_from_u64(1)), None);
+        assert_eq!(ManagerAddresses::default().pick(&mut StdRng::seed_from_u64(1)), None);
     }
 }

@@ -95,7 +95,7 @@ impl Load {
             Some((name.as_str().into(), AttachmentWish { network, names: vec![name], ..AttachmentWish::default() }))
         };
         let wishes = (0..count).filter_map(&mut wish).collect();
-        let writes = edit::attach_containers(&store, &node.id, &wishes).map(|(_, writes)| writes);
+        let writes = edit::set_attachments(&store, &node.id, &wishes).map(|(_, writes)| writes);
         self.submit(world, leader, &format!("wants {count} containers attached on {}", node.id), writes);
     }
 

@@ -3,8 +3,8 @@
 
 use serde::{Deserialize, Serialize};
 use skep_model::{Error, Result};
-use std::fs::{self, File};
-use std::io::Write;
+use skep_os::AtomicFile;
+use std::fs;
 use std::net::SocketAddr;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
@@ -15,7 +15,7 @@ pub(crate) const CERTIFICATES: &str = "certificates";
 
 /// How this node takes part.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Membership {
+pub(crate) struct SwarmSettings {
     /// Where a manager here listens.
     pub(crate) listen_addr: SocketAddr,
     /// `host:port` told to others; empty on a worker that was not told one.
@@ -39,7 +39,7 @@ pub(crate) struct Membership {
     pub(crate) leaving: bool,
 }
 
-impl Membership {
+impl SwarmSettings {
     /// Sets the advertised address, and remembers the one before.
     pub(crate) fn advertise(&mut self, address: String) {
         if address != self.advertise_addr {
@@ -59,11 +59,11 @@ pub(crate) struct Named {
 
 /// The swarm directory of a node.
 #[derive(Debug, Clone)]
-pub(crate) struct MembershipStore {
+pub(crate) struct SwarmDirectory {
     directory: PathBuf,
 }
 
-impl MembershipStore {
+impl SwarmDirectory {
     pub(crate) fn new(directory: PathBuf) -> Self {
         // What a crash left of one that was cleared. The next clearing tries again.
         let _ = fs::remove_dir_all(dying(&directory));
@@ -75,7 +75,7 @@ impl MembershipStore {
     }
 
     /// `None`: this node never was in a swarm.
-    pub(crate) fn load(&self) -> Result<Option<Membership>> {
+    pub(crate) fn load(&self) -> Result<Option<SwarmSettings>> {
         let path = self.directory.join(FILE);
         match fs::read(&path) {
             Ok(bytes) => {
@@ -90,16 +90,10 @@ impl MembershipStore {
     }
 
     /// Durable when it returns.
-    pub(crate) fn save(&self, membership: &Membership) -> Result<()> {
+    pub(crate) fn save(&self, settings: &SwarmSettings) -> Result<()> {
         fs::DirBuilder::new().recursive(true).mode(0o700).create(&self.directory)?;
-        let temporary = self.directory.join("node.json.new");
-        let text = serde_json::to_vec_pretty(membership).map_err(|e| Error::internal(e.to_string()))?;
-        let mut file = File::create(&temporary)?;
-        file.write_all(&text)?;
-        file.sync_all()?;
-        fs::rename(&temporary, self.directory.join(FILE))?;
-        File::open(&self.directory)?.sync_all()?;
-        Ok(())
+        let text = serde_json::to_vec_pretty(settings).map_err(|e| Error::internal(e.to_string()))?;
+        Ok(AtomicFile::new(&self.directory.join(FILE)).mode(0o666).write(&text)?)
     }
 
     /// Forgets the swarm with everything that belongs to it.
@@ -139,9 +133,9 @@ mod tests {
     #[test]
     fn a_membership_is_remembered_until_cleared() {
         let directory = std::env::temp_dir().join(format!("skep-membership-{}", std::process::id()));
-        let store = MembershipStore::new(directory.join("swarm"));
+        let store = SwarmDirectory::new(directory.join("swarm"));
         assert_eq!(store.load().unwrap(), None);
-        let membership = Membership {
+        let settings = SwarmSettings {
             listen_addr: "0.0.0.0:2377".parse().unwrap(),
             advertise_addr: "10.0.0.1:2377".into(),
             data_path_addr: String::new(),
@@ -150,8 +144,8 @@ mod tests {
             moved_from: None,
             leaving: false,
         };
-        store.save(&membership).unwrap();
-        assert_eq!(store.load().unwrap(), Some(membership));
+        store.save(&settings).unwrap();
+        assert_eq!(store.load().unwrap(), Some(settings));
         store.clear().unwrap();
         store.clear().unwrap();
         assert_eq!(store.load().unwrap(), None);

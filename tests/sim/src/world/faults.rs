@@ -2,8 +2,8 @@
 //! hidden behind common ones.
 
 use crate::dice::Dice;
-use crate::manager::Manager;
-use crate::net::{Net, Place};
+use crate::net::{Host, Net};
+use crate::world::sim_manager::SimManager;
 use crate::world::{SimNode, World};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -59,7 +59,7 @@ const FAULT_PER_MILLE: u32 = 12;
 enum Cure {
     StartManager(usize),
     StartNode(usize),
-    Unblock(Place),
+    Unblock(Host),
     FreeDisk(usize),
 }
 
@@ -70,7 +70,7 @@ pub struct Faults {
 }
 
 impl Faults {
-    pub fn new(seed: u64, net: &mut Net, managers: &mut [Manager], nodes: &mut [SimNode]) -> Self {
+    pub fn new(seed: u64, net: &mut Net, managers: &mut [SimManager], nodes: &mut [SimNode]) -> Self {
         let mut dice = Dice::new(seed, "faults");
         let share = [0, 150, 300, 500][dice.below(4)];
         let active: Vec<Kind> = ALL.into_iter().filter(|_| dice.chance(share)).collect();
@@ -119,8 +119,8 @@ impl Faults {
             }
             Kind::ManagerCut => {
                 world.note(format_args!("manager {manager} is cut off"));
-                cut(world, Place::Manager(manager), true, true);
-                self.cures.push((short, Cure::Unblock(Place::Manager(manager))));
+                cut(world, Host::Manager(manager), true, true);
+                self.cures.push((short, Cure::Unblock(Host::Manager(manager))));
             }
             Kind::LeaderShake => {
                 world.note(format_args!("the leader is shaken"));
@@ -137,8 +137,8 @@ impl Faults {
                 if self.dice.chance(500) {
                     self.stop_node(world, node, true, true, until);
                 } else {
-                    cut(world, Place::Node(node), true, true);
-                    self.cures.push((until, Cure::Unblock(Place::Node(node))));
+                    cut(world, Host::Node(node), true, true);
+                    self.cures.push((until, Cure::Unblock(Host::Node(node))));
                 }
             }
             Kind::NodeCut | Kind::NodeCutOneWay => {
@@ -148,8 +148,8 @@ impl Faults {
                     (node.is_multiple_of(2), !node.is_multiple_of(2))
                 };
                 world.note(format_args!("node {node} is cut off: out {out}, in {back}"));
-                cut(world, Place::Node(node), out, back);
-                self.cures.push((short, Cure::Unblock(Place::Node(node))));
+                cut(world, Host::Node(node), out, back);
+                self.cures.push((short, Cure::Unblock(Host::Node(node))));
             }
             Kind::DiskFull => {
                 world.note(format_args!("node {node} has a full disk"));
@@ -193,15 +193,15 @@ impl Faults {
 }
 
 /// Between managers and nodes, and among managers.
-fn cut(world: &mut World, place: Place, out: bool, back: bool) {
-    let managers = (0..world.managers.len()).map(Place::Manager);
-    let nodes = (0..world.nodes.len()).map(Place::Node);
-    for other in managers.chain(nodes).filter(|other| *other != place) {
+fn cut(world: &mut World, host: Host, out: bool, back: bool) {
+    let managers = (0..world.managers.len()).map(Host::Manager);
+    let nodes = (0..world.nodes.len()).map(Host::Node);
+    for other in managers.chain(nodes).filter(|other| *other != host) {
         if out {
-            world.net.block(place, other);
+            world.net.block(host, other);
         }
         if back {
-            world.net.block(other, place);
+            world.net.block(other, host);
         }
     }
 }
@@ -211,7 +211,7 @@ fn apply(world: &mut World, cure: Cure) {
         Cure::StartManager(manager) if !world.managers[manager].up => world.managers[manager].start(),
         Cure::StartManager(_) => {}
         Cure::StartNode(node) => world.nodes[node].up = true,
-        Cure::Unblock(place) => world.net.unblock(place),
+        Cure::Unblock(host) => world.net.unblock(host),
         Cure::FreeDisk(node) => world.nodes[node].conditions.disk_full = false,
     }
 }

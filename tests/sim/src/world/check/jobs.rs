@@ -13,11 +13,11 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// Service, iteration, slot or node.
-type Place = (String, u64, String);
+type JobSlot = (String, u64, String);
 
 #[derive(Default)]
 pub(super) struct Jobs {
-    done: BTreeSet<Place>,
+    done: BTreeSet<JobSlot>,
     seen: u64,
 }
 
@@ -39,13 +39,13 @@ impl Check for Jobs {
     fn planned(&mut self, snapshot: &Store, writes: &[Write], _now: Timestamp) -> Verdict {
         for write in writes {
             let Write::Put { object: Object::Task(task), expected: 0 } = write else { continue };
-            let Some(place) = place(task) else { continue };
+            let Some(job_slot) = job_slot(task) else { continue };
             let results = snapshot.tasks_of_service(task.service_id.as_str());
             let done = results
                 .filter(|other| other.status.state == TaskState::Complete)
-                .any(|o| self::place(o).as_ref() == Some(&place));
+                .any(|o| self::job_slot(o).as_ref() == Some(&job_slot));
             if done {
-                return Err(format!("{place:?} is done and gets another task"));
+                return Err(format!("{job_slot:?} is done and gets another task"));
             }
         }
         Ok(())
@@ -57,10 +57,10 @@ impl Jobs {
         let iteration = service.job_status.map(|status| status.iteration);
         let present = |task: &&Arc<Task>| task.job_iteration == iteration;
         let tasks: Vec<&Arc<Task>> = store.tasks_of_service(service.id.as_str()).filter(present).collect();
-        let results: BTreeSet<Place> = tasks
+        let results: BTreeSet<JobSlot> = tasks
             .iter()
             .filter(|task| task.status.state == TaskState::Complete)
-            .filter_map(|task| place(task))
+            .filter_map(|task| job_slot(task))
             .collect();
         if let ServiceMode::ReplicatedJob { max_concurrent, total_completions } = service.spec.mode {
             // What is still held does not run yet.
@@ -74,8 +74,8 @@ impl Jobs {
                     results.len()
                 ));
             }
-            let mine = |place: &&Place| place.0 == service.id.as_str() && Some(place.1) == iteration;
-            if let Some(lost) = self.done.iter().filter(mine).find(|place| !results.contains(*place)) {
+            let mine = |job_slot: &&JobSlot| job_slot.0 == service.id.as_str() && Some(job_slot.1) == iteration;
+            if let Some(lost) = self.done.iter().filter(mine).find(|job_slot| !results.contains(*job_slot)) {
                 return Err(format!("the result of {lost:?} is forgotten"));
             }
         }
@@ -84,7 +84,7 @@ impl Jobs {
     }
 }
 
-fn place(task: &Task) -> Option<Place> {
+fn job_slot(task: &Task) -> Option<JobSlot> {
     let slot = if task.slot == 0 { task.node_id.0.clone() } else { task.slot.to_string() };
     Some((task.service_id.0.clone(), task.job_iteration?, slot))
 }

@@ -1,0 +1,41 @@
+//! Connections to managers, for sessions and tunnels.
+
+use async_trait::async_trait;
+use skep_identity::Identity;
+use skep_model::Error;
+use skep_model::node::NodeDescription;
+use tokio::sync::watch;
+use tonic::transport::Channel;
+
+/// Opens a channel to a manager.
+#[async_trait]
+pub(crate) trait Dial: Send + Sync + 'static {
+    async fn dial(&self, address: &str) -> Result<Channel, Error>;
+
+    /// Adds to what the node tells of itself whom it trusts and who certified it.
+    fn describe(&self, _description: &mut NodeDescription) {}
+
+    /// Changes when `describe` would say something else.
+    fn changed(&self) -> Option<watch::Receiver<u64>> {
+        None
+    }
+}
+
+#[async_trait]
+impl Dial for Identity {
+    async fn dial(&self, address: &str) -> Result<Channel, Error> {
+        self.connect(address).await.map_err(Error::from)
+    }
+
+    fn describe(&self, description: &mut NodeDescription) {
+        description.trust_root_pem = self.root_pem().to_string();
+        if let Some(issuer) = self.issuer() {
+            description.cert_issuer_subject_der = issuer.subject_der;
+            description.cert_issuer_public_key_der = issuer.public_key_der;
+        }
+    }
+
+    fn changed(&self) -> Option<watch::Receiver<u64>> {
+        Some(Identity::changed(self))
+    }
+}

@@ -1,0 +1,27 @@
+//! Properties of overlay networks that edits, plans and assignments all go by.
+
+use skep_model::service::ClusterNetwork;
+use std::net::IpAddr;
+
+/// Internet protocol version of an address.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Family {
+    V4,
+    V6,
+}
+
+impl Family {
+    pub(crate) fn of(address: IpAddr) -> Self {
+        if address.is_ipv4() { Self::V4 } else { Self::V6 }
+    }
+}
+
+/// The families that everybody on a network has an address of.
+pub(crate) fn families(network: &ClusterNetwork) -> &'static [Family] {
+    if network.spec.enable_ipv6 { &[Family::V4, Family::V6] } else { &[Family::V4] }
+}
+
+/// Carried between nodes, so its addresses are ours to give.
+pub(crate) fn is_overlay(network: &ClusterNetwork) -> bool {
+    !network.node_local && network.spec.driver == "overlay"
+}

@@ -1,0 +1,57 @@
+//! Finds the signer of a certificate.
+
+use crate::error::{IdentityError, Result};
+use crate::peer::parse;
+
+/// The signer of the swarm's certificates, as nodes report it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Issuer {
+    /// The distinguished name in DER.
+    pub subject_der: Vec<u8>,
+    /// The SubjectPublicKeyInfo in DER.
+    pub public_key_der: Vec<u8>,
+}
+
+impl Issuer {
+    /// Finds the issuer of the first certificate of a chain: the next one, or one of the roots.
+    ///
+    /// # Errors
+    /// When a part is malformed or the signer is not among them.
+    pub fn of_chain(chain_pem: &str, root_pem: &str) -> Result<Self> {
+        let chain = crate::pem::certificates(chain_pem)?;
+        let Some((leaf, rest)) = chain.split_first() else { return Err(IdentityError::Key) };
+        let candidates = [rest, &crate::pem::certificates(root_pem)?].concat();
+        let signer = crate::tls::signer_of(leaf, &candidates)
+            .ok_or_else(|| IdentityError::Certificate("nothing here signed it".into()))?;
+        Self::of_der(signer)
+    }
+
+    /// Reads the first certificate of a root bundle.
+    ///
+    /// # Errors
+    /// When there is none or it is malformed.
+    pub fn of_root(root_pem: &str) -> Result<Self> {
+        Self::of_der(&crate::pem::first_certificate(root_pem)?)
+    }
+
+    fn of_der(der: &[u8]) -> Result<Self> {
+        let cert = parse(der)?;
+        Ok(Self { subject_der: cert.subject().as_raw().to_vec(), public_key_der: cert.public_key().raw.to_vec() })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::CertificateAuthority;
+    use skep_model::Timestamp;
+
+    #[test]
+    fn the_issuer_is_the_roots_name_and_key() {
+        let authority = CertificateAuthority::create(Timestamp(1_800_000_000_000_000_000)).unwrap();
+        let issuer = Issuer::of_root(authority.cert_pem()).unwrap();
+        let has_name = issuer.subject_der.windows(8).any(|part| part == b"swarm-ca");
+        assert!(has_name && !issuer.public_key_der.is_empty());
+        assert!(Issuer::of_root("no certificate").is_err());
+    }
+}

@@ -1,0 +1,14 @@
+//! Names of nodes in logs and error messages.
+
+use skep_cluster::Store;
+use skep_model::id::NodeId;
+use skep_model::node::Node;
+
+/// Returns a node's host name, or its id before it has told one.
+pub(crate) fn name_of(store: &Store, id: &NodeId) -> String {
+    store.node(id.as_str()).map_or_else(|| id.0.clone(), |node| named(node))
+}
+
+pub(crate) fn named(node: &Node) -> String {
+    if node.description.hostname.is_empty() { node.id.0.clone() } else { node.description.hostname.clone() }
+}

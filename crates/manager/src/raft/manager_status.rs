@@ -1,0 +1,108 @@
+//! Copies Raft's view of its members into the `ManagerStatus` of their nodes in the store.
+
+use super::{Member, Members, Replicator, edit};
+use skep_cluster::Store;
+use skep_cluster::command::{Object, Write};
+use skep_model::node::{ManagerStatus, Node, Role};
+use skep_recurring::Recurring;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// How long a manager waits for what the leader records of the members at once.
+const RECORD_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Brings the managers' status up to date before a decision that depends on it: the leader records it, another
+/// manager waits until the leader has recorded who votes, which follows a change of the members.
+pub(crate) async fn refresh(replicator: &Replicator) {
+    if replicator.is_leader() {
+        return record(replicator, &replicator.members(), &Recurring::default()).await;
+    }
+    let mut version = replicator.store().version();
+    let recorded = async {
+        loop {
+            version.borrow_and_update();
+            if votes_are_recorded(&replicator.store().snapshot(), &replicator.members()) {
+                return;
+            }
+            if version.changed().await.is_err() {
+                return;
+            }
+        }
+    };
+    // Without a leader nobody records them, and the decision cannot be committed either.
+    let _ = tokio::time::timeout(RECORD_TIMEOUT, recorded).await;
+}
+
+fn votes_are_recorded(store: &Store, members: &Members) -> bool {
+    let votes = |member: &Member| {
+        let node = store.node(member.node_id.as_str());
+        node.is_none_or(|node| node.manager_status.as_ref().is_some_and(|status| !status.learner))
+    };
+    members.voters.values().all(votes)
+}
+
+/// On the leader: writes the members' status to their nodes.
+pub(crate) async fn record(replicator: &Replicator, members: &Members, troubles: &Recurring) {
+    let reachable = replicator.reachable();
+    let recorded = edit(replicator, |store, _, _| Ok(((), outdated(store, members, &reachable))));
+    if let Err(error) = recorded.await
+        && troubles.failed(&error, std::time::Instant::now()).is_some()
+    {
+        tracing::warn!(%error, "cannot record the managers' states");
+    }
+}
+
+/// The nodes whose manager status is not what it should be, corrected.
+fn outdated(store: &Store, members: &Members, reachable: &BTreeSet<u64>) -> Vec<Write> {
+    let status_of = |node: &Node| {
+        let (id, member) = members.all().find(|(_, member)| member.node_id == node.id)?;
+        Some(ManagerStatus {
+            raft_id: *id,
+            address: member.address.clone(),
+            leader: members.leader == Some(*id),
+            reachable: reachable.contains(id),
+            learner: members.learners.contains_key(id),
+        })
+    };
+    let mut writes = Vec::new();
+    for node in store.nodes() {
+        // One that was let in but is no member yet keeps its place; it cannot answer.
+        let comes =
+            |known: &ManagerStatus| ManagerStatus { leader: false, reachable: false, learner: true, ..known.clone() };
+        let waits = node.manager_status.as_ref().filter(|_| node.spec.role == Role::Manager).map(comes);
+        let manager_status = status_of(node).or(waits);
+        if node.manager_status != manager_status {
+            writes.push(Write::put(Object::Node(Arc::new(Node { manager_status, ..Node::clone(node) }))));
+        }
+    }
+    writes
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use skep_cluster::Command;
+
+    #[test]
+    fn a_new_voter_is_waited_for_until_the_leader_has_recorded_it() {
+        let member = |id: u64| (id, Member { node_id: format!("n{id}").as_str().into(), ..Member::default() });
+        let members = Members { voters: [member(1), member(2)].into(), ..Members::default() };
+        let recorded = |learner: &[bool]| {
+            let mut store = Store::default();
+            let writes = (1..=2_usize).map(|number| {
+                let id = format!("n{number}");
+                let manager_status =
+                    learner.get(number - 1).map(|&learner| ManagerStatus { learner, ..ManagerStatus::default() });
+                let node = Node { id: id.as_str().into(), manager_status, ..Node::default() };
+                Write::put(Object::Node(Arc::new(node)))
+            });
+            let writes = writes.collect();
+            store.apply(1, &Command { id: "1".into(), writes, ..Command::default() }).unwrap();
+            votes_are_recorded(&store, &members)
+        };
+        assert!(!recorded(&[false]), "n2 has no status yet");
+        assert!(!recorded(&[false, true]), "n2 was let in and did not vote yet");
+        assert!(recorded(&[false, false]));
+    }
+}
