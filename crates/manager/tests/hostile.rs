@@ -42,7 +42,7 @@ impl Target {
         let used_csr = CertificateRequest::create().unwrap().pem().to_owned();
         let channel = nobody(&address, &worker_token).await;
         ask(channel, &used_csr, &worker_token).await.unwrap();
-        let now = Timestamp::from_chrono(chrono::Utc::now());
+        let now = skep_os::now();
         let long_ago = Timestamp(now.0 - 7_200_000_000_000);
         let foreign = CertificateAuthority::create(now).unwrap();
         let cluster = manager.identity().cluster_id();

@@ -4,7 +4,6 @@
 
 use skep_identity::{CertStore, CertificateRequest, Identity, JoinToken, StoredIdentity};
 use skep_manager::{Control, Manager, ManagerConfig, SwarmInit};
-use skep_model::Timestamp;
 use skep_model::node::{NodeDescription, Platform};
 use skep_model::service::{ServiceMode, ServiceSpec};
 use skep_model::task::{Task, TaskContainerStatus, TaskState, TaskStatus};
@@ -212,7 +211,7 @@ impl Agent {
 
     pub async fn report(&mut self, reports: &[(&str, TaskState)]) -> Result<(), Status> {
         let update = |(id, state): &(&str, TaskState)| {
-            let timestamp = Timestamp::from_chrono(chrono::Utc::now());
+            let timestamp = skep_os::now();
             let container = Some(TaskContainerStatus { container_id: (*id).into(), ..Default::default() });
             let status = TaskStatus { state: *state, timestamp, container, ..TaskStatus::default() };
             TaskStatusUpdate { task_id: (*id).to_owned(), status: encode(&status) }

@@ -1,11 +1,7 @@
 //! Three managers as processes; whoever leads is killed again and again while clients write
 //! through all of them: what was acknowledged is there once, and a new leader is there soon.
 
-#![allow(clippy::unwrap_used, clippy::print_stdout, clippy::print_stderr)]
-
-mod common;
-
-use common::*;
+use crate::common::*;
 use skep_identity::{CertStore, Identity};
 use skep_manager::{Manager, ManagerConfig};
 use skep_model::secret::ConfigSpec;
@@ -67,7 +63,7 @@ struct Process {
 impl Process {
     fn start(number: usize, dir: &Path, listen: SocketAddr, said: Sender<Said>) -> Self {
         let mut child = Command::new(std::env::current_exe().unwrap())
-            .args(["--exact", "victim", "--ignored", "--nocapture", "--test-threads=1"])
+            .args(["--exact", "failover::victim", "--ignored", "--nocapture", "--test-threads=1"])
             .env(DIR_VARIABLE, dir)
             .env(LISTEN_VARIABLE, listen.to_string())
             .stdout(Stdio::piped())

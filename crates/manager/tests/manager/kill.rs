@@ -1,10 +1,6 @@
 //! Killed without warning again and again, a manager keeps all that it acknowledged.
 
-#![allow(clippy::unwrap_used, clippy::print_stdout)]
-
-mod common;
-
-use common::*;
+use crate::common::*;
 use skep_model::secret::ConfigSpec;
 use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader};
@@ -36,7 +32,7 @@ async fn what_was_acknowledged_survives_kill_9() {
     let mut acknowledged = BTreeSet::new();
     for round in 0..ROUNDS {
         let mut child = Command::new(std::env::current_exe().unwrap())
-            .args(["--exact", "victim", "--ignored", "--nocapture", "--test-threads=1"])
+            .args(["--exact", "kill::victim", "--ignored", "--nocapture", "--test-threads=1"])
             .env(DIR_VARIABLE, dir.path())
             .stdout(Stdio::piped())
             .stderr(Stdio::null())

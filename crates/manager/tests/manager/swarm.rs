@@ -1,10 +1,6 @@
 //! A whole swarm of one: services come, change, fail and go, and survive a restart.
 
-#![allow(clippy::unwrap_used, clippy::print_stderr)]
-
-mod common;
-
-use common::*;
+use crate::common::*;
 use skep_model::node::{NodeState, Role};
 use skep_model::secret::SecretSpec;
 use skep_model::service::ServiceMode;

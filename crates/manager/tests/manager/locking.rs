@@ -1,10 +1,6 @@
 //! Autolock, backups and dumps: what lies on a manager's disk, and who can read it.
 
-#![allow(clippy::unwrap_used)]
-
-mod common;
-
-use common::*;
+use crate::common::*;
 use skep_identity::{CertificateRequest, Identity, JoinToken, StoredIdentity, UnlockKey};
 use skep_manager::{Manager, ManagerConfig, RotateFlags, SwarmInit};
 use skep_model::ErrorKind;

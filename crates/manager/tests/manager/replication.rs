@@ -1,10 +1,6 @@
 //! Three managers: they agree, come and go, and go on when one is gone.
 
-#![allow(clippy::unwrap_used, clippy::print_stderr)]
-
-mod common;
-
-use common::*;
+use crate::common::*;
 use skep_identity::Identity;
 use skep_manager::{Control, Manager, ManagerConfig, SwarmInit};
 use skep_model::ErrorKind;

@@ -1,20 +1,16 @@
 //! Swarms whose certificates are signed outside: by a small server that speaks CFSSL's `sign`
 //! call over real TLS.
 
-#![allow(clippy::unwrap_used)]
-
-mod common;
-
-use common::*;
+use crate::common::*;
 use rustls::ServerConfig;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use serde_json::{Value, json};
 use skep_identity::{CertificateAuthority, CertificateRequest, Issuer, NodeSubject};
 use skep_manager::{Manager, RotateFlags, SwarmInit};
-use skep_model::Timestamp;
 use skep_model::cluster::{ClusterSpec, ExternalCa, SecretBytes};
 use skep_model::node::Role;
+use skep_os::now;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
@@ -51,10 +47,6 @@ impl Cfssl {
     fn as_external(&self) -> ExternalCa {
         ExternalCa { url: self.url.clone(), ca_cert: self.root_pem.clone(), ..ExternalCa::default() }
     }
-}
-
-fn now() -> Timestamp {
-    Timestamp::from_chrono(chrono::Utc::now())
 }
 
 fn acceptor(authority: &CertificateAuthority) -> TlsAcceptor {
