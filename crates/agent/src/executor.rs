@@ -34,14 +34,14 @@ const REGISTRY_ANSWER_MAX: Duration = Duration::from_secs(3);
 const PULL_PROGRESS_QUEUE: usize = 64;
 const VXLAN_OPTION: &str = "com.docker.network.driver.overlay.vxlanid_list";
 
-/// What `watch` waits for.
+/// The condition that `watch` waits for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Until {
     Healthy,
     Exit,
 }
 
-/// What `watch` saw.
+/// The event that ended a `watch`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Seen {
     Healthy,
@@ -87,12 +87,12 @@ pub trait Executor: Send + Sync + 'static {
         BTreeMap::new()
     }
 
-    /// What happens to containers from now on; `None` if that cannot be told.
+    /// Subscribes to container events; `None` if the executor has none.
     fn container_events(&self) -> Option<broadcast::Receiver<Event>> {
         None
     }
 
-    /// What templates may say of this node.
+    /// Returns the facts about this node that templates can use.
     fn node(&self) -> NodeFacts {
         NodeFacts::default()
     }
@@ -201,7 +201,7 @@ impl EngineExecutor {
     /// Containers of no task stay when the node leaves its swarm, without the swarm's networks.
     async fn disconnect_containers(&self) {
         for info in self.engine.list() {
-            for leg in attached_legs(&info) {
+            for leg in legs_with_attachment(&info) {
                 let (network, container) = (leg.network_id.as_str(), info.id.as_str());
                 if let Err(error) = self.engine.network_disconnect(network, container, true).await {
                     tracing::warn!(container, network, %error, "cannot take a container off a network of the swarm");
@@ -327,7 +327,7 @@ impl Executor for EngineExecutor {
 
     fn attachments(&self) -> BTreeMap<AttachmentId, AttachmentWish> {
         let containers = self.engine.list();
-        let legs = containers.iter().flat_map(|info| attached_legs(info).map(move |leg| (info, leg)));
+        let legs = containers.iter().flat_map(|info| legs_with_attachment(info).map(move |leg| (info, leg)));
         legs.map(|(info, leg)| (leg.config.attachment.clone(), wish(info, leg))).collect()
     }
 
@@ -351,7 +351,7 @@ fn with_reason(error: Error, not_pulled: Option<Error>) -> Error {
 }
 
 /// Legs of a container of no task on the swarm's networks.
-fn attached_legs(info: &ContainerInfo) -> impl Iterator<Item = &EndpointInfo> {
+fn legs_with_attachment(info: &ContainerInfo) -> impl Iterator<Item = &EndpointInfo> {
     info.endpoints.values().filter(|leg| !leg.config.attachment.is_empty())
 }
 

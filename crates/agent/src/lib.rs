@@ -7,14 +7,15 @@
 //! with them. Never decides what should run; never reads the replicated store.
 
 mod assigned;
-mod attach;
+mod attachments;
 mod backoff;
 mod contents;
+mod dial;
 mod executor;
 mod files;
 mod join;
 mod local_db;
-mod managers;
+mod manager_addresses;
 mod network;
 mod notices;
 mod renew;
@@ -23,6 +24,7 @@ mod serving;
 mod session;
 mod spec;
 mod step;
+mod swarm_view;
 mod task_loop;
 mod template;
 #[cfg(test)]
@@ -30,22 +32,23 @@ mod testing;
 mod tunnel;
 mod worker;
 
-pub use attach::{Attachment, Attachments};
+pub use attachments::{Attachment, Attachments};
 pub use executor::{EngineExecutor, Executor, Seen, Until};
 pub use join::join;
-pub use session::SwarmView;
 pub use spec::{TASK_ID_LABEL, TASK_LABEL};
 pub use step::Started;
+pub use swarm_view::SwarmView;
 pub use template::NodeFacts;
 pub use tunnel::TaskApi;
 
 use contents::Contents;
+use dial::Dial;
 use futures_util::future::BoxFuture;
 use local_db::LocalDb;
-use managers::Managers;
+use manager_addresses::ManagerAddresses;
 use network::{NetworkKeeper, SILENCE_MAX};
 use report::Reporter;
-use session::{Apply, Dial, Sessions};
+use session::{Apply, Sessions};
 use skep_identity::{CertStore, Identity};
 use skep_model::node::NodeDescription;
 use skep_model::{Error, Result};
@@ -66,7 +69,7 @@ const WORKER_QUEUE: usize = 1;
 /// How long the last reports may take when the agent stops.
 const LAST_REPORTS_MAX: Duration = Duration::from_secs(1);
 
-/// What an agent needs.
+/// Settings and handles that an agent starts with.
 pub struct AgentConfig {
     /// Its own directory, for the task database.
     pub state_dir: PathBuf,
@@ -78,7 +81,7 @@ pub struct AgentConfig {
     pub managers: Vec<String>,
     /// Address at which a worker without a session listens for a manager that has moved.
     pub listen_addr: Option<SocketAddr>,
-    /// What the node tells of itself, whenever it changes.
+    /// The node's description, sent to the managers whenever it changes.
     pub description: watch::Receiver<NodeDescription>,
     /// `host` peers reach this node's data path at.
     pub data_path_address: String,
@@ -148,7 +151,7 @@ impl Agent {
             notices,
             dial,
             first: config.managers.first().cloned(),
-            managers: Managers::new(config.managers.iter().cloned().chain(db.managers()?)),
+            managers: ManagerAddresses::new(config.managers.iter().cloned().chain(db.managers()?)),
             description: config.description.clone(),
             data_path_address: config.data_path_address.clone(),
             worker: sender,
@@ -173,7 +176,7 @@ impl Agent {
         Ok(Self { stop, loops, worker, reporter, network, executor, db, view, attachments })
     }
 
-    /// What is known of the swarm.
+    /// Returns the agent's current view of the swarm.
     pub fn view(&self) -> SwarmView {
         self.view.borrow().clone()
     }

@@ -1,7 +1,7 @@
 //! Tunnels that managers ask for: each is one outgoing connection of ours, inside which
 //! the manager speaks HTTP to this node about the containers of its tasks.
 
-use crate::session::Dial;
+use crate::dial::Dial;
 use async_trait::async_trait;
 use skep_model::Error;
 use skep_proto::dispatcher::dispatcher_client::DispatcherClient;
@@ -20,7 +20,7 @@ const TUNNELS_MAX: usize = 256;
 /// How long connecting and opening may take; the manager has given up by then.
 const OPEN_MAX: Duration = Duration::from_secs(5);
 
-/// What this node answers to managers inside a tunnel.
+/// The API that this node serves to managers inside a tunnel.
 #[async_trait]
 pub trait TaskApi: Send + Sync + 'static {
     /// Serves one connection about the containers of tasks, and about nothing else, until

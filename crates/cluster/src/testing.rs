@@ -111,13 +111,13 @@ impl World {
 
     /// Plans once and applies it; every write must be accepted.
     /// Lets a node have so many containers of no task on a network.
-    pub(crate) fn attach(&mut self, node: &str, network: &str, count: usize) {
+    pub(crate) fn request_attachments(&mut self, node: &str, network: &str, count: usize) {
         let wish = |number| {
             let name = format!("{node}-{number}");
             (name.as_str().into(), AttachmentWish { network: network.into(), names: vec![name], ..Default::default() })
         };
         let wishes = (0..count).map(wish).collect();
-        let (attached, writes) = crate::edit::attach_containers(&self.store, &node.into(), &wishes).unwrap();
+        let (attached, writes) = crate::edit::set_attachments(&self.store, &node.into(), &wishes).unwrap();
         assert!(attached.refused.is_empty(), "{attached:?}");
         self.apply(writes).unwrap();
     }
@@ -177,7 +177,7 @@ impl World {
         panic!("nodes and leader never rest");
     }
 
-    /// What ready nodes' healthy tasks do next.
+    /// Lists the next state of each task on a ready node, if nothing fails.
     pub(crate) fn steps(&self) -> Vec<(Arc<Task>, TaskState)> {
         let ready = self.store.nodes().filter(|node| node.status.state == NodeState::Ready);
         let assigned = ready.flat_map(|node| assign::assignments(&self.store, &node.id).tasks.into_values());

@@ -1,4 +1,4 @@
-//! What this machine and this engine are.
+//! Facts about this machine and this engine.
 
 use crate::config::Config;
 use anyhow::{Context, Result};
@@ -6,7 +6,7 @@ use skep_api::backend::SystemInfo;
 use skep_engine::Engine;
 use skep_engine::container::LOG_DRIVERS;
 use skep_model::node::{ENCRYPTION_PLUGIN, NodeDescription, Platform};
-use std::io::Write;
+use skep_os::{AtomicFile, Durability};
 use std::path::Path;
 use std::time::Duration;
 use tokio::sync::{OnceCell, watch};
@@ -28,7 +28,7 @@ const PLUGINS: [(&str, &str); 10] = [
     ("Volume", "vieux/sshfs:latest"),
 ];
 
-/// What `info` says of this daemon.
+/// Collects this daemon's part of `info`.
 ///
 /// # Errors
 /// When the engine's id can be neither read nor made.
@@ -55,7 +55,7 @@ pub(crate) fn reload(system: &mut SystemInfo, config: &Config) {
     system.debug = config.debug;
 }
 
-/// What the swarm is told of this node, kept true for as long as somebody listens.
+/// Returns this node's description, kept up to date while it has a receiver.
 pub(crate) async fn described(
     mut system: watch::Receiver<SystemInfo>,
     engine: Engine,
@@ -78,7 +78,7 @@ pub(crate) async fn described(
     receiver
 }
 
-/// What the swarm is told of a node with these plugins for volumes.
+/// Describes a node with these volume plugins.
 pub(crate) async fn node_description(system: SystemInfo, volume_plugins: &[String]) -> NodeDescription {
     // To ask loads modules, which may take a while. Without an answer nothing is sent here that is
     // to be encrypted.
@@ -131,11 +131,8 @@ fn engine_id(data_root: &Path) -> Result<String> {
         return Ok(id.trim().to_owned());
     }
     let id = std::fs::read_to_string("/proc/sys/kernel/random/uuid").context("cannot make an engine id")?;
-    let temporary = path.with_extension("new");
-    let mut file = std::fs::File::create(&temporary).with_context(|| temporary.display().to_string())?;
-    file.write_all(id.as_bytes())?;
-    file.sync_all()?;
-    std::fs::rename(&temporary, &path).with_context(|| path.display().to_string())?;
+    let file = AtomicFile::new(&path).mode(0o666).durability(Durability::Whole);
+    file.write(id.as_bytes()).with_context(|| path.display().to_string())?;
     Ok(id.trim().to_owned())
 }
 

@@ -1,5 +1,5 @@
-//! Who am I, whom do I trust: the swarm's certificate authority, node certificates and
-//! their renewal, join tokens, the files that hold them, and the TLS both sides speak.
+//! Identity and trust: the swarm's certificate authority, node certificates and their renewal, join tokens, the files
+//! that hold them, and the TLS both sides speak.
 //!
 //! Owns no task and no channel but the change signal of [`Identity`]. Knows nothing of
 //! Raft, gRPC services or the store. Never logs a key or a token.
@@ -9,11 +9,13 @@ mod csr;
 mod error;
 mod external;
 mod identity;
+mod issuer;
 mod key;
 pub mod net;
 pub mod notice;
 mod passphrase;
 mod peer;
+mod pem;
 mod renew;
 mod store;
 mod tls;
@@ -28,8 +30,9 @@ pub use csr::CertificateRequest;
 pub use error::IdentityError;
 pub use external::{ANSWER_BYTES_MAX, check_issued, cross_sign_request, read_answer, sign_request};
 pub use identity::Identity;
+pub use issuer::Issuer;
 pub use passphrase::key_of_passphrase;
-pub use peer::{Issuer, Peer, Validity, certificate_validity, chain_validity, public_key_digest};
+pub use peer::{Peer, Validity, certificate_validity, chain_validity, public_key_digest};
 pub use renew::{renew_at, renew_in};
 pub use store::{CertStore, StoredIdentity};
 pub use tls::{SERVER_NAME, connect_for_join, connect_with, https_config, innermost_text};

@@ -6,12 +6,14 @@
 
 use crate::error::{IdentityError, Result};
 use crate::peer::Peer;
-use crate::tls::{certified_key, first_certificate};
+use crate::pem::first_certificate;
+use crate::tls::certified_key;
 use crate::vault::{self, Vault};
 use skep_model::node::Role;
-use std::fs::{self, File, OpenOptions};
-use std::io::{self, Write};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use skep_os::AtomicFile;
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use zeroize::Zeroizing;
 
@@ -23,7 +25,7 @@ const NEW_KEY_FILE: &str = "swarm-node.key.new";
 const CERT_MODE: u32 = 0o644;
 const KEY_MODE: u32 = 0o600;
 
-/// What the files hold.
+/// The contents of the three files.
 #[derive(Clone)]
 pub struct StoredIdentity {
     pub root_pem: String,
@@ -40,18 +42,18 @@ pub struct CertStore {
 }
 
 impl CertStore {
-    /// Of a node whose key is never locked.
+    /// Creates the store of a node whose key is never locked.
     pub fn new(dir: impl Into<PathBuf>) -> Self {
         Self { dir: dir.into(), vault: None }
     }
 
-    /// Of a node that may be a manager: while the vault is locked, a manager's key is written
+    /// Creates the store of a node that may be a manager: while the vault is locked, a manager's key is written
     /// sealed with what the vault keeps.
     pub fn with_vault(dir: impl Into<PathBuf>, vault: Vault) -> Self {
         Self { dir: dir.into(), vault: Some(vault) }
     }
 
-    /// What is stored, after finishing an interrupted `save`. `None`: this node has no identity.
+    /// Reads the identity, after finishing an interrupted `save`. `None`: this node has no identity.
     ///
     /// # Errors
     /// When files cannot be read, or certificate and key do not belong together.
@@ -174,15 +176,9 @@ impl CertStore {
     }
 
     fn write_atomic(&self, name: &str, bytes: &[u8], mode: u32) -> Result<()> {
-        let temp = format!("{name}.tmp");
-        let write = || -> io::Result<()> {
-            let path = self.dir.join(&temp);
-            let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(mode).open(path)?;
-            file.write_all(bytes)?;
-            file.sync_all()
-        };
-        write().map_err(|e| self.error(&temp, e))?;
-        self.rename(&temp, name)
+        // A crash of an older version may have left a plain key under this name, which must not outlive a lock.
+        self.remove(&format!("{name}.tmp"))?;
+        AtomicFile::new(&self.dir.join(name)).mode(mode).write(bytes).map_err(|e| self.error(name, e))
     }
 
     fn rename(&self, from: &str, to: &str) -> Result<()> {

@@ -1,4 +1,4 @@
-//! What a manager is told at start.
+//! A manager's settings.
 
 use ipnet::IpNet;
 use skep_identity::{CertStore, Vault};
@@ -48,7 +48,7 @@ pub(crate) fn raft_dir(state_dir: &Path) -> PathBuf {
     state_dir.join("raft")
 }
 
-/// What a new swarm starts with.
+/// The settings of a new swarm.
 #[derive(Debug, Clone)]
 pub struct SwarmInit {
     pub spec: ClusterSpec,
@@ -61,7 +61,7 @@ pub struct SwarmInit {
     /// `host` part peers reach this node's data path at; empty is that of the advertised address.
     pub data_path_address: String,
     pub availability: Availability,
-    /// What this node tells of itself, as its agent will.
+    /// This node's description, as its agent will report it.
     pub description: NodeDescription,
 }
 
@@ -76,5 +76,21 @@ impl Default for SwarmInit {
             availability: Availability::Active,
             description: NodeDescription::default(),
         }
+    }
+}
+
+/// `host` of `host:port`, without the brackets of an IPv6 address.
+pub(crate) fn host_of(address: &str) -> String {
+    let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
+    host.trim_start_matches('[').trim_end_matches(']').to_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_host_has_neither_port_nor_brackets() {
+        assert_eq!((host_of("[fd00::1]:2377"), host_of("node1:1")), ("fd00::1".into(), "node1".into()));
     }
 }

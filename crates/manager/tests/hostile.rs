@@ -1,5 +1,5 @@
-//! What a hostile network sends to the cluster port leaves nothing behind: no socket, no
-//! task, no node, no memory. A process of its own, for it counts the process's resources.
+//! Hostile traffic to the cluster port leaves nothing behind: no socket, no task, no node, no memory. A process of
+//! its own, for it counts the process's resources.
 
 #![allow(clippy::unwrap_used, clippy::print_stderr)]
 
@@ -42,7 +42,7 @@ impl Target {
         let used_csr = CertificateRequest::create().unwrap().pem().to_owned();
         let channel = nobody(&address, &worker_token).await;
         ask(channel, &used_csr, &worker_token).await.unwrap();
-        let now = Timestamp::from_chrono(chrono::Utc::now());
+        let now = skep_os::now();
         let long_ago = Timestamp(now.0 - 7_200_000_000_000);
         let foreign = CertificateAuthority::create(now).unwrap();
         let cluster = manager.identity().cluster_id();

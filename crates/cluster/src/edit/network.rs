@@ -4,7 +4,8 @@ use super::{not_found, precondition};
 use crate::assign::{ENCRYPTED_OPTION, MTU_OPTION, is_encrypted};
 use crate::command::{Key, Kind, Object, Write};
 use crate::ids::IdSource;
-use crate::plan::{Family, VNI_OPTION, encrypts, free_subnet, free_subnet_ipv6, has_family, overlapping, wanted_vni};
+use crate::overlay::Family;
+use crate::plan::{VNI_OPTION, encrypts, free_subnet, free_subnet_ipv6, has_family, overlapping, wanted_vni};
 use crate::store::Store;
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use skep_model::cluster::Meta;
@@ -26,7 +27,7 @@ const MTU_MIN: u32 = 68;
 const MTU_MIN_IPV6: u32 = 1280;
 /// The largest IP packet without what the tunnel puts around it.
 const MTU_MAX: u32 = 65_535 - 50;
-/// Those of the overlay driver.
+/// Options of the overlay driver.
 const OPTIONS: [&str; 3] = [ENCRYPTED_OPTION, MTU_OPTION, VNI_OPTION];
 /// "This network", the loopback and multicast: no host can have an address there.
 const NOT_FOR_HOSTS: [Ipv4Net; 3] = [

@@ -1,27 +1,25 @@
-//! What the API may ask of a manager. Reads answer from the local store; writes return
-//! after their command is committed and applied.
+//! The manager's handle for the API. Reads answer from the local store; writes return after their command is
+//! committed and applied.
 //!
 //! `name` arguments take a full id, an exact name or a unique id prefix. Errors carry
 //! the reference's texts (`service x not found`, `rpc error: code = ... desc = ...`).
 
 mod changes;
-mod managers;
 mod names;
 mod orchestrate;
+mod raft_view;
 mod reach;
 mod swarm;
 
 use crate::dispatch::Tunnels;
-use crate::edit::edit;
 use crate::external_ca::ExternalSigner;
 use crate::lock::Settled;
-use crate::raft::{Member, Replicator};
+use crate::raft::{Member, Replicator, edit};
 use names::{known, resolve};
-use skep_cluster::Store;
 use skep_cluster::command::Write;
 use skep_cluster::edit as decide;
 use skep_cluster::ids::IdSource;
-use skep_cluster::plan;
+use skep_cluster::{Store, plan};
 use skep_model::id::{ConfigId, NetworkId, NodeId, SecretId, ServiceId};
 use skep_model::network::NetworkSpec;
 use skep_model::node::{Node, NodeSpec, Role};
@@ -34,7 +32,6 @@ use tokio::sync::watch;
 
 pub use changes::{Changed, ObjectChanges, ObjectKind};
 pub use orchestrate::{Move, Moves, TaskReason, Why};
-pub(crate) use swarm::fresh_token;
 pub use swarm::{JoinTokens, RotateFlags};
 
 /// Handle to the manager on this node. Cheap to clone.
@@ -65,7 +62,7 @@ impl Control {
         self.replicator.store().version()
     }
 
-    /// Those that were removed are not shown, though their tasks may take a while to stop.
+    /// Lists services, except removed ones whose tasks are still stopping.
     pub fn services(&self) -> Vec<Arc<Service>> {
         self.store().services().filter(|service| !service.pending_delete).cloned().collect()
     }
@@ -99,7 +96,7 @@ impl Control {
         self.store().tasks().cloned().collect()
     }
 
-    /// Of a slot (`web.1`) the task that runs there, else the newest that is to.
+    /// Finds a task. A slot (`web.1`) means its running task, else the newest that is meant to run.
     pub fn task(&self, name: &str) -> Result<Arc<Task>> {
         reach::find_task(&self.store(), name, reach::now_there).cloned()
     }
@@ -128,7 +125,7 @@ impl Control {
 
     pub async fn update_node(&self, name: &str, version: u64, spec: NodeSpec) -> Result<()> {
         if spec.role == Role::Worker {
-            crate::managers::refresh(&self.replicator).await;
+            crate::raft::manager_status::refresh(&self.replicator).await;
         }
         self.edit(|store, _, _| {
             let id = self.find_node(store, name)?.id.clone();
@@ -138,7 +135,7 @@ impl Control {
     }
 
     pub async fn remove_node(&self, name: &str, force: bool) -> Result<()> {
-        crate::managers::refresh(&self.replicator).await;
+        crate::raft::manager_status::refresh(&self.replicator).await;
         self.edit(|store, now, _| {
             let id = self.find_node(store, name)?.id.clone();
             let mut writes = decide::remove_node(store, &id, force)?;
@@ -148,7 +145,7 @@ impl Control {
         .await
     }
 
-    /// Those that were removed are not shown, though their tasks may take a while to stop.
+    /// Lists networks, except removed ones whose tasks are still stopping.
     pub fn networks(&self) -> Vec<Arc<ClusterNetwork>> {
         present_networks(&self.store()).cloned().collect()
     }

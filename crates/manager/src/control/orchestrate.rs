@@ -1,4 +1,4 @@
-//! What the swarm's users ask of the planners themselves: even things out, explain, renew.
+//! Users' requests to the planners: rebalance, explain, renew.
 
 use super::{Control, find_config, find_secret, find_service, reach};
 use skep_cluster::edit as decide;
@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 pub use skep_cluster::plan::{Move, TaskReason, Why};
 
-/// What evens a service out, and what is left as it is.
+/// The moves of a rebalance, and the reasons for skipping others.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Moves {
     pub moves: Vec<Move>,
@@ -35,7 +35,7 @@ impl Control {
     pub fn why(&self, name: &str) -> Result<Why> {
         let store = self.store();
         let service = find_service(&store, name)?;
-        Ok(plan::why(&store, service, crate::raft::now()))
+        Ok(plan::why(&store, service, skep_os::now()))
     }
 
     /// Why one task is not as it should be: what is waited for in its service, and its own
@@ -47,7 +47,7 @@ impl Control {
         let Some(service) = owner else {
             return Err(Error::not_found(format!("service {} not found", task.service_id)));
         };
-        let mut told = plan::why(&store, service, crate::raft::now());
+        let mut told = plan::why(&store, service, skep_os::now());
         told.tasks.retain(|reason| *reason.task == *task.id.as_str());
         Ok(told)
     }

@@ -2,18 +2,18 @@
 
 use super::addresses::Addresses;
 use super::carry;
-use super::compare::Digests;
 use super::epoch::Epoch;
 use super::links::{self, Lane, Links};
 use super::log::weight_of;
-use super::members::Members;
 use super::pace::Pace;
-use super::types::{Member, Snapshot, SnapshotMeta, TypeConfig, Vote};
+use super::types::{Member, Members, Snapshot, SnapshotMeta, TypeConfig, Vote};
 use crate::blocking::blocking;
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::RPCOption;
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, VoteRequest, VoteResponse};
-use openraft::raft::{TransferLeaderRequest, TransferLeaderResponse};
+use openraft::raft::{
+    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
+    VoteRequest, VoteResponse,
+};
 use openraft::{OptionalSend, RaftNetworkFactory, RaftNetworkV2};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -45,7 +45,7 @@ const ANSWERED_WITHIN: Duration = Duration::from_secs(2);
 /// Target of what any manager may answer, and sender where none is named.
 pub(crate) const ANYBODY: u64 = 0;
 
-/// What the first chunk of a snapshot stream says.
+/// The header in the first chunk of a snapshot stream.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct SnapshotHeader {
     pub(crate) vote: Vote,
@@ -55,6 +55,9 @@ pub(crate) struct SnapshotHeader {
     #[serde(default)]
     pub(crate) target: u64,
 }
+
+/// The store digest that each member reported last.
+pub(super) type Digests = BTreeMap<u64, StoreDigest>;
 
 /// A client and the address it is for.
 type Kept = (String, RaftClient<Channel>);
@@ -70,7 +73,7 @@ pub(crate) struct Network {
     addresses: Arc<Mutex<Addresses>>,
     links: Links,
     pace: Pace,
-    /// What members said last.
+    /// Each member's last answer.
     answers: Arc<Mutex<BTreeMap<u64, Answer>>>,
     /// When a part of something large arrived at a member last.
     moved: Arc<Mutex<BTreeMap<u64, Instant>>>,
@@ -79,7 +82,7 @@ pub(crate) struct Network {
     /// Members that asked for a vote, and when, while this one heard the leader.
     cut_off: Arc<Mutex<BTreeMap<u64, Instant>>>,
     epoch: Epoch,
-    /// What this manager and the others have told of their stores.
+    /// Store digests, this manager's included.
     digests: Arc<Mutex<Digests>>,
     #[cfg(test)]
     cut: Arc<std::sync::atomic::AtomicBool>,
@@ -243,7 +246,7 @@ impl Network {
         answers.iter().filter(|(_, answer)| answer.at.elapsed() < within).map(|(id, _)| *id).collect()
     }
 
-    /// Whom each member hears that does not hear the leader, by its last answer.
+    /// Returns for each member the peers that it hears and that do not hear the leader, by its last answer.
     pub(crate) fn heard_by(&self) -> BTreeMap<u64, Vec<u64>> {
         let answers = self.answers.lock().unwrap_or_else(PoisonError::into_inner);
         answers.iter().map(|(id, answer)| (*id, answer.cut_off.clone())).collect()
@@ -300,8 +303,7 @@ impl Network {
         Ok(client)
     }
 
-    /// What is sent on next goes over a new connection: the old one may be dead without
-    /// anybody having noticed.
+    /// Makes the next forwarded call open a new connection: the old one may be dead without anybody having noticed.
     pub(crate) fn drop_shared_client(&self) {
         *self.to_leader.lock().unwrap_or_else(PoisonError::into_inner) = None;
     }

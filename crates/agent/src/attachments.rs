@@ -22,14 +22,14 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 type Wishes = BTreeMap<AttachmentId, AttachmentWish>;
 
-/// Those of this node's containers; cheap to clone.
+/// The attachments of this node's containers; cheap to clone.
 #[derive(Clone)]
 pub struct Attachments {
     executor: Arc<dyn Executor>,
     network: Arc<NetworkKeeper>,
-    /// Of containers that are being made.
+    /// Wishes for containers that are being created.
     pending: Arc<watch::Sender<Wishes>>,
-    /// What the managers said last.
+    /// The managers' last answer.
     attached: Arc<watch::Sender<Attached>>,
 }
 
@@ -58,7 +58,7 @@ impl Attachments {
     /// # Errors
     /// There is no such network, it is not open to containers, or it has no such address;
     /// `Unavailable` when no manager answers.
-    pub async fn attach(&self, wish: AttachmentWish) -> Result<Attachment> {
+    pub async fn request(&self, wish: AttachmentWish) -> Result<Attachment> {
         let id = AttachmentId(swarm_id(rand::random()));
         let mut attached = self.attached.subscribe();
         self.pending.send_modify(|pending| drop(pending.insert(id.clone(), wish.clone())));

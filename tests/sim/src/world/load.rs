@@ -37,7 +37,7 @@ struct Request {
 
 pub struct Load {
     dice: Dice,
-    /// Of users who run containers of their own on the swarm's networks; in some worlds nobody does.
+    /// Dice for users who run containers of their own on the swarm's networks; in some worlds nobody does.
     containers: Option<Dice>,
     requests: Vec<Request>,
     /// Commands a user was told are done.
@@ -95,7 +95,7 @@ impl Load {
             Some((name.as_str().into(), AttachmentWish { network, names: vec![name], ..AttachmentWish::default() }))
         };
         let wishes = (0..count).filter_map(&mut wish).collect();
-        let writes = edit::attach_containers(&store, &node.id, &wishes).map(|(_, writes)| writes);
+        let writes = edit::set_attachments(&store, &node.id, &wishes).map(|(_, writes)| writes);
         self.submit(world, leader, &format!("wants {count} containers attached on {}", node.id), writes);
     }
 
