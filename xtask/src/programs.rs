@@ -14,7 +14,7 @@ pub(crate) struct Program {
     pub(crate) executable: PathBuf,
     /// Its package's folder, where cargo runs it.
     folder: PathBuf,
-    /// As in `manager/tests/kill.rs`.
+    /// As in `manager/tests/hostile.rs`.
     name: String,
 }
 

@@ -76,8 +76,10 @@ impl AssignedSet {
     }
 
     fn change(&mut self, change: &AssignmentChange) -> Result<(), Refused> {
-        let action = Action::try_from(change.action).map_err(|_| Refused::Malformed("unknown action"))?;
-        let item = change.item.as_ref().ok_or(Refused::Malformed("a change without an item"))?;
+        let (Ok(action), Some(item)) = (Action::try_from(change.action), &change.item) else {
+            tracing::debug!("skipping an assignment that a newer version has added");
+            return Ok(());
+        };
         let update = action == Action::Update;
         match item {
             Item::Task(bytes) => {
@@ -180,6 +182,19 @@ mod tests {
     }
 
     #[test]
+    fn additions_of_a_newer_manager_cost_no_other_task() {
+        let mut bytes = skep_proto::codec::encode(&task("new", 2));
+        let at = bytes.windows(4).position(|window| window == b"\xa3any").unwrap();
+        bytes[at + 1..at + 4].copy_from_slice(b"odd");
+        let newer = [None, Some(Item::Task(bytes))].map(|item| AssignmentChange { action: 0, item });
+        let mut set = AssignedSet::default();
+        set.apply(&message(Kind::Complete, 0, 5, [newer.to_vec(), vec![updated(&task("a", 1))]].concat())).unwrap();
+        let container = |id: &str| crate::spec::container_spec(&set.tasks[id], &Default::default(), None, Vec::new());
+        assert!(container("a").is_ok());
+        assert!(container("new").unwrap_err().message.ends_with("does not know the task's condition: upgrade this node"));
+    }
+
+    #[test]
     fn foreign_bytes_change_nothing() {
         let mut set = AssignedSet::default();
         set.apply(&message(Kind::Complete, 0, 5, vec![updated(&task("a", 1))])).unwrap();
@@ -188,8 +203,6 @@ mod tests {
         bad.changes.push(AssignmentChange { action: 0, item: Some(Item::Secret(b"\xff\x00".to_vec())) });
         assert!(set.apply(&bad).is_err());
         bad.changes.pop();
-        bad.changes.push(AssignmentChange { action: 0, item: None });
-        assert!(set.apply(&bad).is_err());
         bad.kind = 77;
         assert!(set.apply(&bad).is_err());
         assert_eq!(set, before);

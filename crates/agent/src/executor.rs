@@ -10,7 +10,7 @@ use skep_engine::container::{RemoveOptions, WaitCondition};
 use skep_engine::events::Event;
 use skep_engine::image::RegistryAuth;
 use skep_engine::network::{GATEWAY_NETWORK, dns_names};
-use skep_model::container::{ContainerInfo, ContainerStatus, EndpointInfo, HealthStatus, InjectedFile};
+use skep_model::container::{ContainerInfo, ContainerStatus, EndpointInfo, HealthStatus, InjectedFile, MountKind};
 use skep_model::id::{AttachmentId, ContainerId, EndpointId, NetworkId, TaskId};
 use skep_model::image::Reference;
 use skep_model::netstate::{ClusterNetState, DesiredNetwork, NetworkKind};
@@ -162,9 +162,8 @@ impl EngineExecutor {
     /// registry is asked; but a registry that does not answer keeps no task from running
     /// when an image is here, and images that never were in a registry are used as they are.
     /// Answers why a pull failed: the reason to give when it turns out that no image is here.
-    async fn ensure_image(&self, task: &Task, cancel: &CancellationToken) -> Result<Option<Error>> {
-        let image = task.spec.container.image.as_str();
-        let auth = pull_auth(task);
+    async fn ensure_image(&self, task: &Task, image: &str, cancel: &CancellationToken) -> Result<Option<Error>> {
+        let auth = pull_auth(task, image);
         let reference = Reference::parse(image)?.with_default_tag();
         if let Ok(local) = self.engine.images().resolve(image) {
             if reference.digest.is_some() || local.repo_digests.is_empty() {
@@ -235,7 +234,11 @@ impl EngineExecutor {
 #[async_trait]
 impl Executor for EngineExecutor {
     async fn prepare(&self, task: &Task, files: Vec<InjectedFile>, cancel: &CancellationToken) -> Result<()> {
-        let not_pulled = self.ensure_image(task, cancel).await?;
+        let mut not_pulled = self.ensure_image(task, &task.spec.container.image, cancel).await?;
+        for mount in task.spec.container.mounts.iter().filter(|mount| mount.kind == MountKind::Image) {
+            let failed = self.ensure_image(task, &mount.source, cancel).await?;
+            not_pulled = not_pulled.or(failed);
+        }
         if cancel.is_cancelled() {
             return Err(Error::unavailable("preparing was given up"));
         }
@@ -362,9 +365,12 @@ fn wish(info: &ContainerInfo, leg: &EndpointInfo) -> AttachmentWish {
     AttachmentWish { network: leg.network_id.0.clone(), addresses: addresses.collect(), names }
 }
 
-fn pull_auth(task: &Task) -> Option<RegistryAuth> {
-    let PullAuth { username, password, identity_token } = task.spec.container.pull_auth.clone();
-    let given = !task.spec.container.pull_auth.is_empty();
+/// Returns the task's credentials, unless `image` is in another registry than the one that they were given for.
+fn pull_auth(task: &Task, image: &str) -> Option<RegistryAuth> {
+    let container = &task.spec.container;
+    let PullAuth { username, password, identity_token, .. } = container.pull_auth.clone();
+    let registry = |image| Reference::parse(image).ok().map(|reference| reference.registry);
+    let given = !container.pull_auth.is_empty() && registry(image) == registry(&container.image);
     given.then_some(RegistryAuth { username, password, identity_token })
 }
 
@@ -498,6 +504,14 @@ mod tests {
 
     fn host_port(published_port: u16) -> PortConfig {
         PortConfig { target_port: 80, published_port, publish_mode: PublishMode::Host, ..PortConfig::default() }
+    }
+
+    #[test]
+    fn credentials_go_to_their_own_registry_only() {
+        let mut task = Task::default();
+        let container = &mut Arc::make_mut(&mut task.spec).container;
+        (container.image, container.pull_auth.password) = ("a.example/web".into(), "p".into());
+        assert!(pull_auth(&task, "a.example/tools").is_some() && pull_auth(&task, "b.example/tools").is_none());
     }
 
     #[test]

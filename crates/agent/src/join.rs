@@ -2,6 +2,7 @@
 
 use rand::seq::SliceRandom;
 use skep_identity::{CertStore, CertificateRequest, Identity, JoinToken, RootDigest, StoredIdentity, connect_for_join};
+use skep_model::level::Level;
 use skep_model::node::Availability;
 use skep_model::{Error, ErrorKind, Result};
 use skep_proto::ca::ca_client::CaClient;
@@ -102,7 +103,7 @@ async fn issue(
         Availability::Drain => "drain",
     };
     let call =
-        IssueNodeCertificateRequest { csr_pem: request.pem().to_owned(), token, availability: availability.to_owned() };
+        IssueNodeCertificateRequest { level: Level::OWN.to_string(), oldest_peer: Level::OLDEST_PEER.to_string(), csr_pem: request.pem().to_owned(), token, availability: availability.to_owned() };
     let mut ca = NodeCaClient::new(channel);
     deadline(ca.issue_node_certificate(call)).await
 }

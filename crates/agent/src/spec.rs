@@ -4,6 +4,8 @@ use crate::template::{NodeFacts, expand};
 use skep_model::container::{
     ContainerConfig, ContainerSpec, EndpointConfig, HostConfig, InjectedFile, LogConfig, Mount, Resources,
 };
+use skep_model::level::Level;
+use skep_model::stored::Stored;
 use skep_model::network::{PortBinding, PortKey};
 use skep_model::service::{PublishMode, TaskContainer, TaskResources};
 use skep_model::task::{AssignedResource, SERVICE_ID_LABEL, Task};
@@ -42,6 +44,9 @@ pub(crate) fn container_spec(
     gateway: Option<&str>,
     files: Vec<InjectedFile>,
 ) -> Result<ContainerSpec> {
+    if let Some(field) = task.unknown_variant() {
+        return Err(Error::invalid(format!("skep {} does not know the task's {field}: upgrade this node", Level::OWN)));
+    }
     let networks = legs(task, node, gateway)?;
     let network_mode = match local_network(task) {
         Some(name) => name.to_owned(),

@@ -50,8 +50,7 @@ impl Before {
             Kind::Service => Known::Service(store.service(&key.id).cloned()),
             Kind::Task => Known::Task(store.task(&key.id).cloned()),
             Kind::Network => Known::Network(store.network(&key.id).cloned()),
-            Kind::Secret => Known::File(store.secret(&key.id).is_some()),
-            Kind::Config => Known::File(store.config(&key.id).is_some()),
+            Kind::Secret | Kind::Config | Kind::Unknown => Known::File(store.get(key).is_some()),
             Kind::Cluster => Known::Cluster,
         };
         let keys = command.writes.iter().map(crate::command::Write::key);
@@ -217,7 +216,7 @@ mod tests {
                 Kind::Service => Known::Service(before.service(&key.id).cloned()),
                 Kind::Task => Known::Task(before.task(&key.id).cloned()),
                 Kind::Network => Known::Network(before.network(&key.id).cloned()),
-                Kind::Secret | Kind::Config | Kind::Cluster => Known::File(before.get(key).is_some()),
+                Kind::Secret | Kind::Config | Kind::Cluster | Kind::Unknown => Known::File(before.get(key).is_some()),
             };
             let changed = keys.into_iter().filter(|key| before.get(key) != after.get(key));
             let audience = Before(changed.map(|key| (key.clone(), known(&key))).collect()).audience(after);
@@ -243,7 +242,7 @@ mod tests {
             Kind::Task => Box::new(store.tasks().map(move |task| key(task.id.as_str()))),
             Kind::Network => Box::new(store.networks().map(move |network| key(network.id.as_str()))),
             Kind::Secret => Box::new(store.secrets().map(move |secret| key(secret.id.as_str()))),
-            Kind::Config | Kind::Cluster => Box::new(std::iter::empty()),
+            Kind::Config | Kind::Cluster | Kind::Unknown => Box::new(std::iter::empty()),
         }
     }
 

@@ -11,6 +11,8 @@ pub mod command;
 pub mod edit;
 mod former;
 pub mod ids;
+pub mod levels;
+mod object;
 mod overlay;
 pub mod plan;
 pub mod store;

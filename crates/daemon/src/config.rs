@@ -106,7 +106,7 @@ fn read_file(path: &Path) -> Result<Values> {
 }
 
 /// A byte-order mark, which editors on Windows write, says how the text is encoded.
-fn decode(file: &[u8]) -> Result<String> {
+pub(crate) fn decode(file: &[u8]) -> Result<String> {
     let units = |bytes: &[u8], read: fn([u8; 2]) -> u16| -> Vec<u16> {
         bytes.chunks_exact(2).map(|pair| read([pair[0], pair[1]])).collect()
     };

@@ -96,6 +96,7 @@ pub(crate) async fn node_description(system: SystemInfo, volume_plugins: &[Strin
         platform: platform(),
         nano_cpus: i64::try_from(cpus).unwrap_or(1).saturating_mul(1_000_000_000),
         memory_bytes: memory_bytes(),
+        oldest_peer: skep_model::level::Level::OLDEST_PEER,
         engine_version: skep_api::SERVER_VERSION.to_owned(),
         addresses: crate::address::of_this_node(),
         subnets: crate::address::subnets_of_this_node(),

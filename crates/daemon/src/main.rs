@@ -8,6 +8,7 @@ mod activation;
 mod address;
 mod config;
 mod facts;
+mod format;
 #[cfg(test)]
 mod identity_tests;
 mod lock;

@@ -293,6 +293,16 @@ mod tests {
     use super::*;
 
     #[test]
+    fn the_manual_lists_every_option() {
+        let rows = include_str!("../../../docs/settings.md").lines().filter(|line| line.starts_with("| `--"));
+        let options: Vec<_> = OPTIONS.iter().filter(|option| option.support == Support::Full).collect();
+        assert_eq!(rows.clone().count(), options.len());
+        for (row, option) in rows.zip(options) {
+            assert!(row.starts_with(&format!("| `--{}` ", option.name)) && row.contains(option.file_key()), "{row}");
+        }
+    }
+
+    #[test]
     fn names_and_short_forms_are_unique() {
         command().debug_assert();
     }

@@ -108,6 +108,7 @@ fn participant_status(participant: &Participant) -> SwarmStatus {
         node_addr: if advertised.is_empty() { seen } else { advertised },
         control_available: manager.control.is_some(),
         error,
+        warning: view.warning(),
         remote_managers: view.managers.clone(),
     }
 }

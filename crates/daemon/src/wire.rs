@@ -61,9 +61,14 @@ pub(crate) async fn run(config: Config, runtimes: Runtimes, reload: Reload) -> R
         std::fs::write("/proc/self/oom_score_adj", score.to_string()).context("cannot follow --oom-score-adjust")?;
     }
     let signals = Signals::listen(reload)?;
+    crate::format::check(&config.data_root)?;
     make_directory(&config.data_root, DATA_ROOT_MODE)?;
     make_directory(&config.exec_root, EXEC_ROOT_MODE)?;
     let _lock = DataRootLock::take(&config.data_root)?;
+    // A full disk must not keep the daemon from starting: it is needed to make room.
+    if let Err(error) = crate::format::stamp(&config.data_root) {
+        tracing::warn!(%error, "cannot write the data root's format stamp");
+    }
     let _pidfile = PidFile::create(&config.pidfile)?;
     // The kernel's word of a new client comes to the runtime that it was bound on.
     let listeners = runtimes.api.spawn(bind(config.hosts.clone(), config.tls.clone(), config.group.clone())).await??;

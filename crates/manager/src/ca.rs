@@ -18,6 +18,7 @@ use skep_identity::{
 use skep_model::Error;
 use skep_model::cluster::{Cluster, Meta};
 use skep_model::id::NodeId;
+use skep_model::level::Level;
 use skep_model::node::{Availability, Node, NodeCertificate, NodeSpec, NodeStatus, Role};
 use skep_os::now;
 use skep_proto::ca::ca_server::Ca;
@@ -84,6 +85,10 @@ impl CaService {
     ) -> Result<Issued, Status> {
         let role = role_of_token(cluster, &request.token)?;
         let availability = parse_availability(&request.availability)?;
+        let [level, oldest] = [&request.level, &request.oldest_peer].map(|text| Level::parse(text).unwrap_or_default());
+        if let Some(reason) = skep_cluster::levels::misfit(&self.replicator.store().snapshot(), level, oldest) {
+            return Err(Status::invalid_argument(reason));
+        }
         let node_id = NodeId(RandomIds.swarm_id());
         let issued = issue(cluster, &self.external, &request.csr_pem, &node_id, role).await.map_err(status_of)?;
         let node = Node {

@@ -3,6 +3,7 @@
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use skep_model::stored::Stored;
 
 /// Levels of nesting: several times the model's, and few enough for a thread's stack.
 const DEPTH_MAX: usize = 64;
@@ -34,6 +35,17 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
     let mut reader = rmp_serde::Deserializer::from_read_ref(bytes);
     reader.set_max_depth(DEPTH_MAX);
     T::deserialize(&mut reader).map_err(|source| DecodeError { what: std::any::type_name::<T>(), source })
+}
+
+/// Decodes a worker's report without what this version lacks. Unchecked bytes must not reach the log: a newer
+/// manager may know the field, and refuse the entry.
+///
+/// # Errors
+/// As for [`decode`].
+pub fn decode_known<T: DeserializeOwned + Stored>(bytes: &[u8]) -> Result<T, DecodeError> {
+    let mut value: T = decode(bytes)?;
+    value.forget_unknown();
+    Ok(value)
 }
 
 impl From<DecodeError> for tonic::Status {

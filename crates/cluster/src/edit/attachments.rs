@@ -1,5 +1,6 @@
 //! Attachments to networks of containers that belong to no task.
 
+use skep_model::stored::Unknown;
 use crate::assign::is_encrypted;
 use crate::command::{Key, Kind, Object, Write};
 use crate::overlay::{Family, families, is_overlay};
@@ -69,7 +70,7 @@ impl Draft {
                 families(network).iter().map(|family| self.address(network, *family, wish)).collect::<Result<_>>()?
             }
         };
-        Ok(ContainerAttachment { network: network.id.clone(), addresses, names: wish.names.clone() })
+        Ok(ContainerAttachment { network: network.id.clone(), addresses, names: wish.names.clone(), unknown: Unknown::NONE })
     }
 
     /// Whether a container may be there at all.
@@ -107,7 +108,7 @@ impl Draft {
         {
             attachment.addresses.iter().for_each(|net| note_last(&mut network, net.addr()));
             self.networks.insert(network.id.clone());
-            self.store.put_unchecked(Object::Network(network));
+            self.store.put_unchecked(Object::Network(network.into()));
         }
         self.node.container_attachments.insert(id, attachment);
         self.store.put_unchecked(Object::Node(Arc::new(self.node.clone())));

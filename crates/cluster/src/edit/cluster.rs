@@ -1,5 +1,6 @@
 //! The swarm as a whole.
 
+use skep_model::stored::Unknown;
 use super::{check_version, not_found};
 use crate::command::{Object, Write};
 use crate::ids::IdSource;
@@ -47,11 +48,11 @@ pub fn bootstrap(facts: Bootstrap, now: Timestamp, ids: &mut dyn IdSource) -> Ve
     if cluster.data_path_port == 0 {
         cluster.data_path_port = DEFAULT_DATA_PATH_PORT;
     }
-    cluster.meta = Meta { version: 0, created_at: now, updated_at: now };
+    cluster.meta = Meta { version: 0, created_at: now, updated_at: now, unknown: Unknown::NONE };
     node.meta = cluster.meta.clone();
     let ingress = ingress_network(&cluster, ids.swarm_id());
-    let objects = [Object::Cluster(cluster), Object::Node(Arc::new(node)), Object::Network(ingress)];
-    let of_nodes = PREDEFINED.map(|name| Object::Network(predefined_network(name, ids.swarm_id())));
+    let objects = [Object::Cluster(cluster.into()), Object::Node(Arc::new(node)), Object::Network(ingress.into())];
+    let of_nodes = PREDEFINED.map(|name| Object::Network(predefined_network(name, ids.swarm_id()).into()));
     objects.into_iter().chain(of_nodes).map(|object| Write::Put { object, expected: 0 }).collect()
 }
 
@@ -65,7 +66,7 @@ fn ingress_network(cluster: &Cluster, id: String) -> ClusterNetwork {
         subnet: Some(IpNet::V4(subnet)),
         ip_range: None,
         gateway: Some(crate::plan::first_host(&IpNet::V4(subnet))),
-        aux_addresses: Default::default(),
+        aux_addresses: Default::default(), unknown: Unknown::NONE
     });
     let spec = NetworkSpec {
         name: "ingress".into(),
@@ -91,7 +92,7 @@ pub fn update_cluster(store: &Store, version: u64, spec: ClusterSpec) -> Result<
     check_spec(&spec)?;
     let mut cluster = (**present).clone();
     cluster.spec = spec;
-    Ok(vec![Write::put(Object::Cluster(cluster))])
+    Ok(vec![Write::put(Object::Cluster(cluster.into()))])
 }
 
 /// Settings that a swarm can live with, be it a new one.

@@ -36,7 +36,7 @@ pub fn node_ready(
         node.description = description;
         node.data_path_address = data_path_address.to_owned();
         node.status.state = NodeState::Ready;
-        node.status.message.clear();
+        node.status.message = crate::levels::misfit_of(store, node).unwrap_or_default();
         node.status.address = address.to_owned();
     })
 }

@@ -19,7 +19,7 @@ pub fn lock_out(store: &Store, id: &NodeId, now: Timestamp) -> Vec<Write> {
     let mut cluster = Cluster::clone(cluster);
     cluster.removed_nodes.retain(|_, until| *until > now);
     cluster.removed_nodes.insert(id.clone(), until);
-    vec![Write::put(Object::Cluster(cluster))]
+    vec![Write::put(Object::Cluster(cluster.into()))]
 }
 
 /// Whether a certificate of that node is worthless, however valid. A store that is behind

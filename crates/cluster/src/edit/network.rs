@@ -1,5 +1,6 @@
 //! Overlay networks.
 
+use skep_model::stored::Unknown;
 use super::{not_found, precondition};
 use crate::assign::{ENCRYPTED_OPTION, MTU_OPTION, is_encrypted};
 use crate::command::{Key, Kind, Object, Write};
@@ -69,9 +70,9 @@ pub fn create_network(
         spec.ipam_driver = "default".into();
     }
     let id = NetworkId(ids.swarm_id());
-    let meta = Meta { version: 0, created_at: now, updated_at: now };
+    let meta = Meta { version: 0, created_at: now, updated_at: now, unknown: Unknown::NONE };
     let network = ClusterNetwork { id: id.clone(), meta, spec, node_local, ..ClusterNetwork::default() };
-    Ok((id, vec![Write::put(Object::Network(network))]))
+    Ok((id, vec![Write::put(Object::Network(network.into()))]))
 }
 
 fn check_options(store: &Store, spec: &NetworkSpec) -> Result<()> {
@@ -240,7 +241,7 @@ pub fn remove_network(store: &Store, id: &NetworkId) -> Result<Vec<Write>> {
     }
     let mut leaving = (**network).clone();
     leaving.pending_delete = true;
-    Ok(vec![Write::put(Object::Network(leaving))])
+    Ok(vec![Write::put(Object::Network(leaving.into()))])
 }
 
 #[cfg(test)]

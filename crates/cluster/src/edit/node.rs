@@ -1,5 +1,6 @@
 //! Nodes of the swarm.
 
+use skep_model::stored::Unknown;
 use super::{check_wish, not_found, precondition};
 use crate::command::{Key, Kind, Object, Write};
 use crate::store::Store;
@@ -24,6 +25,10 @@ pub fn update_node(store: &Store, id: &NodeId, version: u64, spec: NodeSpec) -> 
     }
     if demoted && !others_have_quorum(store, present) {
         return Err(precondition(LOSS_OF_QUORUM));
+    }
+    let promoted = present.spec.role == Role::Worker && spec.role == Role::Manager;
+    if promoted && let Some(reason) = crate::levels::misfit_of(store, present) {
+        return Err(precondition(format!("node {id} cannot be promoted: {reason}")));
     }
     let mut node = (**present).clone();
     node.spec = spec;
@@ -67,7 +72,7 @@ pub fn admit_manager(store: &Store, id: &NodeId, raft_id: u64, address: &str) ->
     let before_here = before.filter(|status| status.raft_id == raft_id);
     let leader = before_here.is_some_and(|status| status.leader);
     let learner = before_here.is_none_or(|status| status.learner);
-    let status = ManagerStatus { raft_id, address: address.to_owned(), leader, reachable: true, learner };
+    let status = ManagerStatus { raft_id, address: address.to_owned(), leader, reachable: true, learner, unknown: Unknown::NONE };
     if before == Some(&status) {
         return Ok(Vec::new());
     }

@@ -27,12 +27,12 @@ pub fn update_secret(store: &Store, id: &SecretId, version: u64, spec: SecretSpe
         secret.spec.data = spec.data;
         secret.spec.template_driver = spec.template_driver;
     }
-    let mut writes = vec![Write::put(Object::Secret(secret))];
+    let mut writes = vec![Write::put(Object::Secret(secret.into()))];
     if renewed {
         let former = former_secret(present);
         let users = renew_users(store, File::Secret, id.as_str(), former.id.as_str());
         if !users.is_empty() {
-            writes.push(Write::put(Object::Secret(former)));
+            writes.push(Write::put(Object::Secret(former.into())));
         }
         writes.extend(users);
     }
@@ -56,12 +56,12 @@ pub fn update_config(store: &Store, id: &ConfigId, version: u64, spec: ConfigSpe
         config.spec.data = spec.data;
         config.spec.template_driver = spec.template_driver;
     }
-    let mut writes = vec![Write::put(Object::Config(config))];
+    let mut writes = vec![Write::put(Object::Config(config.into()))];
     if renewed {
         let former = former_config(present);
         let users = renew_users(store, File::Config, id.as_str(), former.id.as_str());
         if !users.is_empty() {
-            writes.push(Write::put(Object::Config(former)));
+            writes.push(Write::put(Object::Config(former.into())));
         }
         writes.extend(users);
     }

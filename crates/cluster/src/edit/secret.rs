@@ -26,7 +26,7 @@ pub fn create_secret(store: &Store, spec: SecretSpec, ids: &mut dyn IdSource) ->
     }
     let id = SecretId(ids.swarm_id());
     let secret = Secret { id: id.clone(), spec, ..Secret::default() };
-    Ok((id, vec![Write::put(Object::Secret(secret))]))
+    Ok((id, vec![Write::put(Object::Secret(secret.into()))]))
 }
 
 /// # Errors
@@ -36,7 +36,7 @@ pub fn remove_secret(store: &Store, id: &SecretId) -> Result<Vec<Write>> {
     let uses = |spec: &TaskSpec| File::Secret.is_used(store, &spec.container, id.as_str());
     check_unused(store, "secret", &secret.spec.name, uses)?;
     if may_return(store, File::Secret, id.as_str()) {
-        return Ok(vec![Write::put(Object::Secret(removed_secret(secret)))]);
+        return Ok(vec![Write::put(Object::Secret(removed_secret(secret).into()))]);
     }
     let key = Key::new(Kind::Secret, id.as_str());
     Ok(vec![Write::Remove { key, expected: secret.meta.version }])
@@ -52,7 +52,7 @@ pub fn create_config(store: &Store, spec: ConfigSpec, ids: &mut dyn IdSource) ->
     }
     let id = ConfigId(ids.swarm_id());
     let config = Config { id: id.clone(), spec, ..Config::default() };
-    Ok((id, vec![Write::put(Object::Config(config))]))
+    Ok((id, vec![Write::put(Object::Config(config.into()))]))
 }
 
 /// # Errors
@@ -62,7 +62,7 @@ pub fn remove_config(store: &Store, id: &ConfigId) -> Result<Vec<Write>> {
     let uses = |spec: &TaskSpec| File::Config.is_used(store, &spec.container, id.as_str());
     check_unused(store, "config", &config.spec.name, uses)?;
     if may_return(store, File::Config, id.as_str()) {
-        return Ok(vec![Write::put(Object::Config(removed_config(config)))]);
+        return Ok(vec![Write::put(Object::Config(removed_config(config).into()))]);
     }
     let key = Key::new(Kind::Config, id.as_str());
     Ok(vec![Write::Remove { key, expected: config.meta.version }])

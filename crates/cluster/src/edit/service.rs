@@ -1,10 +1,12 @@
 //! Services: the user's wishes.
 
+use skep_model::stored::Unknown;
 use super::service_check::{check, check_change};
 use super::{check_wish, exists, invalid, precondition};
 use crate::command::{Object, Write};
 use crate::former::previous_spec;
 use crate::ids::IdSource;
+use crate::levels;
 use crate::store::Store;
 use skep_model::cluster::Meta;
 use skep_model::id::{NetworkId, ServiceId};
@@ -36,10 +38,10 @@ pub fn create_service(
         return Err(exists(text));
     }
     let id = ServiceId(ids.swarm_id());
-    let meta = Meta { version: 0, created_at: now, updated_at: now };
-    let job_status = spec.mode.is_job().then_some(JobStatus { iteration: 0, last_execution: now });
+    let meta = Meta { version: 0, created_at: now, updated_at: now, unknown: Unknown::NONE };
+    let job_status = spec.mode.is_job().then_some(JobStatus { iteration: 0, last_execution: now, unknown: Unknown::NONE });
     let service = Service { id: id.clone(), meta, spec, job_status, ..Service::default() };
-    Ok((id, vec![Write::put(Object::Service(Arc::new(service)))]))
+    Ok((id, put_with_level(store, service)?))
 }
 
 /// A new spec, or with `rollback` the previous one (`spec` is not looked at then).
@@ -55,6 +57,9 @@ pub fn update_service(
     now: Timestamp,
 ) -> Result<Vec<Write>> {
     let present = find(store, id)?;
+    if let Some(reason) = levels::too_new(present) {
+        return Err(precondition(reason));
+    }
     check_wish(store, id.as_str(), present.meta.version, version)?;
     let mut service = (**present).clone();
     let before = service.spec.clone();
@@ -67,7 +72,7 @@ pub fn update_service(
             state: UpdateState::RollbackStarted,
             started_at: now,
             completed_at: Timestamp::NEVER,
-            message: "manually requested rollback".into(),
+            message: "manually requested rollback".into(), unknown: Unknown::NONE
         });
     } else {
         check(store, &spec)?;
@@ -86,10 +91,15 @@ pub fn update_service(
     }
     // Every update of a job runs it again, as in the reference.
     if let Some(job) = &mut service.job_status {
-        *job = JobStatus { iteration: job.iteration + 1, last_execution: now };
+        *job = JobStatus { iteration: job.iteration + 1, last_execution: now, unknown: Unknown::NONE };
     }
     service.previous_spec = Some(Box::new(if rollback { before } else { previous_spec(store, present, before) }));
-    Ok(vec![Write::put(Object::Service(Arc::new(service)))])
+    put_with_level(store, service)
+}
+
+fn put_with_level(store: &Store, mut service: Service) -> Result<Vec<Write>> {
+    let first_use = levels::stamp(store, &mut service).map_err(precondition)?;
+    Ok([Write::put(Object::Service(Arc::new(service)))].into_iter().chain(first_use).collect())
 }
 
 /// Its name is free at once; it goes when its tasks have stopped.

@@ -198,7 +198,7 @@ impl<'a> Draft<'a> {
     }
 
     pub(crate) fn add_network(&mut self, network: ClusterNetwork) {
-        self.put(Object::Network(network));
+        self.put(Object::Network(network.into()));
     }
 
     pub(crate) fn edit_network(&mut self, id: &str, edit: impl FnOnce(&mut ClusterNetwork)) {
@@ -206,7 +206,7 @@ impl<'a> Draft<'a> {
         let mut network = (*before).clone();
         edit(&mut network);
         if network != *before {
-            self.put(Object::Network(network));
+            self.put(Object::Network(network.into()));
         }
     }
 
@@ -215,7 +215,7 @@ impl<'a> Draft<'a> {
         let mut cluster = (*before).clone();
         edit(&mut cluster);
         if cluster != *before {
-            self.put(Object::Cluster(cluster));
+            self.put(Object::Cluster(cluster.into()));
         }
     }
 

@@ -117,6 +117,11 @@ fn round(draft: &mut Draft<'_>, scope: &mut Scope) {
 }
 
 fn orchestrate(draft: &mut Draft<'_>, scope: &mut Scope, service: &Arc<Service>) {
+    if let Some(reason) = crate::levels::too_new(service) {
+        draft.waiting(|| reason);
+        scope.calm.insert(service.id.0.clone());
+        return;
+    }
     enforce::service(draft, service);
     if is_calm(draft, service) {
         scope.calm.insert(service.id.0.clone());

@@ -3,6 +3,7 @@
 //! Nodes get keys derived from these ([`crate::assign`]), send by the last but one and accept all, so
 //! that a new one has a whole period to reach everybody before it is used, and an old one a period to go.
 
+use skep_model::stored::Unknown;
 use super::draft::Draft;
 use crate::assign::is_encrypted;
 use skep_model::cluster::{OverlayKey, SecretBytes};
@@ -36,7 +37,7 @@ pub(super) fn run(draft: &mut Draft<'_>) {
     let (made_at, key) = (draft.now, SecretBytes(draft.fresh_key()));
     draft.edit_cluster(|cluster| {
         let keys = &mut cluster.overlay_keys;
-        keys.push(OverlayKey { made_at, key });
+        keys.push(OverlayKey { made_at, key, unknown: Unknown::NONE });
         keys.drain(..keys.len().saturating_sub(KEYS_MAX));
     });
     draft.done(|| "overlays: a new key".into());

@@ -85,7 +85,7 @@ impl Scope {
                     self.nodes.extend(without.map(|node| node.id.0.clone()));
                 }
             }
-            Kind::Cluster | Kind::Secret | Kind::Config => {}
+            Kind::Cluster | Kind::Secret | Kind::Config | Kind::Unknown => {}
         }
     }
 }

@@ -316,7 +316,7 @@ pub(crate) fn goal(service: &Service) -> TaskState {
 
 /// The present iteration of a job; `None` for other services.
 pub(crate) fn iteration(service: &Service) -> Option<u64> {
-    service.job_status.map(|status| status.iteration)
+    service.job_status.as_ref().map(|status| status.iteration)
 }
 
 /// A job's task that ended well: it says that its slot is done, and stays.

@@ -107,7 +107,7 @@ impl Indices {
 
     fn update(&mut self, object: &Object, add: bool) {
         match object {
-            Object::Cluster(_) => {}
+            Object::Cluster(_) | Object::Unknown(_) => {}
             Object::Task(task) if add => self.change_task(None, Some(task)),
             Object::Task(task) => self.change_task(Some(task), None),
             Object::Node(node) => {

@@ -2,27 +2,17 @@
 
 use super::Control;
 use crate::store_handle::Changes;
-use skep_cluster::command::Kind;
+use skep_cluster::command::{Key, Kind};
 use std::collections::BTreeSet;
 use std::future::pending;
 use tokio::sync::broadcast;
 use tokio::sync::broadcast::error::{RecvError, TryRecvError};
 
-/// The kinds of objects that can be followed, in the order of their events.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum ObjectKind {
-    Config,
-    Network,
-    Node,
-    Secret,
-    Service,
-}
-
 /// The objects that may have changed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Changed {
     /// With their ids.
-    These(BTreeSet<(ObjectKind, String)>),
+    These(BTreeSet<(Kind, String)>),
     Anything,
 }
 
@@ -30,6 +20,11 @@ pub enum Changed {
 pub struct ObjectChanges(broadcast::Receiver<Changes>);
 
 impl Control {
+    /// Lists the objects whose changes [`Control::changes`] tells.
+    pub fn watched(&self) -> BTreeSet<(Kind, String)> {
+        self.replicator.store().snapshot().objects().iter().filter_map(|object| watched(&object.key())).collect()
+    }
+
     /// Changes of the store from now on, but for those of tasks, which are most.
     pub fn changes(&self) -> ObjectChanges {
         ObjectChanges(self.replicator.store().changes())
@@ -56,18 +51,11 @@ impl ObjectChanges {
                 self.0 = self.0.resubscribe();
                 return Changed::Anything;
             };
-            found.extend(keys.iter().filter_map(|key| Some((kind(key.kind)?, key.id.clone()))));
+            found.extend(keys.iter().filter_map(watched));
         }
     }
 }
 
-fn kind(kind: Kind) -> Option<ObjectKind> {
-    match kind {
-        Kind::Cluster | Kind::Task => None,
-        Kind::Config => Some(ObjectKind::Config),
-        Kind::Network => Some(ObjectKind::Network),
-        Kind::Node => Some(ObjectKind::Node),
-        Kind::Secret => Some(ObjectKind::Secret),
-        Kind::Service => Some(ObjectKind::Service),
-    }
+fn watched(key: &Key) -> Option<(Kind, String)> {
+    (key.kind != Kind::Task).then(|| (key.kind, key.id.clone()))
 }

@@ -30,7 +30,8 @@ use skep_model::{Result, Timestamp};
 use std::sync::Arc;
 use tokio::sync::watch;
 
-pub use changes::{Changed, ObjectChanges, ObjectKind};
+pub use changes::{Changed, ObjectChanges};
+pub use skep_cluster::command::Kind as ObjectKind;
 pub use orchestrate::{Move, Moves, TaskReason, Why};
 pub use swarm::{JoinTokens, RotateFlags};
 

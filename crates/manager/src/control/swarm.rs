@@ -30,6 +30,11 @@ pub struct JoinTokens {
 }
 
 impl Control {
+    /// Returns the swarm's feature level.
+    pub fn level(&self) -> skep_model::level::Level {
+        skep_cluster::levels::of_swarm(&self.replicator.store().snapshot())
+    }
+
     /// The swarm, without its keys.
     pub fn cluster(&self) -> Result<Arc<Cluster>> {
         let mut cluster = Cluster::clone(&*self.full_cluster()?);

@@ -23,7 +23,7 @@ use skep_model::node::{NodeDescription, NodeState};
 use skep_model::task::TaskStatus;
 use skep_model::{Error, Result as ModelResult};
 use skep_proto::LEADER_METADATA;
-use skep_proto::codec::{decode, encode};
+use skep_proto::codec::{decode, decode_known, encode};
 use skep_proto::dispatcher::{
     AssignmentsMessage, AssignmentsRequest, AttachContainersRequest, AttachContainersResponse, AwaitNetworkRequest,
     AwaitNetworkResponse, ContentRequest, HeartbeatRequest, HeartbeatResponse, ReportNetworkRequest,
@@ -221,7 +221,7 @@ impl skep_proto::dispatcher::dispatcher_server::Dispatcher for Dispatcher {
         inner.check_leader()?;
         let (node, caller) = caller_of(&request)?;
         let request = request.into_inner();
-        let description: NodeDescription = decode(&request.description)?;
+        let description: NodeDescription = decode_known(&request.description)?;
         let period = inner.heartbeat_period();
         if inner.replicator.store().snapshot().node(node.as_str()).is_none() {
             return Err(Status::permission_denied("the node is not a member of this cluster"));
@@ -271,7 +271,7 @@ impl skep_proto::dispatcher::dispatcher_server::Dispatcher for Dispatcher {
         }
         let mut updates: Vec<(String, TaskStatus)> = Vec::with_capacity(request.updates.len());
         for update in request.updates {
-            updates.push((update.task_id, decode(&update.status)?));
+            updates.push((update.task_id, decode_known(&update.status)?));
         }
         let (done, answer) = oneshot::channel();
         self.inner.reports.send(Report { node, updates, done }).await.map_err(|_| stopping())?;

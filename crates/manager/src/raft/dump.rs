@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 use skep_cluster::Store;
 use skep_cluster::command::{Object, Write as Change};
 use skep_identity::Vault;
+use skep_model::service::PullAuth;
 use skep_model::{Error, Result};
 use std::io::Write;
 use std::path::Path;
@@ -44,7 +45,7 @@ pub(crate) async fn dump(dir: &Path, vault: &Vault, out: &mut (dyn Write + Send)
             line(json!({"type": "snapshot", "last_log_id": meta.last_log_id, "membership": members}))?;
             match Store::from_bytes(&bytes) {
                 Ok(store) => {
-                    for object in objects(&store) {
+                    for object in store.objects() {
                         summary.objects += 1;
                         line(json!({"type": "object", "object": without_secrets(object)}))?;
                     }
@@ -78,18 +79,6 @@ pub(crate) async fn dump(dir: &Path, vault: &Vault, out: &mut (dyn Write + Send)
     Ok(summary)
 }
 
-fn objects(store: &Store) -> Vec<Object> {
-    let mut all: Vec<Object> =
-        store.cluster().map(|cluster| Object::Cluster((**cluster).clone())).into_iter().collect();
-    all.extend(store.nodes().map(|node| Object::Node(Arc::clone(node))));
-    all.extend(store.services().map(|service| Object::Service(Arc::clone(service))));
-    all.extend(store.tasks().map(|task| Object::Task(Arc::clone(task))));
-    all.extend(store.networks().map(|network| Object::Network((**network).clone())));
-    all.extend(store.secrets().map(|secret| Object::Secret((**secret).clone())));
-    all.extend(store.configs().map(|config| Object::Config((**config).clone())));
-    all
-}
-
 fn entry_line(entry: &Entry) -> Value {
     let mut line = json!({"type": "entry", "index": entry.log_id.index, "log_id": entry.log_id});
     match &entry.payload {
@@ -115,22 +104,48 @@ fn write_line(write: &Change) -> Value {
 
 /// Sizes in the place of data, nothing in the place of keys and tokens.
 fn without_secrets(mut object: Object) -> Value {
+    // A newer version may have added secrets.
+    object.forget_unknown();
     let mut data_bytes = None;
     match &mut object {
         Object::Cluster(cluster) => {
+            let cluster = Arc::make_mut(cluster);
             cluster.unlock_key = Default::default();
             cluster.overlay_keys.clear();
             cluster.root_ca = std::mem::take(&mut cluster.root_ca).without_keys();
             cluster.root_ca.worker_token.clear();
             cluster.root_ca.manager_token.clear();
         }
-        Object::Secret(secret) => data_bytes = Some(std::mem::take(&mut secret.spec.data).len()),
-        Object::Config(config) => data_bytes = Some(std::mem::take(&mut config.spec.data).len()),
-        Object::Node(_) | Object::Service(_) | Object::Task(_) | Object::Network(_) => {}
+        Object::Secret(secret) => data_bytes = Some(std::mem::take(&mut Arc::make_mut(secret).spec.data).len()),
+        Object::Config(config) => data_bytes = Some(std::mem::take(&mut Arc::make_mut(config).spec.data).len()),
+        Object::Service(service) => {
+            let service = Arc::make_mut(service);
+            for spec in [&mut service.spec].into_iter().chain(service.previous_spec.as_deref_mut()) {
+                spec.task.container.pull_auth = PullAuth::default();
+            }
+        }
+        Object::Task(task) => Arc::make_mut(&mut Arc::make_mut(task).spec).container.pull_auth = PullAuth::default(),
+        Object::Node(_) | Object::Network(_) | Object::Unknown(_) => {}
     }
     let mut value = serde_json::to_value(&object).unwrap_or_else(|e| json!({"unprintable": e.to_string()}));
     if let Some(bytes) = data_bytes {
         value["data_bytes"] = bytes.into();
     }
     value
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn registry_passwords_and_unknown_fields_are_left_out() {
+        let task = json!({"container": {"image": "shop", "pull_auth": {"password": "hunter2"}}, "added": "hunter2"});
+        let service = json!({"service": {"spec": {"task": task}, "previous_spec": {"task": task}}});
+        for object in [service, json!({"task": {"spec": task}}), json!({"vault": {"id": "shop", "key": "hunter2"}})] {
+            let object = skep_proto::codec::decode(&skep_proto::codec::encode(&object)).unwrap();
+            let shown = without_secrets(object).to_string();
+            assert!(shown.contains("shop") && !shown.contains("hunter2"), "{shown}");
+        }
+    }
 }

@@ -1,5 +1,6 @@
 //! Virtual addresses and published ports of services.
 
+use skep_model::stored::Unknown;
 use super::addresses::{next_free, note_last};
 use super::networks::is_allocated;
 use crate::overlay::{Family, families, is_overlay};
@@ -61,7 +62,7 @@ fn endpoint(store: &Store, service: &Service) -> Result<ServiceEndpoint, String>
             let vip = match service.endpoint.virtual_ips.iter().find(is_it) {
                 Some(vip) => vip.clone(),
                 None if is_allocated(&network) => {
-                    VirtualIp { network: network.id.clone(), address: next_free(store, &network, *family)? }
+                    VirtualIp { network: network.id.clone(), address: next_free(store, &network, *family)?, unknown: Unknown::NONE }
                 }
                 None => return Err(format!("network {} has no subnet yet", network.spec.name)),
             };

@@ -1,5 +1,6 @@
 //! Addresses of tasks, and of every node's balancer on the networks its tasks use.
 
+use skep_model::stored::Unknown;
 use super::addresses::{next_free, note_last};
 use super::networks::is_allocated;
 use super::services::unallocated;
@@ -59,7 +60,7 @@ fn attachments(store: &Store, task: &Task) -> Result<Vec<TaskAttachment>, String
                 network: network.id.clone(),
                 addresses,
                 aliases: config.aliases.clone(),
-                network_name: network.spec.name.clone(),
+                network_name: network.spec.name.clone(), unknown: Unknown::NONE
             })
         })
         .collect()

@@ -4,6 +4,7 @@ use super::load::{NodeLoad, Reservation};
 use crate::assign::is_encrypted;
 use crate::plan::constraint::{self, Constraint};
 use crate::store::Store;
+use skep_model::level::Level;
 use skep_model::node::{Availability, ENCRYPTION_PLUGIN, Node, NodeState};
 use skep_model::task::Task;
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,6 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Failed {
     Ready,
+    Version,
     Resources,
     Plugin,
     Constraints,
@@ -29,6 +31,7 @@ pub(crate) struct Filters {
     pub(super) constraints: Option<Vec<Constraint>>,
     pub(super) platforms: Vec<skep_model::node::Platform>,
     pub(super) max_replicas: u32,
+    pub(super) level: Level,
 }
 
 impl Filters {
@@ -37,6 +40,7 @@ impl Filters {
         let max_replicas = if task.slot == 0 { 0 } else { spec.placement.max_replicas_per_node };
         Self {
             reservation: Reservation::of(task),
+            level: store.service(task.service_id.as_str()).map_or(Level::FIRST, |service| service.level),
             plugins: plugins(store, task),
             constraints: constraint::parse(&spec.placement.constraints).ok(),
             platforms: spec.placement.platforms.clone(),
@@ -47,8 +51,9 @@ impl Filters {
     /// The first filter that refuses the node; `of_service` of its tasks are there already.
     pub(super) fn failing(&self, load: &NodeLoad, of_service: u32) -> Option<Failed> {
         let node: &Node = &load.node;
-        let rules: [(bool, Failed); 7] = [
+        let rules: [(bool, Failed); 8] = [
             (is_ready(node), Failed::Ready),
+            (self.has_level(node), Failed::Version),
             (self.has_resources(load), Failed::Resources),
             (self.has_plugins(node), Failed::Plugin),
             (self.matches(node), Failed::Constraints),
@@ -62,6 +67,7 @@ impl Filters {
     /// Whether the node passes the filters that do not depend on its load.
     pub(crate) fn suits(&self, node: &Node) -> bool {
         is_ready(node)
+            && self.has_level(node)
             && self.has_plugins(node)
             && self.matches(node)
             && constraint::platform_matches(&self.platforms, node)
@@ -85,6 +91,10 @@ impl Filters {
         let known = &node.description.plugins;
         let told = |kind: &str| known.iter().any(|(told, _)| told == kind);
         self.plugins.iter().all(|plugin| known.contains(plugin) || !told(&plugin.0))
+    }
+
+    fn has_level(&self, node: &Node) -> bool {
+        self.level == Level::FIRST || node.level() >= Some(self.level)
     }
 
     fn matches(&self, node: &Node) -> bool {
@@ -138,6 +148,7 @@ fn text(filter: Failed, count: usize) -> String {
     let nodes = if count == 1 { "1 node".to_owned() } else { format!("{count} nodes") };
     match filter {
         Failed::Ready => format!("{nodes} not available for new tasks"),
+        Failed::Version => format!("skep is too old on {nodes}"),
         Failed::Resources => format!("insufficient resources on {nodes}"),
         Failed::Plugin => format!("missing plugin on {nodes}"),
         Failed::Constraints => format!("scheduling constraints not satisfied on {nodes}"),

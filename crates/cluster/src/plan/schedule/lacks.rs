@@ -39,6 +39,7 @@ pub(crate) fn lacks(store: &Store, task: &Task) -> Vec<String> {
         filters.reservation.host_ports.iter().map(|(protocol, port)| format!("{port}/{}", protocol.as_str())).collect();
     let plugins: Vec<String> = filters.plugins.iter().map(|(kind, name)| format!("{kind} {name}")).collect();
     for (kind, text) in [
+        (Failed::Version, format!("the service needs skep {}", filters.level)),
         (Failed::Plugin, format!("a plugin of these is missing: {}", plugins.join(", "))),
         (Failed::Platform, format!("the image is for {}", platforms.join(", "))),
         (Failed::HostPort, format!("another task has one of the ports {}", ports.join(", "))),
