@@ -12,7 +12,7 @@ use std::net::IpAddr;
 
 /// Gets the attachments that a new container needs; they are given back if no container has them when
 /// the answer is dropped.
-pub(crate) async fn attach_new(backend: &Backend, spec: &mut ContainerSpec) -> Result<Vec<Attachment>> {
+pub(crate) async fn acquire_for_new(backend: &Backend, spec: &mut ContainerSpec) -> Result<Vec<Attachment>> {
     let mode = spec.host.network_mode.clone();
     let mut names: Vec<String> = spec.networks.keys().cloned().collect();
     if !names.contains(&mode) {
@@ -22,7 +22,7 @@ pub(crate) async fn attach_new(backend: &Backend, spec: &mut ContainerSpec) -> R
     let mut attachments = Vec::new();
     for name in ours {
         let config = spec.networks.entry(name.clone()).or_default();
-        let attachment = attach(backend, &name, config).await.map_err(|error| match error.kind {
+        let attachment = acquire(backend, &name, config).await.map_err(|error| match error.kind {
             // Clients take "not found" for a missing image and fetch it.
             ErrorKind::NotFound => Error::invalid(error.message),
             _ => error,
@@ -49,7 +49,7 @@ pub(crate) async fn connect(
     }
     let info = backend.engine.inspect(container)?;
     // Given back if the container does not take it.
-    let attachment = attach(backend, network, &mut config).await?;
+    let attachment = acquire(backend, network, &mut config).await?;
     let network = attachment.network.as_str();
     backend.engine.network_connect(network, container, config).await?;
     let inside = info.endpoints.keys().all(|name| backend.is_internal(name));
@@ -69,7 +69,7 @@ fn is_of_swarm(backend: &Backend, name: &str) -> bool {
     !here && backend.swarm.status().state == LocalNodeState::Active
 }
 
-async fn attach(backend: &Backend, network: &str, config: &mut EndpointConfig) -> Result<Attachment> {
+async fn acquire(backend: &Backend, network: &str, config: &mut EndpointConfig) -> Result<Attachment> {
     let addresses = config.ipv4_address.into_iter().chain(config.ipv6_address).collect();
     // It has names once it is there.
     let wish = AttachmentWish { network: network.to_owned(), addresses, names: Vec::new() };

@@ -1,4 +1,4 @@
-//! What the API serves from: handles that the daemon wires together.
+//! The API's backend: handles that the daemon wires together.
 
 use async_trait::async_trait;
 use ipnet::IpNet;
@@ -32,7 +32,7 @@ pub struct SystemInfo {
     pub hostname: String,
     pub data_root: PathBuf,
     pub labels: BTreeMap<String, String>,
-    /// What tasks may reserve here besides CPU and memory: counts and names by kind.
+    /// Generic resources that tasks may reserve here: counts and names by kind.
     pub counted_resources: BTreeMap<String, i64>,
     pub named_resources: BTreeMap<String, BTreeSet<String>>,
     pub insecure_registries: Vec<String>,
@@ -77,15 +77,15 @@ pub trait Swarm: Send + Sync + 'static {
 /// This node's network daemon, for those who look and change nothing.
 #[async_trait]
 pub trait NodeNetwork: Send + Sync + 'static {
-    /// What netd says of itself.
+    /// Returns netd's status.
     async fn status(&self) -> Result<NetdStatus>;
-    /// What differs between the kernel and what netd was told, a line each.
+    /// Lists the differences between the kernel and netd's desired state, a line each.
     async fn verify(&self) -> Result<Vec<String>>;
     /// The path of a service's packets on this node; the service by its id or name.
     async fn trace(&self, service: &str) -> Result<ServiceTrace>;
 }
 
-/// What managers gave a container on a network of the swarm.
+/// The addresses that managers gave a container on a network of the swarm.
 pub struct Attachment {
     pub id: AttachmentId,
     pub network: NetworkId,

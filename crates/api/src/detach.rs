@@ -28,8 +28,8 @@ impl DetachKeys {
         }
     }
 
-    /// What to pass on of `input`, and whether the sequence is complete. A begun
-    /// sequence is held back until it is completed or broken.
+    /// Returns the bytes to pass on, and whether the sequence is complete. A begun sequence is held back until it
+    /// is completed or broken.
     pub(crate) fn feed(&mut self, input: &[u8]) -> (Vec<u8>, bool) {
         let mut passed = Vec::with_capacity(input.len() + self.matched);
         for &byte in input {

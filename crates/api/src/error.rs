@@ -1,11 +1,11 @@
-//! How an error looks to a client.
+//! Errors as HTTP responses.
 
 use axum::response::{IntoResponse, Response};
 use http::{StatusCode, header};
 use serde_json::json;
 use skep_model::{Error, ErrorKind};
 
-/// What handlers fail with: `{"message": ...}` and the status of the error's kind.
+/// A handler's error: `{"message": ...}` and the status of the error's kind.
 #[derive(Debug)]
 pub(crate) struct ApiError(pub(crate) Error);
 

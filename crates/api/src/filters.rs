@@ -16,7 +16,7 @@ pub(crate) struct Filters(BTreeMap<String, BTreeSet<String>>);
 #[serde(untagged)]
 enum Values {
     List(Vec<String>),
-    /// What clients before API 1.22 sent, and the CLI still does.
+    /// The form that clients before API 1.22 sent, and the CLI still does.
     Set(BTreeMap<String, bool>),
 }
 

@@ -1,4 +1,4 @@
-//! What fuzzers feed: the parts of requests.
+//! Entry points for fuzzers: the parts of requests.
 
 use crate::detach::DetachKeys;
 use crate::filters::Filters;

@@ -8,6 +8,7 @@
 
 mod attachment;
 pub mod backend;
+mod connection;
 mod detach;
 mod error;
 mod filters;
@@ -15,6 +16,7 @@ mod folded;
 #[cfg(fuzzing)]
 pub mod fuzzing;
 mod json;
+mod log_query;
 mod reach;
 mod request;
 mod request_head;
@@ -24,12 +26,13 @@ mod server;
 mod stale;
 mod stream;
 mod swarm_events;
+mod task_service;
 mod upload;
 mod version;
 
 pub use backend::Backend;
-pub use reach::TaskService;
 pub use router::router;
 pub use server::{Listener, serve};
 pub use swarm_events::tell_swarm_events;
+pub use task_service::TaskService;
 pub use version::{API_VERSION, API_VERSION_MIN, SERVER_VERSION};

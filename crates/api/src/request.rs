@@ -1,5 +1,4 @@
-//! What handlers take from a request: path names, queries and JSON bodies, all failing
-//! with a message a client can show.
+//! Extractors for handlers: path names, queries and JSON bodies, all failing with a message a client can show.
 
 use crate::error::ApiError;
 use crate::filters::Filters;

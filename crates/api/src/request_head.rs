@@ -19,7 +19,7 @@ const LINE_BYTES: usize = 60_000;
 const LINE_BYTES_MAX: usize = 1 << 20;
 /// A first piece without a line's end that is shorter comes from somebody who types.
 const PIECE_BYTES: usize = 1024;
-/// What a client sends that wants to talk.
+/// The headers with which a client asks to hijack the connection.
 const UPGRADE: &[u8; 35] = b"Connection: Upgrade\r\nUpgrade: tcp\r\n";
 const READ_BYTES: usize = 64 << 10;
 /// Stands in the address for what was taken out.
@@ -29,7 +29,7 @@ const MARK: &str = "taken-out";
 #[derive(Debug, Clone)]
 pub(crate) struct LongQuery(pub(crate) Arc<str>);
 
-/// What was taken out on one connection, until its request is read.
+/// Holds the text taken out of a request's head until the request is read.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Taken(Arc<Mutex<Option<String>>>);
 
@@ -67,13 +67,13 @@ pub(crate) struct Heads<S> {
     answer: Answer,
 }
 
-/// What becomes of the next answer.
+/// The treatment of the next answer.
 #[derive(Debug, PartialEq, Eq)]
 enum Answer {
     AsItIs,
     /// The client did not ask for the upgrade that the answer would tell it of.
     WithoutUpgrade,
-    /// What is still to be sent of the one that was changed.
+    /// The unsent rest of a rewritten answer.
     Rest(Vec<u8>),
 }
 
@@ -82,7 +82,7 @@ enum State {
     Start,
     /// The beginning of a long line.
     Line(Vec<u8>),
-    /// What is still to be handed on, and from where.
+    /// Bytes still to be handed on, and the offset reached in them.
     Rest(Vec<u8>, usize),
     Passing,
 }
@@ -102,7 +102,7 @@ fn is_odd(byte: u8) -> bool {
     byte >= 0x7f || b"\"<>\\^`{|}".contains(&byte)
 }
 
-/// Where the address is in the first line: between the method and the version.
+/// Finds the request target in the first line: between the method and the version.
 fn address(request: &[u8]) -> Option<std::ops::Range<usize>> {
     let line = request.split(|byte| *byte == b'\n').next().unwrap_or_default();
     let from = line.iter().position(|byte| *byte == b' ')? + 1;
@@ -132,7 +132,7 @@ fn lacks_upgrade(request: &[u8]) -> Option<usize> {
     (talks && !has_line(&request[..head], b"\nupgrade:")).then_some(head + 2)
 }
 
-/// What follows the first piece of a request.
+/// Returns the state after the first piece of a request.
 fn after(piece: &[u8]) -> State {
     let line = piece.iter().position(|byte| *byte == b'\n');
     let is_typed = || address(piece).is_some_and(|address| piece[address].iter().copied().any(is_odd));
@@ -269,7 +269,7 @@ mod tests {
     use super::*;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-    /// What the library reads of these pieces, and what was taken out.
+    /// Returns the bytes that the HTTP library reads from these pieces, and the text taken out.
     async fn read(pieces: Vec<Vec<u8>>) -> (Vec<u8>, Option<String>) {
         let (mut client, ours) = tokio::io::duplex(4 << 20);
         let taken = Taken::default();

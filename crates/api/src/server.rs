@@ -1,12 +1,12 @@
 //! Listeners and connections.
 
 use crate::backend::Backend;
+use crate::connection::connection_builder;
 use crate::request_head::{Heads, Taken};
 use crate::router::router;
 use http::Request;
 use hyper::body::Incoming;
-use hyper::server::conn::http1;
-use hyper_util::rt::{TokioIo, TokioTimer};
+use hyper_util::rt::TokioIo;
 use hyper_util::service::TowerToHyperService;
 use skep_model::{Error, Result};
 use std::future::Future;
@@ -25,19 +25,15 @@ use tower::ServiceExt;
 /// Connections at a time, over all listeners. Each attach, log follow and event stream
 /// holds one, so this is far above what a busy machine uses.
 const CONNECTIONS_MAX: usize = 4096;
-/// A client that sends its request line and headers slower than this is dropped.
-const HEADER_TIMEOUT: Duration = Duration::from_secs(30);
 /// The same for the handshake of TLS.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Request line and headers together; credentials travel in headers.
-const HEADER_BYTES_MAX: usize = 256 << 10;
 /// How long requests under way may go on after shutdown was asked for. Streams that
 /// follow (logs, events, attach) never end by themselves and are cut then.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(3);
 /// Pause after `accept` failed, which mostly means that descriptors ran out.
 const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 
-/// Where clients come in.
+/// A socket on which the API listens.
 pub enum Listener {
     Unix(UnixListener),
     /// Without TLS: for loopback and tests.
@@ -149,17 +145,6 @@ async fn serve_connection(
     // Idle ones close at once, others after the answer they are at.
     connection.as_mut().graceful_shutdown();
     connection.await
-}
-
-/// How a connection is served, whoever made it.
-pub(crate) fn connection_builder() -> http1::Builder {
-    let mut builder = http1::Builder::new();
-    builder.timer(TokioTimer::new());
-    builder.header_read_timeout(HEADER_TIMEOUT);
-    builder.max_buf_size(HEADER_BYTES_MAX);
-    // A client that closes has given up: its stream must end even if nothing happens on it.
-    builder.half_close(false);
-    builder
 }
 
 trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}

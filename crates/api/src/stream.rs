@@ -16,6 +16,7 @@ use hyper_util::rt::TokioIo;
 use skep_engine::container::{Attached, Chunk, LogLine, Stream as OutputStream};
 use skep_engine::progress::Progress;
 use skep_model::{Error, Timestamp};
+use skep_units::size;
 use std::convert::Infallible;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::mpsc;
@@ -103,7 +104,7 @@ pub(crate) fn log_body(
     ReceiverStream::new(lines).map(move |line| log_line(&line, &details, format))
 }
 
-/// How to talk to an attached process.
+/// Options of the streams to an attached process.
 pub(crate) struct Conversation {
     pub(crate) tty: bool,
     pub(crate) keys: DetachKeys,
@@ -271,12 +272,12 @@ fn status_line(id: Option<&str>, status: &str, current: u64, total: u64) -> serd
 /// The bar that old clients print as it is: `[==>    ]  12.3MB/45MB`.
 fn progress_bar(current: u64, total: u64) -> String {
     if total == 0 {
-        return format!("{:>8}", crate::json::human_size(current));
+        return format!("{:>8}", size::precise(current as f64));
     }
     let shown = current.min(total);
     let filled = usize::try_from(u128::from(shown) * 50 / u128::from(total)).unwrap_or(50);
     let (bar, gap) = ("=".repeat(filled), " ".repeat(50 - filled));
-    format!("[{bar}>{gap}] {:>8}/{}", crate::json::human_size(shown), crate::json::human_size(total))
+    format!("[{bar}>{gap}] {:>8}/{}", size::precise(shown as f64), size::precise(total as f64))
 }
 
 /// An error after the 200: `errorDetail` and `error` in the stream.

@@ -2,10 +2,10 @@
 //! and those who ask for the past.
 
 use crate::json::event::{Seen, event_between, see_node, see_plain, see_service};
-use crate::json::now;
 use skep_engine::Engine;
 use skep_manager::Control;
 use skep_manager::control::{Changed, ObjectKind};
+use skep_os::now;
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 

@@ -1,6 +1,5 @@
-//! What a client asks for, from the attributes of BuildKit's Dockerfile frontend. Pure.
+//! Build requests, parsed from the attributes of BuildKit's Dockerfile frontend. Pure.
 
-use crate::question::Question;
 use serde::Deserialize;
 use skep_engine::build::{BuildOptions, Rules, Style};
 use skep_model::{Error, Result};
@@ -25,18 +24,18 @@ pub struct Request {
     pub(crate) has_own_dockerfile: bool,
     /// Address of a context that is no folder of the client; empty where it is one.
     pub(crate) address: String,
-    /// What else than images and stages names stand for, as the client says it.
+    /// Named build contexts, in the client's notation.
     pub(crate) named: BTreeMap<String, String>,
     /// The image's names are pushed when it is built.
     pub(crate) push: bool,
     pub(crate) output: Output,
     /// There is something to say instead of to build.
     pub(crate) question: Option<Question>,
-    /// What is not done, for the client to be told.
+    /// Warnings for the client about ignored options.
     pub(crate) warnings: Vec<String>,
 }
 
-/// What becomes of the result.
+/// The destination of a build's result.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) enum Output {
     /// It stays here.
@@ -64,7 +63,7 @@ struct CacheImport {
 }
 
 impl Request {
-    /// Of a session, with options as `POST /build` has them.
+    /// Creates a session's request from the options of `POST /build`.
     #[must_use]
     pub fn new(session: &str, options: BuildOptions) -> Self {
         Self {
@@ -219,6 +218,27 @@ impl Request {
 /// `name=ip,name=ip` as `name:ip`.
 fn hosts(text: &str) -> Vec<String> {
     text.split(',').filter(|entry| !entry.is_empty()).map(|entry| entry.replacen('=', ":", 1)).collect()
+}
+
+/// A frontend subrequest, which is answered without building.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Question {
+    /// Lint warnings for the Dockerfile.
+    Lint,
+    /// The stages that can be built.
+    Targets,
+}
+
+impl Question {
+    /// # Errors
+    /// Anything else, in BuildKit's words.
+    pub(crate) fn parse(text: &str) -> Result<Self> {
+        match text {
+            "frontend.lint" => Ok(Self::Lint),
+            "frontend.targets" => Ok(Self::Targets),
+            _ => Err(Error::not_implemented(format!("unsupported request {text}"))),
+        }
+    }
 }
 
 #[cfg(test)]

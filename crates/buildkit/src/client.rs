@@ -1,4 +1,4 @@
-//! What a build asks of its client, asked through the client's session.
+//! Calls from a build to its client, through the client's session.
 
 use crate::proto::filesync::CredentialsRequest;
 use crate::proto::filesync::auth_client::AuthClient;
@@ -25,7 +25,7 @@ use tonic::{Code, Request, Status};
 const SECRET_METHOD: &str = "/moby.buildkit.secrets.v1.Secrets/GetSecret";
 const AGENT_METHOD: &str = "/moby.sshforward.v1.SSH/CheckAgent";
 const CREDENTIALS_METHOD: &str = "/moby.filesync.v1.Auth/Credentials";
-/// Where a client is told which agent is meant.
+/// The metadata key that names the SSH agent.
 const AGENT_KEY: &str = "buildkit.ssh.id";
 /// Docker Hub, as the engine asks and as sessions know it.
 const DOCKER_HUB_KEY: &str = "https://index.docker.io/v1/";
@@ -36,12 +36,12 @@ const AGENT_BYTES: usize = 32 << 10;
 /// Room for a secret's message beside the secret.
 const SECRET_MESSAGE_MAX: usize = SECRET_BYTES_MAX + 4096;
 
-/// Where a client says that a context is what it has on its standard input.
+/// The URL of a context on the client's standard input.
 pub(crate) const UPLOAD_ADDRESS: &str = "http://buildkit-session";
-/// Where it is told which.
+/// The metadata key that names the upload.
 const UPLOAD_KEY: &str = "urlpath";
 
-/// What the client has on its standard input.
+/// Streams the client's standard input.
 ///
 /// # Errors
 /// It has no such thing.

@@ -1,6 +1,7 @@
 //! The service a client asks for builds by.
 
 use crate::attrs::{DOCKERFILE_FRONTEND, Request as BuildRequest};
+use crate::error::status;
 use crate::proto::control::control_server::Control;
 use crate::proto::control::{
     BuildkitVersion, BytesMessage, DiskUsageRequest, DiskUsageResponse, Exporter, InfoRequest, InfoResponse,
@@ -11,17 +12,16 @@ use crate::services::BuildKit;
 use crate::status::Told;
 use crate::trace::{Tracer, wire};
 use crate::tunnel;
-use futures_util::Stream;
-use futures_util::stream;
+use futures_util::{Stream, stream};
 use skep_engine::build::{Built, CacheRecord, PruneOptions, prune};
 use skep_engine::emulators;
 use skep_engine::progress::Progress;
 use skep_model::image::host_architecture;
-use skep_model::{Error, ErrorKind, Timestamp};
+use skep_model::{Error, Timestamp};
 use std::collections::HashMap;
 use std::pin::Pin;
 use tokio::sync::mpsc;
-use tonic::{Code, Request, Response, Status, Streaming};
+use tonic::{Request, Response, Status, Streaming};
 
 /// Events that wait to become messages.
 const EVENTS_MAX: usize = 64;
@@ -137,7 +137,7 @@ impl Control for ControlService {
         if let Some(filter) = request.filter.iter().find(|filter| !filter.is_empty()) {
             return Err(Status::unimplemented(format!("the filter {filter} is not supported yet")));
         }
-        let now = chrono::Utc::now().timestamp_nanos_opt().unwrap_or_default();
+        let now = skep_os::now().0;
         let options = PruneOptions {
             all: request.all,
             keep_bytes: u64::try_from(request.keep_bytes).unwrap_or_default(),
@@ -257,19 +257,4 @@ fn version() -> BuildkitVersion {
 
 fn too_many() -> Error {
     Error::unavailable("too many builds are under way")
-}
-
-/// An error as gRPC tells it.
-pub(crate) fn status(error: Error) -> Status {
-    let code = match error.kind {
-        ErrorKind::InvalidArgument => Code::InvalidArgument,
-        ErrorKind::NotFound => Code::NotFound,
-        ErrorKind::Conflict => Code::AlreadyExists,
-        ErrorKind::NotImplemented => Code::Unimplemented,
-        ErrorKind::Unavailable => Code::Unavailable,
-        ErrorKind::Forbidden => Code::PermissionDenied,
-        ErrorKind::Unauthenticated => Code::Unauthenticated,
-        _ => Code::Unknown,
-    };
-    Status::new(code, error.message)
 }

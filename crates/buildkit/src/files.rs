@@ -181,7 +181,7 @@ fn refused(status: tonic::Status) -> Error {
     Error::invalid(format!("the client's files: {}", status.message()))
 }
 
-/// What the tar's writer is told.
+/// An entry for the tar writer.
 enum Item {
     Plain { header: Box<tar::Header>, path: String, link: String },
     File { header: Box<tar::Header>, path: String, pieces: mpsc::Receiver<Bytes> },

@@ -2,7 +2,8 @@
 //! of one they asked for by `Solve`, and then say which result is to be kept.
 
 use crate::attrs::{DOCKERFILE_FRONTEND, Request as BuildRequest};
-use crate::control::status;
+use crate::error::status;
+use crate::gateway_builds::Gateway;
 use crate::proto::control::SolveRequest;
 use crate::proto::gateway::llb_bridge_server::LlbBridge;
 use crate::proto::gateway::result::Result as Reference;
@@ -15,36 +16,21 @@ use crate::status::Told;
 use skep_engine::build::Built;
 use skep_model::{Error, Result};
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
-use tokio::sync::{oneshot, watch};
+use tokio::sync::oneshot;
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status};
 
-/// Where a client says which of its builds it means.
+/// The metadata key that names the build.
 const BUILD_KEY: &str = "buildkit-controlapi-buildid";
 /// How long a call waits for the `Solve` it belongs to: both come at the same time.
 const SOLVE_WAIT_MAX: Duration = Duration::from_secs(10);
 /// Results one build may hold.
 const RESULTS_MAX: usize = 64;
-/// What we can do, in BuildKit's words.
+/// The supported capabilities, by BuildKit's names.
 const CAPABILITIES: [&str; 6] =
     ["solve.base", "solve.inlinereturn", "return", "returnmap", "proto.refarray", "importcaches"];
-
-/// Builds that their clients steer, by name.
-#[derive(Default)]
-pub(crate) struct Gateways {
-    open: Mutex<HashMap<String, Arc<Gateway>>>,
-    changes: watch::Sender<u64>,
-}
-
-struct Gateway {
-    session: String,
-    told: Arc<Told>,
-    /// What was built, by the names their results were given.
-    results: Mutex<HashMap<String, Built>>,
-    returned: Mutex<Option<oneshot::Sender<Result<Built>>>>,
-}
 
 /// Closes the build for its client's calls.
 struct Closing<'a>(&'a BuildKit, String);
@@ -93,12 +79,6 @@ impl BuildKit {
             Ok(gateway) => Ok((name, gateway)),
             Err(_) => Err(Status::not_found(format!("no such job {name}"))),
         }
-    }
-}
-
-impl Gateways {
-    fn open(&self) -> MutexGuard<'_, HashMap<String, Arc<Gateway>>> {
-        self.open.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -154,31 +134,6 @@ impl LlbBridge for Bridge {
             let _ = sender.send(outcome);
         }
         Ok(Response::new(ReturnResponse {}))
-    }
-}
-
-impl Gateway {
-    fn built(&self, result: Option<BuildResult>) -> Result<Built> {
-        let id = match result.and_then(|result| result.result) {
-            None => return Ok(Built::default()),
-            Some(Reference::RefDeprecated(id)) => id,
-            Some(Reference::Ref(reference)) => reference.id,
-            Some(Reference::Refs(map)) => only(map.refs.into_values().map(|reference| reference.id))?,
-            Some(Reference::RefsDeprecated(map)) => only(map.refs.into_values())?,
-        };
-        if id.is_empty() {
-            return Ok(Built::default());
-        }
-        let results = self.results.lock().unwrap_or_else(PoisonError::into_inner);
-        results.get(&id).cloned().ok_or_else(|| Error::invalid(format!("no such result {id}")))
-    }
-}
-
-fn only(mut ids: impl Iterator<Item = String>) -> Result<String> {
-    let first = ids.next().unwrap_or_default();
-    match ids.next() {
-        None => Ok(first),
-        Some(_) => Err(Error::not_implemented("results that the client puts together are not supported")),
     }
 }
 

@@ -10,22 +10,26 @@
 mod attrs;
 mod client;
 mod control;
+mod error;
 mod files;
 mod gateway;
+mod gateway_builds;
 mod output;
 mod push;
 mod question;
+mod server;
 mod services;
 pub mod session;
 mod solve;
 mod status;
 pub mod trace;
 mod tunnel;
+mod uploads;
 
 pub use attrs::Request;
 pub use question::lint;
 pub use services::{BuildKit, Running};
-pub use solve::Upload;
+pub use uploads::Upload;
 
 /// The generated messages.
 pub mod proto {

@@ -2,7 +2,6 @@
 
 use crate::client::SessionClient;
 use crate::services::BuildKit;
-use crate::solve::now;
 use crate::status::Told;
 use crate::trace::Tracer;
 use skep_engine::build::{BuildClient, BuildEvent, Built};
@@ -10,6 +9,7 @@ use skep_engine::image::RegistryAuth;
 use skep_engine::progress::Progress;
 use skep_model::Result;
 use skep_model::image::Reference;
+use skep_os::now;
 use tokio::sync::mpsc;
 
 /// Numbers of these steps: after those of the Dockerfile and of its context.

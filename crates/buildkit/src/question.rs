@@ -1,6 +1,6 @@
 //! Questions about a Dockerfile that ask for no build, as `docker build --check` and `--call` have them.
 
-use crate::attrs::Request;
+use crate::attrs::{Question, Request};
 use crate::services::BuildKit;
 use crate::solve::dockerfile;
 use base64::Engine as _;
@@ -13,27 +13,6 @@ use std::collections::{BTreeMap, HashMap};
 
 /// Form of the answers.
 const VERSION: &str = "1.0.0";
-
-/// What can be asked.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Question {
-    /// What could be better.
-    Lint,
-    /// Which stages can be built.
-    Targets,
-}
-
-impl Question {
-    /// # Errors
-    /// Anything else, in BuildKit's words.
-    pub(crate) fn parse(text: &str) -> Result<Self> {
-        match text {
-            "frontend.lint" => Ok(Self::Lint),
-            "frontend.targets" => Ok(Self::Targets),
-            _ => Err(Error::not_implemented(format!("unsupported request {text}"))),
-        }
-    }
-}
 
 impl BuildKit {
     /// Answers in the form that BuildKit's clients read.

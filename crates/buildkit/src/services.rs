@@ -1,25 +1,14 @@
-//! What all connections share, and the two kinds of connections.
+//! The state that all connections share.
 
-use crate::control::ControlService;
-use crate::gateway::{Bridge, Gateways};
-use crate::proto::control::control_server::ControlServer;
-use crate::proto::gateway::llb_bridge_server::LlbBridgeServer;
+use crate::gateway_builds::Gateways;
 use crate::session::{Announced, Connection, Sessions};
-use crate::solve::{Upload, Uploads};
 use crate::status::Board;
-use hyper_util::rt::{TokioExecutor, TokioTimer};
-use hyper_util::service::TowerToHyperService;
+use crate::uploads::{Upload, Uploads};
 use skep_engine::Engine;
 use skep_model::Result;
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
 use tokio_util::sync::CancellationToken;
-
-/// How often a silent gRPC connection is looked after.
-const KEEP_ALIVE: Duration = Duration::from_secs(30);
-/// Calls at a time on one connection.
-const CALLS_MAX: u32 = 256;
 
 /// BuildKit's side of one engine. Cheap to clone.
 #[derive(Clone)]
@@ -60,17 +49,6 @@ impl BuildKit {
     /// Its id is taken, there are too many, or the client does not speak HTTP/2.
     pub async fn serve_session(&self, announced: Announced, connection: impl Connection) -> Result<()> {
         self.0.sessions.serve(announced, Box::new(connection)).await
-    }
-
-    /// Answers gRPC calls on a connection until it ends.
-    pub async fn serve_calls(&self, connection: impl Connection) {
-        let routes = tonic::service::Routes::new(ControlServer::new(ControlService(self.clone())))
-            .add_service(LlbBridgeServer::new(Bridge(self.clone())));
-        let mut builder = hyper::server::conn::http2::Builder::new(TokioExecutor::new());
-        builder.timer(TokioTimer::new()).keep_alive_interval(KEEP_ALIVE).max_concurrent_streams(CALLS_MAX);
-        if let Err(error) = builder.serve_connection(connection, TowerToHyperService::new(routes)).await {
-            tracing::debug!(%error, "a gRPC connection ended early");
-        }
     }
 
     /// Leaves a context for the build of that name.

@@ -28,7 +28,7 @@ const METHOD_HEADER: &str = "x-docker-expose-session-grpc-method";
 pub trait Connection: Read + Write + Send + Unpin + 'static {}
 impl<T: Read + Write + Send + Unpin + 'static> Connection for T {}
 
-/// What a client says of its session when it opens it.
+/// The description with which a client opens its session.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Announced {
     pub id: String,

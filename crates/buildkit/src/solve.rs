@@ -7,73 +7,15 @@ use crate::services::BuildKit;
 use crate::session::Session;
 use skep_engine::build::{BuildEvent, BuildInput, Built, Context, Given, NamedContext, build, ignore_patterns};
 use skep_engine::progress::{Progress, ProgressSender};
-use skep_model::{Error, Result, Timestamp};
-use std::collections::{BTreeMap, HashMap};
-use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
-use tokio::io::AsyncRead;
-use tokio::sync::oneshot;
+use skep_model::{Error, Result};
+use skep_os::now;
+use std::collections::BTreeMap;
+use std::sync::Arc;
 
 /// Bytes of a Dockerfile and its ignore file.
 const DOCKERFILE_BYTES_MAX: u64 = 4 << 20;
 /// Numbers of steps before those of the Dockerfile, which count from 1.
 const INTERNAL_STEPS: u32 = 1 << 20;
-/// How long an uploaded context and its build wait for each other.
-const UPLOAD_WAIT_MAX: Duration = Duration::from_secs(30);
-
-/// A context sent with a request of its own.
-pub type Upload = Box<dyn AsyncRead + Send + Unpin>;
-
-/// Contexts that wait for their builds, by the build's name.
-#[derive(Default)]
-pub(crate) struct Uploads(Mutex<HashMap<String, Slot>>);
-
-/// Whichever comes first leaves its end here.
-enum Slot {
-    Context(Upload),
-    Build(oneshot::Sender<Upload>),
-}
-
-impl Uploads {
-    /// Leaves a context for the build of that name.
-    pub(crate) fn give(&self, build: &str, context: Upload) -> Result<()> {
-        let mut slots = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        match slots.remove(build) {
-            Some(Slot::Build(waiting)) => {
-                waiting.send(context).map_err(|_| Error::invalid("the build waits for its context no more"))
-            }
-            Some(Slot::Context(_)) => Err(Error::conflict("the build has a context already")),
-            None => {
-                slots.insert(build.to_owned(), Slot::Context(context));
-                Ok(())
-            }
-        }
-    }
-
-    /// Takes a context that nobody built away.
-    pub(crate) fn forget(&self, build: &str) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).remove(build);
-    }
-
-    async fn take(&self, build: &str) -> Result<Upload> {
-        let receiver = {
-            let mut slots = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-            if let Some(Slot::Context(context)) = slots.remove(build) {
-                return Ok(context);
-            }
-            let (sender, receiver) = oneshot::channel();
-            slots.insert(build.to_owned(), Slot::Build(sender));
-            receiver
-        };
-        match tokio::time::timeout(UPLOAD_WAIT_MAX, receiver).await {
-            Ok(Ok(context)) => Ok(context),
-            _ => {
-                self.forget(build);
-                Err(Error::invalid("the context of the build was not sent"))
-            }
-        }
-    }
-}
 
 impl BuildKit {
     /// Builds; progress carries events.
@@ -116,7 +58,7 @@ impl BuildKit {
         }
     }
 
-    /// What the engine builds from: the Dockerfile and what of the context is not ignored.
+    /// Fetches the engine's input: the Dockerfile, and the context less its ignored files.
     async fn input(&self, request: &Request, session: &Session, progress: &ProgressSender) -> Result<BuildInput> {
         let of_context = self.serving(request, &request.context_folder, session).await?;
         let of_dockerfile = self.serving(request, &request.dockerfile_folder, session).await?;
@@ -155,7 +97,7 @@ impl BuildKit {
         Ok(BuildInput { context, dockerfile: Some(text), named, client })
     }
 
-    /// What a client means by `docker-image://NAME`, `local:FOLDER` or an address.
+    /// Resolves a named context: `docker-image://NAME`, `local:FOLDER` or a URL.
     async fn named(&self, request: &Request, session: &Session, value: &str) -> Result<NamedContext> {
         if let Some(image) = value.strip_prefix("docker-image://") {
             return Ok(NamedContext::Image(image.to_owned()));
@@ -234,26 +176,5 @@ impl Internal<'_> {
 
     async fn tell(&self, event: BuildEvent) -> Result<()> {
         self.progress.send(Progress::Build(event)).await.map_err(|_| Error::internal("Build cancelled"))
-    }
-}
-
-pub(crate) fn now() -> Timestamp {
-    Timestamp::from_chrono(chrono::Utc::now())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use tokio::io::AsyncReadExt;
-
-    #[tokio::test]
-    async fn a_context_and_its_build_find_each_other_in_either_order() {
-        let uploads = Uploads::default();
-        uploads.give("a", Box::new(&b"first"[..])).unwrap();
-        let mut text = String::new();
-        uploads.take("a").await.unwrap().read_to_string(&mut text).await.unwrap();
-        assert_eq!(text, "first");
-        let (taken, given) = tokio::join!(uploads.take("b"), async { uploads.give("b", Box::new(&b"x"[..])) });
-        assert!(taken.is_ok() && given.is_ok());
     }
 }

@@ -1,5 +1,4 @@
-//! What is known of the builds that were asked for by gRPC: their messages so far, for
-//! whoever asks for them at whatever time.
+//! Status messages of gRPC builds, kept so that a client that asks late still gets them.
 
 use crate::proto::control::StatusResponse;
 use std::collections::{HashMap, VecDeque};
@@ -8,7 +7,7 @@ use tokio::sync::watch;
 
 /// Builds that are known at a time.
 const BUILDS_MAX: usize = 1024;
-/// Of them, those that are over and that nobody has heard to the end yet.
+/// Limit on finished builds whose status nobody has read to the end.
 const UNHEARD_MAX: usize = 32;
 /// Messages kept of one build; later ones are told only to those who listen already.
 const MESSAGES_MAX: usize = 200_000;

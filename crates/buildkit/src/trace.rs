@@ -8,7 +8,7 @@ use skep_model::Timestamp;
 use std::collections::BTreeMap;
 
 const NANOSECONDS: i64 = 1_000_000_000;
-/// What ends a layer's transfer.
+/// Status texts that end a layer's transfer.
 const LAYER_ENDS: [&str; 4] = ["Pull complete", "Already exists", "Pushed", "Layer already exists"];
 
 /// Remembers what was told, since each message about a step repeats its beginning.

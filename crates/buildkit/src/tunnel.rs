@@ -1,7 +1,7 @@
 //! A session inside a gRPC call: clients that share one between several builds, as `buildx bake`
 //! does, open it like this.
 
-use crate::control::status;
+use crate::error::status;
 use crate::proto::control::BytesMessage;
 use crate::services::BuildKit;
 use crate::session::Announced;

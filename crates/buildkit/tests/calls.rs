@@ -32,7 +32,7 @@ const DOCKERFILE: &str = "FROM scratch AS first\nCOPY . /all/\nFROM scratch\nCOP
 /// A folder as a client serves it.
 struct Folder {
     files: Vec<(&'static str, u32, Vec<u8>)>,
-    /// What was asked of it: folder, include and exclude patterns.
+    /// The requests received: folder, include and exclude patterns.
     asked: Arc<Mutex<Vec<String>>>,
 }
 

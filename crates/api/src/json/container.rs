@@ -41,7 +41,7 @@ wire!(
 
 type Options = BTreeMap<String, String>;
 
-/// What clients may ask for and nobody here does. `networks` are names with their driver options.
+/// Warns of options that are accepted but have no effect. `networks` are names with their driver options.
 pub(crate) fn without_effect<'a>(
     log_options: &Options,
     networks: impl Iterator<Item = (&'a str, &'a Options)>,

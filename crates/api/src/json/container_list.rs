@@ -4,13 +4,14 @@ use super::container::health_word;
 use super::endpoint::EndpointSettings;
 use super::host_config::listening_at;
 use super::mount::MountPoint;
-use super::{human_duration, zero};
+use super::zero;
 use crate::filters::Filters;
 use serde::Serialize;
 use skep_model::container::{ContainerInfo, ContainerStatus, HealthStatus};
 use skep_model::image::ImageInfo;
 use skep_model::network::{PortBinding, PortKey};
 use skep_model::{Error, Result, Timestamp};
+use skep_units::duration;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -146,7 +147,7 @@ pub(crate) fn status_text(info: &ContainerInfo, now: Timestamp) -> String {
 
 fn state_text(info: &ContainerInfo, now: Timestamp) -> String {
     let state = &info.state;
-    let since = |at: Timestamp| human_duration(now.since(at));
+    let since = |at: Timestamp| duration::human(now.since(at));
     match state.status {
         ContainerStatus::Created => "Created".into(),
         ContainerStatus::Running => {
@@ -166,7 +167,7 @@ fn state_text(info: &ContainerInfo, now: Timestamp) -> String {
     }
 }
 
-/// What a list asks for.
+/// The parameters of a container listing.
 #[derive(Debug, Default)]
 pub(crate) struct ListRequest {
     pub(crate) all: bool,

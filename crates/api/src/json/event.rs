@@ -115,7 +115,7 @@ pub(crate) struct Seen {
     pub(crate) facts: BTreeMap<&'static str, String>,
 }
 
-/// What happened to an object between two looks, at each of which it may have been missing.
+/// Derives the event between two observations of an object, which may be missing from either.
 pub(crate) fn event_between(
     kind: &'static str,
     id: &str,

@@ -1,9 +1,12 @@
 //! `HostConfig`: the half of a container that depends on the machine.
 
+mod limits;
+mod validate;
+
 use super::config::parse_port;
-use super::limits::{DeviceJson, DeviceRequest, Rates, ThrottleDevice};
 use super::mount::Mount;
 use super::{refuse, wire, zero};
+use limits::{DeviceJson, DeviceRequest, Rates, ThrottleDevice};
 use serde_json::Value;
 use skep_engine::container::{MASKED_PATHS, READONLY_PATHS};
 use skep_engine::network::host_has_ipv6;
@@ -19,7 +22,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 /// Bytes of /dev/shm when none are asked for, as `inspect` shows it.
 const SHM_SIZE_DEFAULT: i64 = 64 << 20;
 
-/// What create, update and inspect carry.
+/// A list of strings that may be `null`.
 type List = Option<Vec<String>>;
 type Device = Option<Vec<Value>>;
 
@@ -126,7 +129,7 @@ impl HostConfig {
     /// 400 for what is malformed or contradictory, 501 for what skep does not have.
     pub(crate) fn into_model(self, warnings: &mut Vec<String>) -> Result<Model> {
         self.refuse_unsupported()?;
-        super::host_words::check(&self)?;
+        validate::check(&self)?;
         if self.kernel_memory != 0 || self.kernel_memory_tcp != 0 {
             warnings.push("Kernel memory limits are obsolete and were discarded.".into());
         }

@@ -221,7 +221,7 @@ impl History {
     }
 }
 
-/// What removal did, a line each.
+/// Lists the untagged and deleted images, an entry each.
 pub(crate) fn removed(done: &[Removed]) -> Vec<Value> {
     let line = |one: &Removed| match one {
         Removed::Untagged(name) => json!({ "Untagged": name }),

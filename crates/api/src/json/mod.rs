@@ -11,9 +11,7 @@ pub(crate) mod endpoint;
 pub(crate) mod event;
 pub(crate) mod exec;
 pub(crate) mod host_config;
-mod host_words;
 pub(crate) mod image;
-pub(crate) mod limits;
 pub(crate) mod mount;
 pub(crate) mod network;
 pub(crate) mod node;
@@ -32,7 +30,7 @@ pub(crate) mod task;
 pub(crate) mod volume;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
-use skep_model::{Error, Result, Timestamp};
+use skep_model::{Error, Result};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -165,56 +163,6 @@ pub(crate) fn check_name(kind: &str, name: &str) -> Result<()> {
     })
 }
 
-/// Bytes in decimal units with four significant digits at most: `1.984MB`.
-pub(crate) fn human_size(bytes: u64) -> String {
-    const UNITS: [&str; 7] = ["B", "kB", "MB", "GB", "TB", "PB", "EB"];
-    #[expect(clippy::cast_precision_loss, reason = "four digits are shown")]
-    let mut value = bytes as f64;
-    let mut unit = 0;
-    while value >= 1000.0 && unit + 1 < UNITS.len() {
-        value /= 1000.0;
-        unit += 1;
-    }
-    let digits = if value >= 1000.0 {
-        0
-    } else if value >= 100.0 {
-        1
-    } else if value >= 10.0 {
-        2
-    } else {
-        3
-    };
-    let text = format!("{value:.digits$}");
-    let text = if text.contains('.') { text.trim_end_matches('0').trim_end_matches('.') } else { &text };
-    format!("{text}{}", UNITS[unit])
-}
-
-/// A duration the way people say it: `5 minutes`, `About an hour`.
-pub(crate) fn human_duration(duration: Duration) -> String {
-    let seconds = duration.as_secs();
-    let minutes = seconds / 60;
-    // Hours are rounded, the others cut off.
-    let hours = (seconds + 1800) / 3600;
-    match () {
-        () if seconds < 1 => "Less than a second".into(),
-        () if seconds == 1 => "1 second".into(),
-        () if seconds < 60 => format!("{seconds} seconds"),
-        () if minutes == 1 => "About a minute".into(),
-        () if minutes < 60 => format!("{minutes} minutes"),
-        () if hours == 1 => "About an hour".into(),
-        () if hours < 48 => format!("{hours} hours"),
-        () if hours < 24 * 7 * 2 => format!("{} days", hours / 24),
-        () if hours < 24 * 30 * 2 => format!("{} weeks", hours / 24 / 7),
-        () if hours < 24 * 365 * 2 => format!("{} months", hours / 24 / 30),
-        () => format!("{} years", hours / 24 / 365),
-    }
-}
-
-/// The present, for pure functions that take it as an argument.
-pub(crate) fn now() -> Timestamp {
-    Timestamp::from_chrono(chrono::Utc::now())
-}
-
 #[cfg(any(test, fuzzing))]
 pub(crate) mod feed;
 #[cfg(test)]
@@ -235,29 +183,5 @@ pub(crate) mod tests {
         assert_eq!(sample.words, Words(vec!["sh".into()]));
         let written = serde_json::to_string(&sample).unwrap();
         assert_eq!(written, r#"{"Name":"","Words":["sh"],"Number":null,"Set":{"a":{}}}"#);
-    }
-
-    #[test]
-    fn sizes_and_durations_read_like_dockers() {
-        for (bytes, text) in
-            [(0, "0B"), (999, "999B"), (1_984_263, "1.984MB"), (401_025_458, "401MB"), (5_570_000, "5.57MB")]
-        {
-            assert_eq!(human_size(bytes), text);
-        }
-        for (seconds, text) in [
-            (0, "Less than a second"),
-            (1, "1 second"),
-            (59, "59 seconds"),
-            (61, "About a minute"),
-            (3599, "59 minutes"),
-            (3600, "About an hour"),
-            (47 * 3600, "47 hours"),
-            (3 * 86400, "3 days"),
-            (20 * 86400, "2 weeks"),
-            (100 * 86400, "3 months"),
-            (1000 * 86400, "2 years"),
-        ] {
-            assert_eq!(human_duration(Duration::from_secs(seconds)), text);
-        }
     }
 }

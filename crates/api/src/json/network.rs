@@ -71,7 +71,7 @@ impl CreateBody {
     /// The wish, and whether it goes to the swarm.
     ///
     /// # Errors
-    /// What is malformed or unsupported.
+    /// A setting is malformed or unsupported.
     pub(crate) fn into_model(self) -> Result<(NetworkSpec, NetworkScope)> {
         self.check()?;
         let driver = if self.driver.is_empty() { "bridge".to_owned() } else { self.driver };
@@ -317,7 +317,7 @@ impl Network {
         Self { containers, peers: None, ..self }
     }
 
-    /// What `--verbose` adds: the services on this network with their tasks, wherever those run.
+    /// Adds the part of `--verbose`: the services on this network with their tasks, wherever those run.
     pub(crate) fn add_services(&mut self, services: &[Arc<Service>], tasks: &[Arc<Task>], nodes: &[Arc<Node>]) {
         let on_network = |service: &&Arc<Service>| {
             let published = || service.endpoint.ports.iter().any(|port| port.publish_mode == PublishMode::Ingress);

@@ -170,13 +170,13 @@ impl Node {
     }
 }
 
-/// What a node has, as the API lists it.
+/// Lists a node's generic resources in the API's form.
 fn write_generic(told: &NodeDescription) -> Vec<Value> {
     let counted = told.generic_resources.iter().map(|(kind, count)| discrete(kind, *count));
     counted.chain(told.named_resources.iter().flat_map(|(kind, names)| named(kind, names))).collect()
 }
 
-/// What a task was given, as the API lists it.
+/// Lists the generic resources assigned to a task in the API's form.
 pub(crate) fn write_assigned(resources: &BTreeMap<String, AssignedResource>) -> Vec<Value> {
     let write = |(kind, given): (&String, &AssignedResource)| match given {
         AssignedResource::Count(count) => vec![discrete(kind, *count)],

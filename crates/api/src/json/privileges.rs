@@ -17,7 +17,7 @@ const LABEL_PARTS: [&str; 4] = ["User", "Role", "Type", "Level"];
 
 impl Privileges {
     /// # Errors
-    /// What only other systems have, and modes that are none.
+    /// An option of another operating system, or an unknown mode.
     pub(crate) fn into_options(self) -> Result<Vec<String>> {
         refuse(&[("Privileges.CredentialSpec", self.credential_spec.is_some())])?;
         let mut options = Vec::new();

@@ -99,7 +99,7 @@ wire!(TaskDefaults { #[serde(skip_serializing_if = "zero")] log_driver: Option<D
 wire!(EncryptionConfig { auto_lock_managers: bool });
 
 impl SwarmSpec {
-    /// What is set here over what is `present`; zero and absent keep it.
+    /// Lays these settings over `present`; zero and absent fields keep its values.
     ///
     /// # Errors
     /// Settings that are malformed or that skep does not have.
@@ -326,7 +326,7 @@ struct JoinTokens {
     manager: String,
 }
 
-/// Whom a node trusts; DER in base64.
+/// A node's trust root and issuer; DER in base64.
 #[derive(Debug, Clone, PartialEq, Default, Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub(crate) struct TlsInfo {

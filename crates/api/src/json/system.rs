@@ -11,7 +11,7 @@ use skep_model::image::host_architecture;
 use std::collections::BTreeMap;
 use std::path::Path;
 
-/// What the machine says of itself.
+/// Facts about the host and its operating system.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Machine {
     pub(crate) kernel: String,

@@ -4,7 +4,7 @@ use super::network::TaskNetwork;
 use super::node::write_assigned;
 use super::service::{PortConfig, TaskSpec};
 use super::swarm::{Meta, Version};
-use super::{now, zero};
+use super::zero;
 use crate::filters::Filters;
 use serde::Serialize;
 use serde_json::{Map, Value, json};
@@ -12,6 +12,7 @@ use skep_model::node::Node;
 use skep_model::service::{ClusterNetwork, PortConfig as Published, PublishMode, Service};
 use skep_model::task::{Task as Model, TaskState};
 use skep_model::{Error, Result};
+use skep_os::now;
 use std::sync::Arc;
 
 pub(crate) const FILTERS: [&str; 8] =
@@ -131,7 +132,7 @@ impl Status {
     }
 }
 
-/// What a list asks for, with names already resolved to ids.
+/// The filters of a task listing, with names already resolved to ids.
 #[derive(Debug, Default)]
 pub(crate) struct Wanted {
     pub(crate) filters: Filters,

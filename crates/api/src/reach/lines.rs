@@ -4,8 +4,8 @@
 use super::forward::get;
 use crate::backend::Backend;
 use crate::error::Reply;
+use crate::log_query::log_options;
 use crate::request::{Name, Query};
-use crate::route::streams::log_options;
 use crate::stream::{LogFormat, MULTIPLEXED_STREAM, log_body, streamed};
 use crate::version::API_VERSION;
 use axum::body::BodyDataStream;
@@ -25,7 +25,7 @@ const LINE_BYTES_MAX: usize = 1 << 20;
 const ERROR_BYTES_MAX: usize = 64 << 10;
 
 /// On the node: the lines of one container.
-pub(super) async fn serve(State(backend): State<Backend>, Name(name): Name, query: Query) -> Reply {
+pub(crate) async fn serve(State(backend): State<Backend>, Name(name): Name, query: Query) -> Reply {
     let lines = backend.engine.logs(&name, log_options(&query)?).await?;
     let format = LogFormat { tty: false, timestamps: true, details: false };
     Ok(streamed(MULTIPLEXED_STREAM, log_body(lines, String::new(), format)))

@@ -2,14 +2,12 @@
 //! here may be one of a task (`web.1`, a task's id): then the call goes to the task's
 //! node, through a tunnel that ends in [`TaskService`] there.
 
-mod call;
+pub(crate) mod call;
 mod forward;
-mod lines;
-mod serve;
+pub(crate) mod lines;
 
 pub(crate) use forward::get;
 pub(crate) use lines::{RemoteLines, remote_lines};
-pub use serve::TaskService;
 
 use crate::backend::Backend;
 use crate::error::{ApiError, json_reply};
@@ -22,7 +20,6 @@ use call::Call;
 use forward::forward;
 use http::StatusCode;
 use http_body_util::{BodyExt, Limited};
-use serve::is_task;
 use skep_manager::Control;
 use skep_model::container::ContainerInfo;
 use skep_model::id::NodeId;
@@ -36,8 +33,8 @@ use std::task::{Context, Poll};
 use tower::{Service, ServiceExt};
 
 /// Marks a container of the swarm.
-const TASK_LABEL: &str = "com.docker.swarm.task";
-const TASK_ID_LABEL: &str = "com.docker.swarm.task.id";
+pub(crate) const TASK_LABEL: &str = "com.docker.swarm.task";
+pub(crate) const TASK_ID_LABEL: &str = "com.docker.swarm.task.id";
 const TASK_NAME_LABEL: &str = "com.docker.swarm.task.name";
 /// Execs on other nodes whose place is remembered; the oldest are forgotten.
 const EXECS_MAX: usize = 4096;
@@ -52,8 +49,8 @@ pub(crate) struct Reaching {
     execs: Arc<Mutex<VecDeque<(String, NodeId)>>>,
 }
 
-/// Where a call is answered.
-enum Place {
+/// The router or node that answers a call.
+enum Destination {
     /// By the inner router as it is.
     Here,
     /// A task's container on this node or another.
@@ -81,14 +78,14 @@ impl Reaching {
         let method = request.method().clone();
         let path = request.uri().path().to_owned();
         let Some(call) = Call::parse(&method, &path) else { return self.inward(request).await };
-        match self.place(call)? {
-            Place::Here => self.inward(request).await,
-            Place::HereAs(container) => {
+        match self.destination(call)? {
+            Destination::Here => self.inward(request).await,
+            Destination::HereAs(container) => {
                 let Call::Container { verb, .. } = call else { return self.inward(request).await };
                 self.inward(renamed(request, &container, verb)?).await
             }
-            Place::Exec(node) => Ok(forward(&self.backend.swarm.control()?, &node, request).await?),
-            Place::Task(found) => {
+            Destination::Exec(node) => Ok(forward(&self.backend.swarm.control()?, &node, request).await?),
+            Destination::Task(found) => {
                 let Call::Container { verb, .. } = call else { return self.inward(request).await };
                 self.of_task(*found, verb, request).await
             }
@@ -102,37 +99,37 @@ impl Reaching {
         }
     }
 
-    fn place(&self, call: Call<'_>) -> Result<Place> {
+    fn destination(&self, call: Call<'_>) -> Result<Destination> {
         match call {
-            Call::Container { name, .. } => self.place_of_container(name),
+            Call::Container { name, .. } => self.destination_of_container(name),
             Call::Exec { id, .. } => {
                 let here = self.backend.engine.exec_inspect(id).is_ok();
                 let execs = self.execs.lock().unwrap_or_else(PoisonError::into_inner);
                 let there = execs.iter().find(|(known, _)| known == id).filter(|_| !here);
-                Ok(there.map_or(Place::Here, |(_, node)| Place::Exec(node.clone())))
+                Ok(there.map_or(Destination::Here, |(_, node)| Destination::Exec(node.clone())))
             }
         }
     }
 
-    fn place_of_container(&self, name: &str) -> Result<Place> {
+    fn destination_of_container(&self, name: &str) -> Result<Destination> {
         match self.backend.engine.inspect(name) {
             Err(error) if error.kind == ErrorKind::NotFound => {}
-            Ok(_) | Err(_) => return Ok(Place::Here),
+            Ok(_) | Err(_) => return Ok(Destination::Here),
         }
         // Nodes that manage nothing know only their own tasks, by their labels.
         let Ok(control) = self.backend.swarm.control() else {
-            return Ok(self.own_task(name).map_or(Place::Here, Place::HereAs));
+            return Ok(self.own_task(name).map_or(Destination::Here, Destination::HereAs));
         };
         let task = match control.task_of_container(name) {
             Ok(task) => task,
-            Err(error) if error.kind == ErrorKind::NotFound => return Ok(Place::Here),
+            Err(error) if error.kind == ErrorKind::NotFound => return Ok(Destination::Here),
             Err(error) => return Err(error),
         };
         let Some(container) = task.status.container.as_ref().map(|container| container.container_id.to_string()) else {
             return Err(no_container(name, &task));
         };
         let by_task_id = task.id.as_str().starts_with(name);
-        Ok(Place::Task(Box::new(Found { control, task, container, by_task_id })))
+        Ok(Destination::Task(Box::new(Found { control, task, container, by_task_id })))
     }
 
     /// The container here of the task or slot `name`, the running one first.
@@ -235,4 +232,9 @@ fn malformed() -> Error {
 fn no_container(name: &str, task: &Task) -> Error {
     let reason = if task.status.err.is_empty() { &task.status.message } else { &task.status.err };
     Error::not_found(format!("No such container: {name}: its task is {} ({reason})", task.status.state.as_str()))
+}
+
+pub(crate) fn is_task(info: &ContainerInfo) -> bool {
+    let labels = &info.config.labels;
+    labels.contains_key(TASK_LABEL) && labels.get(TASK_ID_LABEL).is_some_and(|id| !id.is_empty())
 }

@@ -1,5 +1,6 @@
 //! `POST /build`.
 
+use super::build_options::{json_parameter, read_options};
 use crate::backend::Backend;
 use crate::error::Reply;
 use crate::request::{Query, parse_time, registry_config};
@@ -12,15 +13,12 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use chrono::{DateTime, Utc};
 use http::HeaderMap;
-use serde::de::DeserializeOwned;
 use serde_json::json;
 use skep_buildkit::BuildKit;
-use skep_engine::build::{
-    BuildInput, BuildOptions, Context, Given, NamedContext, PruneOptions, Rules, Style, build as run_build,
-    check_platforms,
-};
+use skep_engine::build::{BuildInput, Context, Given, NamedContext, PruneOptions, Style, build as run_build};
 use skep_engine::progress::Progress;
 use skep_model::{Error, Result, Timestamp};
+use skep_units::duration;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -28,11 +26,9 @@ use std::sync::Arc;
 const SECRETS_HEADER: &str = "x-skep-build-secrets";
 /// SSH agents of a build on this machine: a JSON object from id to the socket's path.
 const AGENTS_PARAMETER: &str = "ssh";
-/// What names in the Dockerfile stand for: a JSON object from name to `docker-image://IMAGE`,
-/// `folder:PATH` in the context, or an address.
+/// Named build contexts: a JSON object from name to `docker-image://IMAGE`, `folder:PATH` in the context, or an
+/// address.
 const CONTEXTS_PARAMETER: &str = "contexts";
-/// Whose rules the Dockerfile was written for, where the request itself does not tell: `buildkit`.
-const RULES_PARAMETER: &str = "rules";
 
 pub(crate) async fn build(
     State(backend): State<Backend>,
@@ -126,32 +122,12 @@ fn prune_options(query: &Query, now: DateTime<Utc>) -> Result<PruneOptions> {
 
 /// A span back from now, or a time.
 fn point_in_time(text: &str, now: DateTime<Utc>) -> Result<Timestamp> {
-    match go_duration(text) {
+    // A bare 0 is the epoch here; as a duration it would prune everything.
+    match duration::parse(text).filter(|_| text != "0") {
         Some(age) => Ok(Timestamp::from_chrono(now - age)),
         None => parse_time(text)
             .ok_or_else(|| Error::invalid(format!("\"until\" filter is no duration and no time: {text}"))),
     }
-}
-
-/// `24h`, `1h30m`, `10s`
-fn go_duration(text: &str) -> Option<chrono::TimeDelta> {
-    let mut total_s = 0_i64;
-    let mut digits = String::new();
-    for c in text.chars() {
-        let unit_s = match c {
-            '0'..='9' => {
-                digits.push(c);
-                continue;
-            }
-            's' => 1,
-            'm' => 60,
-            'h' => 3600,
-            _ => return None,
-        };
-        total_s = total_s.checked_add(digits.parse::<i64>().ok()?.checked_mul(unit_s)?)?;
-        digits.clear();
-    }
-    if digits.is_empty() && !text.is_empty() { chrono::TimeDelta::try_seconds(total_s) } else { None }
 }
 
 fn secrets(headers: &HeaderMap) -> Result<BTreeMap<String, Vec<u8>>> {
@@ -163,76 +139,10 @@ fn secrets(headers: &HeaderMap) -> Result<BTreeMap<String, Vec<u8>>> {
     encoded.into_iter().map(|(id, text)| Ok((id, STANDARD.decode(text).map_err(|_| bad())?))).collect()
 }
 
-/// Every parameter is mapped, refused, or dropped with a warning line.
-pub(super) fn read_options(query: &Query) -> Result<(BuildOptions, Vec<String>)> {
-    refuse_unsupported(query)?;
-    let mut warnings = Vec::new();
-    let mut dropped = |parameter: &str, why: &str| {
-        if query.nonempty(parameter).is_some_and(|value| !matches!(value, "0" | "null" | "[]" | "{}" | "default")) {
-            warnings.push(format!("[Warning] {parameter} is ignored: {why}\n"));
-        }
-    };
-    for limit in ["cpusetcpus", "cpusetmems", "cpuperiod", "cpuquota", "memswap", "ulimits", "cgroupparent"] {
-        dropped(limit, "build steps are not limited by it");
-    }
-    let platform = query.get("platform");
-    check_platforms(platform)?;
-    let tags = query.all("t").into_iter().filter(|tag| !tag.is_empty());
-    let tags = tags.map(|tag| Ok(skep_model::image::Reference::parse(&tag)?.with_default_tag().familiar()));
-    let shm_size = query.integer("shmsize")?.unwrap_or_default();
-    let options = BuildOptions {
-        rules: if query.get(RULES_PARAMETER) == "buildkit" { Rules::BuildKit } else { Rules::Classic },
-        dockerfile: query.get("dockerfile").to_owned(),
-        tags: tags.collect::<Result<_>>()?,
-        build_args: json_parameter(query, "buildargs")?,
-        labels: json_parameter(query, "labels")?,
-        target: query.get("target").to_owned(),
-        no_cache: query.flag("nocache"),
-        pull: query.flag("pull"),
-        cache_from: json_parameter(query, "cachefrom")?,
-        style: match (query.flag("q"), query.flag("steps")) {
-            (true, _) => Style::Quiet,
-            (false, true) => Style::Events,
-            (false, false) => Style::Text,
-        },
-        network_mode: query.get("networkmode").to_owned(),
-        extra_hosts: extra_hosts(query),
-        platform: platform.to_owned(),
-        memory_bytes: query.integer("memory")?.unwrap_or_default(),
-        cpu_shares: query.integer("cpushares")?.unwrap_or_default(),
-        shm_size: u64::try_from(shm_size).map_err(|_| Error::invalid("SHM size can not be less than 0"))?,
-    };
-    Ok((options, warnings))
-}
-
-fn refuse_unsupported(query: &Query) -> Result<()> {
-    if !matches!(query.get("version"), "" | "1" | "2") {
-        return Err(Error::invalid(format!("invalid version {}", query.get("version"))));
-    }
-    crate::json::refuse(&[
-        ("squash", query.flag("squash")),
-        ("outputs", query.nonempty("outputs").is_some_and(|value| !matches!(value, "null" | "[]"))),
-        ("securityopt", query.nonempty("securityopt").is_some_and(|value| !matches!(value, "null" | "[]"))),
-        ("isolation", query.nonempty("isolation").is_some_and(|value| value != "default")),
-    ])
-}
-
-fn json_parameter<T: DeserializeOwned + Default>(query: &Query, key: &str) -> Result<T> {
-    let Some(text) = query.nonempty(key) else { return Ok(T::default()) };
-    let value: Option<T> = serde_json::from_str(text)
-        .map_err(|_| Error::invalid(format!("error reading {key}: not the expected JSON")))?;
-    Ok(value.unwrap_or_default())
-}
-
-/// Repeated, or a JSON list, depending on the client.
-fn extra_hosts(query: &Query) -> Vec<String> {
-    let split = |text: String| serde_json::from_str(&text).unwrap_or_else(|_| vec![text]);
-    query.all("extrahosts").into_iter().filter(|text| !text.is_empty() && text != "null").flat_map(split).collect()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::route::build_options::extra_hosts;
 
     #[test]
     fn what_the_cli_sends_is_mapped() {

@@ -1,9 +1,9 @@
 //! `POST /session`, `POST /grpc`, and `POST /build` for clients with a session.
 
+use super::build_options::read_options;
 use crate::backend::Backend;
 use crate::error::{ApiError, Reply};
 use crate::request::Query;
-use crate::route::build::read_options;
 use crate::stream::{PROGRESS_QUEUE, error_line, json_line, streamed};
 use crate::upload::reader;
 use axum::Extension;

@@ -5,7 +5,6 @@ use crate::error::{ApiError, Reply, json_reply, no_content, ok};
 use crate::filters::Filters;
 use crate::json::container::{CreateBody, Created, Inspect, UpdateBody};
 use crate::json::container_list::{FILTERS, ListRequest, Summary, select};
-use crate::json::now;
 use crate::request::{Json, Name, Query};
 use crate::version::ApiVersion;
 use axum::Extension;
@@ -17,6 +16,8 @@ use skep_engine::container::RemoveOptions;
 use skep_engine::image::is_for;
 use skep_model::container::{ContainerInfo, ContainerStatus};
 use skep_model::{Error, Result, Timestamp};
+use skep_os::now;
+use skep_units::duration;
 
 const PRUNE_FILTERS: [&str; 3] = ["until", "label", "label!"];
 
@@ -45,7 +46,7 @@ pub(crate) async fn create(State(backend): State<Backend>, query: Query, Json(bo
         }
         check_platform(platform)?;
     }
-    let _attachments = crate::attachment::attach_new(&backend, &mut spec).await?;
+    let _attachments = crate::attachment::acquire_for_new(&backend, &mut spec).await?;
     let (id, more) = backend.engine.create(spec).await?;
     warnings.extend(more);
     Ok(json_reply(StatusCode::CREATED, &Created { id: id.to_string(), warnings }))
@@ -185,34 +186,14 @@ fn may_prune(info: &ContainerInfo, until: Option<Timestamp>, filters: &Filters) 
 pub(crate) fn until(filters: &Filters) -> Result<Option<Timestamp>> {
     let point = |text: &str| {
         let at = crate::request::parse_time(text).or_else(|| {
-            let before = go_duration(text)?;
-            Some(Timestamp(now().0.saturating_sub(crate::json::nanos(before))))
+            let before = duration::parse_ns(text)?;
+            Some(Timestamp(now().0.saturating_sub(before)))
         });
         at.ok_or_else(|| Error::invalid(format!("invalid filter 'until={text}'")))
     };
     // All of them hold: the earliest counts.
     let points: Vec<Timestamp> = filters.values("until").map(point).collect::<Result<_>>()?;
     Ok(points.into_iter().min_by_key(|point| point.0))
-}
-
-/// `24h`, `1h30m`, `90s`.
-fn go_duration(text: &str) -> Option<std::time::Duration> {
-    let mut total = std::time::Duration::ZERO;
-    let mut rest = text;
-    while !rest.is_empty() {
-        let digits = rest.find(|c: char| !c.is_ascii_digit())?;
-        let number: u64 = rest[..digits].parse().ok()?;
-        let unit_end = rest[digits..].find(|c: char| c.is_ascii_digit()).map_or(rest.len(), |at| digits + at);
-        let seconds = match &rest[digits..unit_end] {
-            "h" => number.checked_mul(3600)?,
-            "m" => number.checked_mul(60)?,
-            "s" => number,
-            _ => return None,
-        };
-        total = total.checked_add(std::time::Duration::from_secs(seconds))?;
-        rest = &rest[unit_end..];
-    }
-    (!text.is_empty()).then_some(total)
 }
 
 /// Answers a known path whose work the engine does not offer.
@@ -223,17 +204,6 @@ pub(crate) async fn unsupported() -> ApiError {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::time::Duration;
-
-    #[test]
-    fn durations_of_until() {
-        for (text, seconds) in [("24h", 86400), ("1h30m", 5400), ("90s", 90)] {
-            assert_eq!(go_duration(text), Some(Duration::from_secs(seconds)), "{text}");
-        }
-        for bad in ["", "h", "5", "5d", "99999999999999999999h", "-1h", "é"] {
-            assert_eq!(go_duration(bad), None, "{bad}");
-        }
-    }
 
     #[test]
     fn only_this_platform_runs() {

@@ -4,7 +4,6 @@ use crate::backend::Backend;
 use crate::error::Reply;
 use crate::json::container_list::Summary as ContainerSummary;
 use crate::json::image::{Summary as ImageSummary, layer_usage};
-use crate::json::now;
 use crate::json::volume::{Usage, Volume};
 use crate::request::Query;
 use crate::route::images::sized_images;
@@ -14,6 +13,7 @@ use axum::extract::State;
 use serde_json::{Value, json};
 use skep_engine::build::CacheRecord;
 use skep_model::{Error, Result};
+use skep_os::now;
 use std::path::{Path, PathBuf};
 
 const TYPES: [&str; 4] = ["container", "image", "volume", "build-cache"];

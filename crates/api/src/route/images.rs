@@ -5,7 +5,6 @@ use crate::backend::Backend;
 use crate::error::{ApiError, Reply, json_reply, ok};
 use crate::json::config::Config;
 use crate::json::image::{FILTERS, History, Inspect, Summary, distribution, layer_sizes, layer_usage, removed, select};
-use crate::json::now;
 use crate::request::{Name, OptionalJson, Query, registry_auth};
 use crate::route::containers::until;
 use crate::stream::{error_line, json_line, streamed, with_progress};
@@ -23,13 +22,14 @@ use skep_engine::progress::ProgressSender;
 use skep_model::container::ContainerConfig;
 use skep_model::image::{ImageInfo, Reference};
 use skep_model::{Error, Result};
+use skep_os::now;
 use tokio::io::AsyncRead;
 use tokio_util::io::ReaderStream;
 
 const PRUNE_FILTERS: [&str; 4] = ["dangling", "label", "label!", "until"];
-/// Of `GET /images/get`: `files` for what is in the image instead of the image, `platforms` for several as one.
+/// Parameter of `GET /images/get`: `files` exports the file system, `platforms` several images as one.
 const FORM_PARAMETER: &str = "form";
-/// Of a push: ids of images for several platforms, with commas between, that the tag is to stand for.
+/// Parameter of a push: the comma-separated ids of the per-platform images behind the tag.
 const IMAGES_PARAMETER: &str = "images";
 /// The name that the image has in the archive, whatever it has here.
 const AS_PARAMETER: &str = "as";

@@ -33,7 +33,7 @@ pub(crate) async fn verify(state: State<Backend>, query: Query) -> Reply {
     ok(&json!({ "Nodes": answers }))
 }
 
-/// What every node answers on a path, with its id and name; in the order of the store.
+/// Gets a path from every node and returns each answer with the node's id and name; in the order of the store.
 pub(super) async fn ask_all(control: &Control, path: &str) -> Vec<Value> {
     let asked = control.nodes().into_iter().map(|node| {
         let control = control.clone();

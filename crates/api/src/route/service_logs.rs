@@ -3,9 +3,9 @@
 
 use crate::backend::Backend;
 use crate::error::Reply;
+use crate::log_query::log_options;
 use crate::reach::{RemoteLines, remote_lines};
 use crate::request::{Name, Query};
-use crate::route::streams::log_options;
 use crate::stream::{LogFormat, log_line, stream_type, streamed, system_error};
 use crate::version::ApiVersion;
 use axum::Extension;
@@ -80,7 +80,7 @@ fn logs(
     streamed(stream_type(format.tty, version), ReceiverStream::new(body))
 }
 
-/// Whose lines are wanted.
+/// The service or task whose logs are asked for.
 enum Subject {
     Service(ServiceId),
     Task(TaskId),
@@ -164,7 +164,7 @@ fn incomplete(reasons: &[String]) -> String {
     )
 }
 
-/// What reading one task's log needs.
+/// Reads the logs of single tasks.
 #[derive(Clone)]
 struct Reader {
     backend: Backend,
@@ -241,13 +241,13 @@ impl Reader {
     /// One line in the task's own name, since a stream that is followed has no end to say it at.
     async fn warn(&self, error: &Error, details: &str) {
         let data = format!("warning: this task's logs are interrupted and go on when possible: {error}\n").into();
-        let line = LogLine { stream: Stream::Stderr, at: crate::json::now(), data };
+        let line = LogLine { stream: Stream::Stderr, at: skep_os::now(), data };
         // A client that has gone needs no warning.
         let _ = self.lines.send(log_line(&line, details, self.format)).await;
     }
 }
 
-/// Where a task's lines come from.
+/// The source of a task's log lines.
 enum Source {
     Here(mpsc::Receiver<LogLine>),
     There(RemoteLines),
@@ -262,7 +262,7 @@ impl Source {
     }
 }
 
-/// What the client turns into `web.1.id@node | `.
+/// Returns the log details that the client turns into `web.1.id@node | `.
 fn details_of(task: &Task) -> String {
     format!(
         "com.docker.swarm.node.id={},com.docker.swarm.service.id={},com.docker.swarm.task.id={}",

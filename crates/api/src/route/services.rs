@@ -78,7 +78,7 @@ pub(crate) async fn create(State(backend): State<Backend>, headers: HeaderMap, J
     Ok(json_reply(StatusCode::CREATED, &answer))
 }
 
-/// What the user asks for in vain.
+/// Warns of settings that have no effect.
 fn warnings(spec: &ModelSpec, networks: &[Arc<ClusterNetwork>]) -> Vec<String> {
     let task = &spec.task;
     // Clients name networks by their ids; people know names.

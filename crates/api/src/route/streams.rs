@@ -3,6 +3,7 @@
 use crate::backend::Backend;
 use crate::detach::DetachKeys;
 use crate::error::{ApiError, Reply};
+use crate::log_query::log_options;
 use crate::request::{Name, Query};
 use crate::stream::{Conversation, LogFormat, converse, log_body, stream_type, streamed};
 use crate::version::ApiVersion;
@@ -12,7 +13,7 @@ use axum::response::Response;
 use bytes::Bytes;
 use futures_util::stream;
 use serde_json::json;
-use skep_engine::container::{AttachOptions, LogOptions, WaitCondition, WaitResult, log_details};
+use skep_engine::container::{AttachOptions, WaitCondition, WaitResult, log_details};
 use skep_model::{Error, Result};
 use std::collections::BTreeMap;
 use url::form_urlencoded::byte_serialize;
@@ -56,19 +57,6 @@ fn details(chosen: &BTreeMap<String, String>) -> String {
     let escape = |text: &str| byte_serialize(text.as_bytes()).collect::<String>();
     let pairs = chosen.iter().map(|(name, value)| format!("{}={}", escape(name), escape(value)));
     pairs.collect::<Vec<_>>().join(",")
-}
-
-/// # Errors
-/// Neither stream chosen, or a time or number that is none.
-pub(crate) fn log_options(query: &Query) -> Result<LogOptions> {
-    let (stdout, stderr) = (query.flag("stdout"), query.flag("stderr"));
-    if !stdout && !stderr {
-        return Err(Error::invalid("Bad parameters: you must choose at least one stream"));
-    }
-    // Whatever is not a number means all, as with the reference.
-    let tail = query.get("tail").parse().ok();
-    let (since, until) = (query.time("since")?, query.time("until")?);
-    Ok(LogOptions { stdout, stderr, follow: query.flag("follow"), since, until, tail })
 }
 
 /// The headers go out at once, so that a client knows it is registered before it starts

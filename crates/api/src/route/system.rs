@@ -63,7 +63,7 @@ pub(crate) async fn info(State(backend): State<Backend>) -> Reply {
         swarm,
         balancer,
         warnings,
-        now: crate::json::now(),
+        now: skep_os::now(),
     };
     ok(&Info::of(facts))
 }
@@ -80,7 +80,7 @@ fn count(backend: &Backend) -> Counts {
     counts
 }
 
-/// What whoever relies on this swarm should know.
+/// Returns the warnings of `info` about the swarm.
 fn swarm_warnings(backend: &Backend, managers: usize) -> impl Iterator<Item = &'static str> {
     let leaderless = backend.swarm.control().is_ok_and(|control| control.check_leader().is_err());
     let stale = leaderless.then_some(LEADERLESS_WARNING);

@@ -2,12 +2,12 @@
 //! node's network is as wanted, and the paths in it; nothing else.
 //! Whatever a manager asks, other containers of this node are none of its business.
 
-use super::call::Call;
-use super::{TASK_ID_LABEL, TASK_LABEL};
 use crate::backend::{Backend, InitRequest, JoinRequest, NodeNetwork, Swarm, SwarmStatus, SystemInfo};
+use crate::connection::connection_builder;
 use crate::error::ApiError;
+use crate::reach::call::Call;
+use crate::reach::is_task;
 use crate::route::{containers, exec, files, networks_trace, networks_verify, streams};
-use crate::server::connection_builder;
 use crate::upload::to_the_end;
 use crate::version::{Versioned, page_not_found};
 use async_trait::async_trait;
@@ -21,14 +21,13 @@ use hyper_util::rt::TokioIo;
 use hyper_util::service::TowerToHyperService;
 use skep_engine::Engine;
 use skep_manager::Control;
-use skep_model::container::ContainerInfo;
 use skep_model::id::NodeId;
 use skep_model::{Error, Result};
 use std::sync::Arc;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::watch;
 
-/// What this node answers to managers. Cheap to clone.
+/// The part of the API that this node serves to managers. Cheap to clone.
 #[derive(Clone)]
 pub struct TaskService {
     app: Router,
@@ -43,7 +42,7 @@ impl TaskService {
             .route(networks_verify::PATH, get(networks_verify::verify_here))
             .route("/containers/{name}/json", get(containers::inspect))
             .route("/containers/{name}/logs", get(streams::logs))
-            .route("/containers/{name}/log-lines", get(super::lines::serve))
+            .route("/containers/{name}/log-lines", get(crate::reach::lines::serve))
             .route("/containers/{name}/top", get(containers::top))
             .route("/containers/{name}/stats", get(files::stats))
             .route("/containers/{name}/changes", get(files::changes))
@@ -97,12 +96,7 @@ fn check(engine: &Engine, method: &Method, path: &str) -> Result<bool> {
     if is_task(&info) { Ok(true) } else { Err(Error::not_found(format!("No such container: {container}"))) }
 }
 
-pub(super) fn is_task(info: &ContainerInfo) -> bool {
-    let labels = &info.config.labels;
-    labels.contains_key(TASK_LABEL) && labels.get(TASK_ID_LABEL).is_some_and(|id| !id.is_empty())
-}
-
-/// What comes through a tunnel is answered here or not at all.
+/// A swarm that refuses every call, so that a tunnelled request is never forwarded again.
 struct NoSwarm;
 
 fn not_here<T>() -> Result<T> {

@@ -1,6 +1,6 @@
 //! Fields of `HostConfig` that are words of a fixed set, or whose values have a form.
 
-use super::host_config::HostConfig;
+use super::HostConfig;
 use skep_model::{Error, Result};
 use std::net::IpAddr;
 
@@ -12,7 +12,7 @@ const HOST_GATEWAY: &str = "host-gateway";
 ///
 /// # Errors
 /// Names the field and its value.
-pub(super) fn check(host: &HostConfig) -> Result<()> {
+pub(crate) fn check(host: &HostConfig) -> Result<()> {
     let words = [
         ("IPC mode", &host.ipc_mode, &["none", "private", "shareable", "host"][..], true),
         ("PID mode", &host.pid_mode, &["host"], true),

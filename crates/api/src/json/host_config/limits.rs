@@ -1,7 +1,7 @@
-//! What a container may use of the machine: limits and devices.
+//! A container's resource limits and devices.
 
-use super::host_config::{HostConfig, or};
-use super::wire;
+use super::{HostConfig, or};
+use crate::json::wire;
 use skep_model::container::{DeviceMapping, DeviceRate, DeviceRequest as ModelRequest, RateKind, Resources};
 use skep_model::{Error, Result};
 use std::collections::BTreeMap;

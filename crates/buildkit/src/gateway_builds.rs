@@ -1,0 +1,56 @@
+//! The open builds that clients steer through the gateway, and their results.
+
+use crate::proto::gateway::Result as BuildResult;
+use crate::proto::gateway::result::Result as Reference;
+use crate::status::Told;
+use skep_engine::build::Built;
+use skep_model::{Error, Result};
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use tokio::sync::{oneshot, watch};
+
+/// Builds that their clients steer, by name.
+#[derive(Default)]
+pub(crate) struct Gateways {
+    open: Mutex<HashMap<String, Arc<Gateway>>>,
+    pub(crate) changes: watch::Sender<u64>,
+}
+
+pub(crate) struct Gateway {
+    pub(crate) session: String,
+    pub(crate) told: Arc<Told>,
+    /// Build results by their reference ids.
+    pub(crate) results: Mutex<HashMap<String, Built>>,
+    pub(crate) returned: Mutex<Option<oneshot::Sender<Result<Built>>>>,
+}
+
+impl Gateways {
+    pub(crate) fn open(&self) -> MutexGuard<'_, HashMap<String, Arc<Gateway>>> {
+        self.open.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Gateway {
+    pub(crate) fn built(&self, result: Option<BuildResult>) -> Result<Built> {
+        let id = match result.and_then(|result| result.result) {
+            None => return Ok(Built::default()),
+            Some(Reference::RefDeprecated(id)) => id,
+            Some(Reference::Ref(reference)) => reference.id,
+            Some(Reference::Refs(map)) => only(map.refs.into_values().map(|reference| reference.id))?,
+            Some(Reference::RefsDeprecated(map)) => only(map.refs.into_values())?,
+        };
+        if id.is_empty() {
+            return Ok(Built::default());
+        }
+        let results = self.results.lock().unwrap_or_else(PoisonError::into_inner);
+        results.get(&id).cloned().ok_or_else(|| Error::invalid(format!("no such result {id}")))
+    }
+}
+
+fn only(mut ids: impl Iterator<Item = String>) -> Result<String> {
+    let first = ids.next().unwrap_or_default();
+    match ids.next() {
+        None => Ok(first),
+        Some(_) => Err(Error::not_implemented("results that the client puts together are not supported")),
+    }
+}

@@ -1,0 +1,82 @@
+//! Pairs builds with the contexts that clients upload in separate requests.
+
+use skep_model::{Error, Result};
+use std::collections::HashMap;
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+use tokio::io::AsyncRead;
+use tokio::sync::oneshot;
+
+/// How long an uploaded context and its build wait for each other.
+const UPLOAD_WAIT_MAX: Duration = Duration::from_secs(30);
+
+/// A context sent with a request of its own.
+pub type Upload = Box<dyn AsyncRead + Send + Unpin>;
+
+/// Contexts that wait for their builds, by the build's name.
+#[derive(Default)]
+pub(crate) struct Uploads(Mutex<HashMap<String, Slot>>);
+
+/// Whichever comes first leaves its end here.
+enum Slot {
+    Context(Upload),
+    Build(oneshot::Sender<Upload>),
+}
+
+impl Uploads {
+    /// Leaves a context for the build of that name.
+    pub(crate) fn give(&self, build: &str, context: Upload) -> Result<()> {
+        let mut slots = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        match slots.remove(build) {
+            Some(Slot::Build(waiting)) => {
+                waiting.send(context).map_err(|_| Error::invalid("the build waits for its context no more"))
+            }
+            Some(Slot::Context(_)) => Err(Error::conflict("the build has a context already")),
+            None => {
+                slots.insert(build.to_owned(), Slot::Context(context));
+                Ok(())
+            }
+        }
+    }
+
+    /// Takes a context that nobody built away.
+    pub(crate) fn forget(&self, build: &str) {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).remove(build);
+    }
+
+    pub(crate) async fn take(&self, build: &str) -> Result<Upload> {
+        let receiver = {
+            let mut slots = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+            if let Some(Slot::Context(context)) = slots.remove(build) {
+                return Ok(context);
+            }
+            let (sender, receiver) = oneshot::channel();
+            slots.insert(build.to_owned(), Slot::Build(sender));
+            receiver
+        };
+        match tokio::time::timeout(UPLOAD_WAIT_MAX, receiver).await {
+            Ok(Ok(context)) => Ok(context),
+            _ => {
+                self.forget(build);
+                Err(Error::invalid("the context of the build was not sent"))
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tokio::io::AsyncReadExt;
+
+    #[tokio::test]
+    async fn a_context_and_its_build_find_each_other_in_either_order() {
+        let uploads = Uploads::default();
+        uploads.give("a", Box::new(&b"first"[..])).unwrap();
+        let mut text = String::new();
+        uploads.take("a").await.unwrap().read_to_string(&mut text).await.unwrap();
+        assert_eq!(text, "first");
+        let (taken, given) = tokio::join!(uploads.take("b"), async { uploads.give("b", Box::new(&b"x"[..])) });
+        assert!(taken.is_ok() && given.is_ok());
+    }
+}
