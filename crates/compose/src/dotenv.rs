@@ -3,7 +3,7 @@
 use crate::interpolate::substitute;
 use std::collections::BTreeMap;
 
-/// What a backslash makes of the letter after it, in double quotes.
+/// Backslash escapes in double quotes.
 const ESCAPES: [(char, char); 9] = [
     ('a', '\x07'),
     ('b', '\x08'),

@@ -1,7 +1,7 @@
 //! A tree as YAML that our own parser, and every other, reads back as the same tree.
 
+use crate::tree::plain;
 use crate::tree::{Node, Value};
-use crate::yaml::plain;
 use std::fmt::Write as _;
 
 /// The whole document, keys sorted, two spaces a level.

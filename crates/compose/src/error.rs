@@ -1,4 +1,4 @@
-//! What can be wrong with a compose file, and where.
+//! Errors in compose files, and their positions.
 
 use std::fmt;
 use std::sync::Arc;
@@ -8,13 +8,13 @@ const MESSAGE_LETTERS_MAX: usize = 500;
 
 /// A point in a file; lines and columns count from 1.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Place {
+pub struct Position {
     pub file: Arc<str>,
     pub line: usize,
     pub column: usize,
 }
 
-impl fmt::Display for Place {
+impl fmt::Display for Position {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}:{}:{}", self.file, self.line, self.column)
     }
@@ -29,8 +29,8 @@ pub enum Error {
     #[error("{path}: the file is larger than {limit} bytes")]
     TooLarge { path: String, limit: usize },
     /// Wrong at one point: syntax, an unknown key, a value of the wrong kind.
-    #[error("{place}: {message}")]
-    At { place: Place, message: String },
+    #[error("{position}: {message}")]
+    At { position: Position, message: String },
     /// `extends`, `include` or `depends_on` that come back to where they began.
     #[error("{what} goes in a circle: {}", chain.join(" -> "))]
     Loop { what: &'static str, chain: Vec<String> },
@@ -43,14 +43,14 @@ pub enum Error {
 pub type Result<T> = std::result::Result<T, Error>;
 
 impl Error {
-    /// What a file holds may be part of the message, but not all of it.
-    pub(crate) fn at(place: &Place, message: impl Into<String>) -> Self {
+    /// Creates an error at a position. Long messages are cut, since they may quote the file.
+    pub(crate) fn at(position: &Position, message: impl Into<String>) -> Self {
         let mut message = message.into();
         if let Some((end, _)) = message.char_indices().nth(MESSAGE_LETTERS_MAX) {
             message.truncate(end);
             message.push('…');
         }
-        Self::At { place: place.clone(), message }
+        Self::At { position: position.clone(), message }
     }
 }
 

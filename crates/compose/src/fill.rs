@@ -1,8 +1,8 @@
-//! What services take from files of labels and variables, and names that get their values from outside.
+//! Fills in services' labels and variables from their files and from the environment.
 
 use crate::dotenv;
-use crate::error::{Error, Place, Result};
-use crate::load::{Files, read_text};
+use crate::error::{Error, Position, Result};
+use crate::files::{Files, read_text};
 use crate::tree::{Entry, Map, Node, Value};
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -37,7 +37,7 @@ pub(crate) fn labels(service: &mut Node, files: &dyn Files) -> Result<()> {
 }
 
 /// Variables with the place that gave them.
-type Variables = BTreeMap<String, (Place, Option<String>)>;
+type Variables = BTreeMap<String, (Position, Option<String>)>;
 
 /// Reads a service's `env_file` and gives bare names their values from outside. On one machine `taken` says whether the
 /// files are read.
@@ -59,7 +59,7 @@ pub(crate) fn environment(
     if let Some(given) = service.get("environment") {
         all.extend(given.entries().map(|(name, node)| (name.clone(), (node.at.clone(), node.as_text()))));
     }
-    let fill = |(name, (at, value)): (String, (Place, Option<String>))| {
+    let fill = |(name, (at, value)): (String, (Position, Option<String>))| {
         // The outside wins over an empty value too, as it does for `docker stack`.
         let empty = value.as_deref().is_none_or(|value| value.is_empty() && !local);
         let value = if empty { outside.get(&name).cloned().or(value) } else { value };

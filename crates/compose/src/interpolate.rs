@@ -22,11 +22,11 @@ pub struct Variable {
     /// Whether the file refuses to do without it.
     pub required: bool,
     pub default: String,
-    /// What stands in its place when it is set.
+    /// The replacement to use when the variable is set.
     pub alternate: String,
 }
 
-/// What substitution found out.
+/// Facts collected during interpolation.
 #[derive(Default)]
 pub(crate) struct Findings {
     /// Variables that were used.
@@ -36,7 +36,7 @@ pub(crate) struct Findings {
     bytes: usize,
 }
 
-/// What is done with the variables of a file.
+/// The treatment of a file's variables.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Mode {
     /// Their values take their places.
@@ -140,7 +140,7 @@ impl<'a> Scope<'a> {
         }
     }
 
-    /// What stands behind a dollar sign.
+    /// Expands the reference after a dollar sign; returns its value and the remaining text.
     fn reference<'t>(&mut self, text: &'t str, depth: usize) -> std::result::Result<(String, &'t str), String> {
         if let Some(rest) = text.strip_prefix('$') {
             return Ok(("$".to_owned(), rest));

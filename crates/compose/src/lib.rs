@@ -16,7 +16,7 @@ mod convert;
 mod dotenv;
 mod emit;
 mod error;
-mod extends;
+mod files;
 mod fill;
 mod interpolate;
 mod load;
@@ -26,6 +26,7 @@ mod order;
 mod project;
 mod schema;
 mod schema_keys;
+mod shape;
 mod short;
 mod tree;
 mod typed;
@@ -38,8 +39,9 @@ pub use convert::{
     PlacedFile, Service, Stack, Watch,
 };
 pub use dotenv::variables;
-pub use error::{Error, Place, Result};
+pub use error::{Error, Position, Result};
+pub use files::{Files, Input};
 pub use interpolate::Variable;
-pub use load::{Files, Input, LocalRequest, Request, load};
+pub use load::{LocalRequest, Request, load};
 pub use project::{Condition, Dependency, Project};
 pub use yaml::FILE_BYTES_MAX;

@@ -1,16 +1,17 @@
 //! Several files, with what they include and extend, as one project.
 
+mod extends;
+
 use crate::canonical::{Base, below, check_service, fill_contexts, rewrite};
-use crate::dotenv;
 use crate::error::{Error, Result};
-use crate::fill;
+use crate::files::{Files, Input, read_text};
 use crate::interpolate::{self, Findings, Mode};
 use crate::merge::{merge, settle};
-use crate::naming;
 use crate::project::{Project, Surroundings};
-use crate::schema::{self, Purpose};
+use crate::shape::Purpose;
 use crate::tree::Node;
 use crate::yaml::{self, FILE_BYTES_MAX};
+use crate::{dotenv, fill, naming, order, schema};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
@@ -20,39 +21,13 @@ const FILES_MAX: usize = 256;
 /// Bytes of a file of variables.
 const VARIABLES_BYTES_MAX: usize = 1 << 20;
 
-/// The one way to the outside: reading files.
-pub trait Files {
-    /// At most `limit` + 1 bytes of a file, so that the caller sees that it is larger.
-    ///
-    /// # Errors
-    /// The file cannot be read.
-    fn read(&self, path: &Path, limit: usize) -> io::Result<Vec<u8>>;
-}
-
-/// For callers that read none.
-pub(crate) struct NoFiles;
-
-impl Files for NoFiles {
-    fn read(&self, _: &Path, _: usize) -> io::Result<Vec<u8>> {
-        Err(io::ErrorKind::NotFound.into())
-    }
-}
-
-/// One `-c`.
-pub struct Input {
-    /// Shown in errors; read from unless there is `text`.
-    pub path: PathBuf,
-    /// What standard input held.
-    pub text: Option<String>,
-}
-
-/// What to load, and in which surroundings.
+/// The files to load, and their environment.
 pub struct Request {
     pub inputs: Vec<Input>,
-    /// Where relative paths begin: the absolute folder of the first file.
+    /// The base of relative paths: the absolute folder of the first file.
     pub folder: PathBuf,
     pub environment: BTreeMap<String, String>,
-    /// Those of `COMPOSE_PROFILES` come on top for a stack.
+    /// Enabled profiles; a stack adds those of `COMPOSE_PROFILES`.
     pub profiles: Vec<String>,
     /// `false` leaves `$V` as it is.
     pub interpolate: bool,
@@ -60,7 +35,7 @@ pub struct Request {
     pub local: Option<LocalRequest>,
 }
 
-/// What only a project of one machine has.
+/// Options that only a local project has.
 #[derive(Debug, Clone, Default)]
 pub struct LocalRequest {
     /// The project's name, before what the environment, the files and the folder say.
@@ -155,7 +130,8 @@ fn complete(project: &mut Project, name: String, request: &Request, files: &dyn 
         let taken = request.local.as_ref().map(|local| !local.keep_env_files);
         project.for_services(|service| fill::environment(service, files, &outside, taken))?;
     }
-    project.check()
+    project.check()?;
+    order::check(project)
 }
 
 struct Scope<'a> {
@@ -189,7 +165,7 @@ impl Loader<'_> {
         }
         chain.push(shown);
         let mut root = self.document(path, text, scope)?;
-        crate::extends::resolve(&mut root, self, path, &mut |loader, file| loader.extended(file, scope.environment))?;
+        extends::resolve(&mut root, self, path, &mut |loader, file| loader.extended(file, scope.environment))?;
         let included = root.map_mut().and_then(|map| map.remove("include"));
         // This file changes what it includes, and of included files the first ones count.
         let mut below: Option<Node> = None;
@@ -246,7 +222,7 @@ impl Loader<'_> {
         Ok(node)
     }
 
-    /// What an included project defines.
+    /// Loads the definitions of an included project.
     fn include(&mut self, item: &Node, scope: &Scope<'_>, chain: &mut Vec<String>) -> Result<Node> {
         let words = |key: &str| match item.get(key) {
             Some(node) if node.is_scalar() => vec![node.as_text().unwrap_or_default()],
@@ -316,45 +292,4 @@ impl Loader<'_> {
         }
         read_text(self.files, path, limit)
     }
-}
-
-/// A file that must be text; its comments may be in an old encoding, and the whole in UTF-16 with a byte order mark.
-///
-/// # Errors
-/// It cannot be read, is too large, or says something that is not UTF-8.
-pub(crate) fn read_text(files: &dyn Files, path: &Path, limit: usize) -> Result<String> {
-    let bytes = read_bytes(files, path, limit)?;
-    let wide =
-        |of: fn([u8; 2]) -> u16| bytes[2..].chunks_exact(2).map(|pair| of([pair[0], pair[1]])).collect::<Vec<_>>();
-    let letters = match bytes.get(..2) {
-        Some([0xff, 0xfe]) => wide(u16::from_le_bytes),
-        Some([0xfe, 0xff]) => wide(u16::from_be_bytes),
-        _ => return utf8(bytes, path),
-    };
-    String::from_utf16(&letters).map_err(|_| Error::Whole(format!("{}: not a text in UTF-16", path.display())))
-}
-
-fn utf8(bytes: Vec<u8>, path: &Path) -> Result<String> {
-    let text = match String::from_utf8(bytes) {
-        Ok(text) => return Ok(text),
-        Err(error) => String::from_utf8_lossy(error.as_bytes()).into_owned(),
-    };
-    let before_comment = |line: &str| match line.trim_start().starts_with('#') {
-        true => String::new(),
-        false => line.split(" #").next().unwrap_or_default().to_owned(),
-    };
-    match text.lines().position(|line| before_comment(line).contains(char::REPLACEMENT_CHARACTER)) {
-        Some(line) => Err(Error::Whole(format!("{}:{}: not a text in UTF-8", path.display(), line + 1))),
-        None => Ok(text),
-    }
-}
-
-/// A whole file.
-///
-/// # Errors
-/// It cannot be read or is too large.
-pub(crate) fn read_bytes(files: &dyn Files, path: &Path, limit: usize) -> Result<Vec<u8>> {
-    let shown = || path.display().to_string();
-    let bytes = files.read(path, limit).map_err(|cause| Error::Read { path: shown(), cause })?;
-    if bytes.len() > limit { Err(Error::TooLarge { path: shown(), limit }) } else { Ok(bytes) }
 }

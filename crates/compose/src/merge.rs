@@ -81,7 +81,7 @@ fn maps(mut below: Map, above: Map, path: &mut Vec<String>) -> Result<Map> {
     Ok(below)
 }
 
-/// Of two entries that are the same thing the later one takes the earlier one's place.
+/// Merges two lists; a later entry replaces an earlier one with the same identity.
 fn lists(below: Vec<Node>, above: Vec<Node>, path: &[String]) -> Vec<Node> {
     let within =
         if path.first().is_some_and(|first| first == "services") { path.get(2..).unwrap_or(&[]) } else { path };
@@ -116,7 +116,7 @@ pub(crate) fn first_double<'n>(key: &str, items: &'n [Node]) -> Option<&'n Node>
     items.iter().find(|item| !seen.insert(identity(item)))
 }
 
-/// What makes two entries of a service's list the same thing.
+/// Returns the function that identifies the entries of a service's list.
 fn identity(key: &str) -> fn(&Node) -> String {
     match key {
         "ports" => |node| or_whole(node, port),
@@ -204,7 +204,7 @@ mod tests {
     fn merged(base: &str, over: &str) -> std::result::Result<Json, String> {
         let load = |text: &str| {
             let mut node = crate::yaml::parse("f.yml", text).unwrap().remove(0);
-            rewrite(&mut node, &Base::new(std::path::Path::new("/p"), None, crate::schema::Purpose::Stack)).unwrap();
+            rewrite(&mut node, &Base::new(std::path::Path::new("/p"), None, crate::shape::Purpose::Stack)).unwrap();
             node
         };
         let mut node = merge(load(base), load(over)).map_err(|error| error.to_string())?;

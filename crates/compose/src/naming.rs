@@ -1,8 +1,8 @@
 //! How a project of one machine gets its name.
 
 use crate::error::{Error, Result};
+use crate::files::Input;
 use crate::interpolate::substitute;
-use crate::load::Input;
 use crate::yaml;
 use std::collections::BTreeMap;
 use std::path::Path;

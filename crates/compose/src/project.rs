@@ -7,7 +7,7 @@ use crate::tree::{Map, Node};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-/// What a dependent waits for.
+/// The condition of a `depends_on` entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Condition {
     /// Its tasks run.
@@ -44,7 +44,7 @@ pub struct Project {
     refused: BTreeMap<String, String>,
 }
 
-/// What a project of one machine is named, where its paths begin, and how it was read.
+/// A local project's name, base folder and loading options.
 pub(crate) struct Surroundings {
     pub(crate) name: String,
     pub(crate) folder: PathBuf,
@@ -223,7 +223,7 @@ impl Project {
         self.ignored.extend(absent);
     }
 
-    /// Nothing waits for itself; in a stack every service has an image, and all its dependencies make sense.
+    /// Checks that every service of a stack has an image and valid dependencies.
     pub(crate) fn check(&self) -> Result<()> {
         for (name, service) in self.section("services").filter(|_| !self.is_local()) {
             if service.text_of("image").is_empty() {
@@ -232,10 +232,10 @@ impl Project {
             }
             self.dependencies(name)?;
         }
-        crate::order::check(self)
+        Ok(())
     }
 
-    /// What a service waits for; optional dependencies that are not there are left out.
+    /// Returns a service's dependencies; optional dependencies that are not there are left out.
     ///
     /// # Errors
     /// A service that is not there, or an unknown condition.

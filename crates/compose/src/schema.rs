@@ -3,6 +3,7 @@
 
 use crate::error::{Error, Result};
 use crate::schema_keys::ROOT;
+use crate::shape::{Key, Purpose, Shape, Use};
 use crate::tree::{Node, Value};
 use std::collections::BTreeSet;
 
@@ -11,74 +12,6 @@ const LIKENESS_MIN: f64 = 0.75;
 
 /// Longer keys are no slip of the fingers, and comparing them takes long.
 const GUESSED_BYTES_MAX: usize = 64;
-
-/// The kind of value that a key takes.
-#[derive(Clone, Copy)]
-pub(crate) enum Shape {
-    Any,
-    Scalar,
-    /// A scalar that means something else than a text.
-    Typed(Type),
-    /// A text or a list of texts.
-    Words,
-    List(&'static Shape),
-    /// A list of `key=value` or a mapping of scalars.
-    Pairs,
-    /// A mapping with these keys.
-    Table(&'static [Key]),
-    /// A mapping whose keys the user chooses.
-    Names(&'static Shape),
-    /// The first whose kind fits.
-    Either(&'static [Shape]),
-}
-
-/// What a scalar means, however it is written.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Type {
-    Flag,
-    Integer,
-    Number,
-    /// A size: `64m`.
-    Bytes,
-    /// `1m30s`
-    Duration,
-    /// A file's mode: `0440`.
-    Mode,
-}
-
-/// Who honours a key.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Use {
-    Both,
-    /// Only what runs on one machine without a swarm.
-    Local,
-    /// The same, and a stack does not even check what stands there, as the stock client.
-    Unread,
-    Nobody,
-}
-
-/// What the file is read for.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Purpose {
-    Stack,
-    Local,
-}
-
-impl Use {
-    fn ignored_by(self, purpose: Purpose) -> bool {
-        match self {
-            Self::Both => false,
-            Self::Local | Self::Unread => purpose == Purpose::Stack,
-            Self::Nobody => true,
-        }
-    }
-}
-
-pub(crate) struct Key {
-    pub(crate) name: &'static str,
-    pub(crate) shape: Shape,
-    pub(crate) used: Use,
-}
 
 /// Checks a whole file and collects the keys that are ignored, as users write them
 /// (`build`, `deploy.resources.reservations.devices`).
@@ -92,7 +25,7 @@ pub(crate) fn check(root: &Node, purpose: Purpose, ignored: &mut BTreeSet<String
     walk(root, &ROOT, &mut Vec::new(), &mut Found { purpose, ignored })
 }
 
-/// Where ignored keys are noted.
+/// Collects the ignored keys.
 struct Found<'a> {
     purpose: Purpose,
     ignored: &'a mut BTreeSet<String>,

@@ -1,6 +1,6 @@
 //! The compose specification's keys.
 
-use crate::schema::{Key, Shape, Type, Use};
+use crate::shape::{Key, Shape, Type, Use};
 
 const fn yes(name: &'static str, shape: Shape) -> Key {
     Key { name, shape, used: Use::Both }

@@ -1,7 +1,7 @@
 //! The short forms of ports, mounts and hosts, turned into the long ones.
 
-use crate::error::{Place, Result};
-use crate::schema::Purpose;
+use crate::error::{Position, Result};
+use crate::shape::Purpose;
 use crate::tree::{Entry, Map, Node, Value};
 
 /// Ports that one short form may stand for.
@@ -176,7 +176,7 @@ pub(crate) fn hosts(node: &Node) -> Vec<Node> {
 }
 
 /// A mapping of fixed keys.
-pub(crate) fn table(at: &Place, fields: Vec<(&str, Value)>) -> Node {
+pub(crate) fn table(at: &Position, fields: Vec<(&str, Value)>) -> Node {
     let entry = |value| Entry { key_at: at.clone(), node: Node::new(at, value) };
     let map: Map = fields.into_iter().map(|(key, value)| (key.to_owned(), entry(value))).collect();
     Node::new(at, Value::Map(map))
@@ -188,7 +188,7 @@ mod tests {
     use serde_json::{Value as Json, json};
 
     fn node(text: &str) -> Node {
-        Node::text(&Place { file: "f".into(), line: 1, column: 1 }, text)
+        Node::text(&Position { file: "f".into(), line: 1, column: 1 }, text)
     }
 
     #[test]

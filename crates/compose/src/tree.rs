@@ -1,6 +1,6 @@
 //! A YAML document as a tree in which every value knows where it was written.
 
-use crate::error::{Error, Place, Result};
+use crate::error::{Error, Position, Result};
 use serde_json::Value as Json;
 use std::collections::BTreeMap;
 
@@ -10,13 +10,13 @@ pub(crate) type Map = BTreeMap<String, Entry>;
 /// One key of a mapping with its value.
 #[derive(Debug, Clone)]
 pub(crate) struct Entry {
-    pub(crate) key_at: Place,
+    pub(crate) key_at: Position,
     pub(crate) node: Node,
 }
 
 #[derive(Debug, Clone)]
 pub(crate) struct Node {
-    pub(crate) at: Place,
+    pub(crate) at: Position,
     pub(crate) value: Value,
     pub(crate) merge: Merge,
 }
@@ -43,7 +43,7 @@ pub(crate) enum Value {
     Map(Map),
 }
 
-/// Where it was written does not matter for what it says.
+/// Ignores the position.
 impl PartialEq for Node {
     fn eq(&self, other: &Self) -> bool {
         self.value == other.value
@@ -57,11 +57,11 @@ impl PartialEq for Entry {
 }
 
 impl Node {
-    pub(crate) fn new(at: &Place, value: Value) -> Self {
+    pub(crate) fn new(at: &Position, value: Value) -> Self {
         Self { at: at.clone(), value, merge: Merge::Together }
     }
 
-    pub(crate) fn text(at: &Place, text: impl Into<String>) -> Self {
+    pub(crate) fn text(at: &Position, text: impl Into<String>) -> Self {
         Self::new(at, Value::Text(text.into()))
     }
 
@@ -126,7 +126,7 @@ impl Node {
     pub(crate) fn as_int(&self) -> Result<i64> {
         match &self.value {
             Value::Int(number) => Ok(*number),
-            Value::Text(text) => match crate::yaml::plain(text.trim()) {
+            Value::Text(text) => match plain(text.trim()) {
                 Value::Int(number) => Ok(number),
                 _ => Err(self.wrong(&format!("\"{text}\" is not a whole number"))),
             },
@@ -208,6 +208,52 @@ fn float_text(number: f64) -> String {
         return format!("{digits}e{sign}{power:0>2}");
     }
     number.to_string()
+}
+
+/// Parses an unquoted scalar. Octal with a leading zero is a number, as modes are written (`0440`); `yes` and `no`
+/// are texts.
+pub(crate) fn plain(text: &str) -> Value {
+    match text {
+        "" | "~" | "null" | "Null" | "NULL" => return Value::Null,
+        "true" | "True" | "TRUE" => return Value::Bool(true),
+        "false" | "False" | "FALSE" => return Value::Bool(false),
+        _ => {}
+    }
+    if !text.starts_with(|c: char| c.is_ascii_digit() || matches!(c, '-' | '+' | '.')) {
+        return Value::Text(text.to_owned());
+    }
+    if let Some(number) = integer(text) {
+        return Value::Int(number);
+    }
+    // A float would lose the last digits of a long number.
+    if text.trim_start_matches(['-', '+']).starts_with(|c: char| ('1'..='9').contains(&c))
+        && text[1..].bytes().all(|b| b.is_ascii_digit())
+    {
+        return Value::Text(text.to_owned());
+    }
+    let numeric = text.chars().all(|c| c.is_ascii_digit() || matches!(c, '-' | '+' | '.' | 'e' | 'E'));
+    match text.parse::<f64>() {
+        Ok(number) if numeric && number.is_finite() => Value::Float(number),
+        _ => Value::Text(text.to_owned()),
+    }
+}
+
+fn integer(text: &str) -> Option<i64> {
+    let (sign, digits) = match text.strip_prefix('-') {
+        Some(digits) => (-1, digits),
+        None => (1, text.strip_prefix('+').unwrap_or(text)),
+    };
+    let (radix, digits) = match digits.as_bytes() {
+        [b'0', b'x' | b'X', ..] => (16, &digits[2..]),
+        [b'0', b'o' | b'O', ..] => (8, &digits[2..]),
+        [b'0', b'b' | b'B', ..] => (2, &digits[2..]),
+        [b'0', _, ..] => (8, &digits[1..]),
+        _ => (10, digits),
+    };
+    if !digits.starts_with(|c: char| c.is_ascii_alphanumeric()) {
+        return None;
+    }
+    i64::from_str_radix(&digits.replace('_', ""), radix).ok().map(|number| sign * number)
 }
 
 #[cfg(test)]

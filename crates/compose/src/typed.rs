@@ -1,7 +1,8 @@
 //! Values in the types that the specification gives them, however they were written: `"true"` and `true`, `64m` and
 //! `67108864` are one value for who compares services, and one type for programs that read what is printed.
 
-use crate::schema::{Shape, Type, fits};
+use crate::schema::fits;
+use crate::shape::{Shape, Type};
 use crate::tree::{Node, Value};
 use crate::units;
 
@@ -63,7 +64,7 @@ fn value(node: &Node, kind: Type) -> Option<Value> {
             number => Value::Float(number),
         },
         Type::Bytes => Value::Text(units::bytes(node).map_or_else(|_| node.as_text(), |size| Some(size.to_string()))?),
-        Type::Duration => Value::Text(units::duration_text(units::duration_ns(node).ok()?)),
+        Type::Duration => Value::Text(skep_units::duration::text(units::duration_ns(node).ok()?)),
         Type::Mode => Value::Text(format!("{:04o}", units::file_mode(node).ok()?)),
     })
 }

@@ -1,7 +1,7 @@
 //! Words of a command that is given as one text, as `docker compose` takes it apart: a `#` is a letter like others,
 //! and the words end where a shell would begin something else. Shells, and `docker stack` with them, have other rules.
 
-/// What a letter stands in.
+/// The quoting around a character.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Within {
     Nothing,

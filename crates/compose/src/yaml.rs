@@ -1,8 +1,8 @@
 //! Text to trees, within limits: depth, number of values and bytes are counted after
 //! aliases are expanded, so that a small file cannot become a large one.
 
-use crate::error::{Error, Place, Result};
-use crate::tree::{Entry, Map, Merge, Node, Value};
+use crate::error::{Error, Position, Result};
+use crate::tree::{Entry, Map, Merge, Node, Value, plain};
 use granit_parser::{ErrorKind, Event, Marker, Parser, ScalarStyle, ScanError, Tag};
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -73,7 +73,7 @@ fn without_tabs(text: &str, line: usize) -> Option<String> {
     (spaced != text).then_some(spaced)
 }
 
-/// What a finished value costs.
+/// The size of a finished value, counted against the limits.
 #[derive(Clone, Copy, Default)]
 struct Size {
     values: usize,
@@ -93,7 +93,7 @@ struct Builder {
 
 /// A list or mapping whose end has not come yet.
 struct Open {
-    at: Place,
+    at: Position,
     anchor: usize,
     merge: Merge,
     size: Size,
@@ -102,7 +102,7 @@ struct Open {
 
 enum Content {
     List(Vec<Node>),
-    Map { map: Map, key: Option<(String, Place)>, merged: Vec<Node> },
+    Map { map: Map, key: Option<(String, Position)>, merged: Vec<Node> },
 }
 
 impl Builder {
@@ -119,7 +119,7 @@ impl Builder {
     }
 
     fn take(&mut self, event: Event<'_>, start: Marker) -> Result<()> {
-        let at = self.place(&start);
+        let at = self.position(&start);
         match event {
             Event::Scalar { value: text, style, anchor_id: anchor, tag, .. } => {
                 let bytes = text.len();
@@ -155,7 +155,7 @@ impl Builder {
         }
     }
 
-    fn open(&mut self, at: Place, anchor: usize, tag: Option<&Tag>, content: Content) -> Result<()> {
+    fn open(&mut self, at: Position, anchor: usize, tag: Option<&Tag>, content: Content) -> Result<()> {
         if self.open.len() >= DEPTH_MAX {
             return Err(Error::at(&at, format!("more than {DEPTH_MAX} levels inside each other")));
         }
@@ -219,7 +219,7 @@ impl Builder {
         Ok(())
     }
 
-    fn count(&mut self, size: Size, at: &Place) -> Result<()> {
+    fn count(&mut self, size: Size, at: &Position) -> Result<()> {
         self.values += size.values;
         self.bytes += size.bytes;
         if self.values > VALUES_MAX {
@@ -234,37 +234,37 @@ impl Builder {
         Ok(())
     }
 
-    fn place(&self, marker: &Marker) -> Place {
-        Place { file: self.file.clone(), line: marker.line(), column: marker.col() + 1 }
+    fn position(&self, marker: &Marker) -> Position {
+        Position { file: self.file.clone(), line: marker.line(), column: marker.col() + 1 }
     }
 
     fn syntax(&self, error: &ScanError, text: &str) -> Error {
-        let place = self.place(error.marker());
+        let position = self.position(error.marker());
         // The scanner may notice it only one line later, or stop one line before it.
-        let near = || text.lines().enumerate().skip(place.line.saturating_sub(2)).take(3);
+        let near = || text.lines().enumerate().skip(position.line.saturating_sub(2)).take(3);
         let tab = near().find_map(|(index, line)| {
             let indentation = &line[..line.len() - line.trim_start().len()];
             indentation.find('\t').map(|column| (index + 1, column + 1))
         });
         if let Some((line, column)) = tab {
-            let place = Place { line, column, ..place };
-            return Error::at(&place, "found a tab in the indentation: YAML wants spaces");
+            let position = Position { line, column, ..position };
+            return Error::at(&position, "found a tab in the indentation: YAML wants spaces");
         }
         if near().any(|(_, line)| line.contains('\u{a0}')) {
-            return Error::at(&place, format!("{}: there is a no-break space here: type a plain one", error.info()));
+            return Error::at(&position, format!("{}: there is a no-break space here: type a plain one", error.info()));
         }
-        Error::at(&place, error.info())
+        Error::at(&position, error.info())
     }
 }
 
-fn key_of(node: &Node) -> Result<(String, Place)> {
+fn key_of(node: &Node) -> Result<(String, Position)> {
     match node.as_text() {
         Some(text) => Ok((text, node.at.clone())),
         None => Err(Error::at(&node.at, format!("a key must be a text, not {}", node.kind()))),
     }
 }
 
-fn insert(map: &mut Map, name: String, key_at: Place, node: Node) -> Result<()> {
+fn insert(map: &mut Map, name: String, key_at: Position, node: Node) -> Result<()> {
     if let Some(first) = map.get(&name) {
         let line = first.key_at.line;
         return Err(Error::at(&key_at, format!("key \"{name}\" was given before, in line {line}")));
@@ -287,7 +287,7 @@ fn merge_sources(node: Node) -> Result<Vec<Node>> {
 }
 
 /// Tags of other programs say nothing here.
-fn merge_tag(tag: &Tag, at: &Place) -> Result<Merge> {
+fn merge_tag(tag: &Tag, at: &Position) -> Result<Merge> {
     let resembles = |known: &str| strsim::jaro_winkler(&tag.suffix().to_ascii_lowercase(), known) >= TAG_LIKENESS_MIN;
     match (tag.handle(), tag.suffix()) {
         ("!", "reset") => Ok(Merge::Reset),
@@ -299,7 +299,7 @@ fn merge_tag(tag: &Tag, at: &Place) -> Result<Merge> {
     }
 }
 
-fn scalar(text: &str, style: ScalarStyle, tag: Option<&Tag>, at: &Place) -> Result<(Value, Merge)> {
+fn scalar(text: &str, style: ScalarStyle, tag: Option<&Tag>, at: &Position) -> Result<(Value, Merge)> {
     let plain_style = matches!(style, ScalarStyle::Plain { .. });
     match tag {
         None if plain_style => Ok((plain(text), Merge::Together)),
@@ -318,52 +318,6 @@ fn scalar(text: &str, style: ScalarStyle, tag: Option<&Tag>, at: &Place) -> Resu
             Ok((value, merge))
         }
     }
-}
-
-/// What an unquoted scalar means. Octal with a leading zero is a number, as modes are
-/// written (`0440`); `yes` and `no` are texts.
-pub(crate) fn plain(text: &str) -> Value {
-    match text {
-        "" | "~" | "null" | "Null" | "NULL" => return Value::Null,
-        "true" | "True" | "TRUE" => return Value::Bool(true),
-        "false" | "False" | "FALSE" => return Value::Bool(false),
-        _ => {}
-    }
-    if !text.starts_with(|c: char| c.is_ascii_digit() || matches!(c, '-' | '+' | '.')) {
-        return Value::Text(text.to_owned());
-    }
-    if let Some(number) = integer(text) {
-        return Value::Int(number);
-    }
-    // A float would lose the last digits of a long number.
-    if text.trim_start_matches(['-', '+']).starts_with(|c: char| ('1'..='9').contains(&c))
-        && text[1..].bytes().all(|b| b.is_ascii_digit())
-    {
-        return Value::Text(text.to_owned());
-    }
-    let numeric = text.chars().all(|c| c.is_ascii_digit() || matches!(c, '-' | '+' | '.' | 'e' | 'E'));
-    match text.parse::<f64>() {
-        Ok(number) if numeric && number.is_finite() => Value::Float(number),
-        _ => Value::Text(text.to_owned()),
-    }
-}
-
-fn integer(text: &str) -> Option<i64> {
-    let (sign, digits) = match text.strip_prefix('-') {
-        Some(digits) => (-1, digits),
-        None => (1, text.strip_prefix('+').unwrap_or(text)),
-    };
-    let (radix, digits) = match digits.as_bytes() {
-        [b'0', b'x' | b'X', ..] => (16, &digits[2..]),
-        [b'0', b'o' | b'O', ..] => (8, &digits[2..]),
-        [b'0', b'b' | b'B', ..] => (2, &digits[2..]),
-        [b'0', _, ..] => (8, &digits[1..]),
-        _ => (10, digits),
-    };
-    if !digits.starts_with(|c: char| c.is_ascii_alphanumeric()) {
-        return None;
-    }
-    i64::from_str_radix(&digits.replace('_', ""), radix).ok().map(|number| sign * number)
 }
 
 #[cfg(test)]

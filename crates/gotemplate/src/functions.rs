@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 /// Blanks and texts that functions may make: a template must not fill the memory.
 const TEXT_BYTES_MAX: usize = 16 << 20;
-/// What stays as it is in the values of a URL's query.
+/// The characters that are percent-encoded in a URL's query values.
 const QUERY: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~');
 
 type Answer = Result<Value, String>;
@@ -19,7 +19,7 @@ type Answer = Result<Value, String>;
 pub struct Functions(BTreeMap<&'static str, Function>);
 
 impl Functions {
-    /// Those of Go's `text/template`.
+    /// Returns the built-in functions of Go's `text/template`.
     pub fn of_go() -> Self {
         let mut functions = Self(BTreeMap::new());
         for (name, function) in GO {
@@ -28,7 +28,7 @@ impl Functions {
         functions
     }
 
-    /// Those of Go and of docker's `--format`.
+    /// Returns Go's built-in functions and those of docker's `--format`.
     pub fn of_docker() -> Self {
         let mut functions = Self::of_go();
         for (name, function) in DOCKER {

@@ -3,6 +3,7 @@
 //! bounds on how deep it goes.
 
 mod fields;
+mod float;
 mod functions;
 mod parse;
 mod print;
@@ -19,7 +20,7 @@ pub use value::{Field, Function, Map, Shown, Struct, Value};
 
 use std::collections::BTreeSet;
 
-/// What a template may take.
+/// Resource limits for running a template.
 #[derive(Debug, Clone, Copy)]
 pub struct Limits {
     /// Bytes of the result, and of each text on the way to it.

@@ -67,7 +67,7 @@ pub(crate) enum TermKind {
     Inner(Box<Pipe>, Vec<String>),
 }
 
-/// What may stand after `{{` and ends the list of nodes before it.
+/// The token that ends a list of nodes.
 enum Stop {
     Text,
     End,

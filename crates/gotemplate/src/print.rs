@@ -1,15 +1,16 @@
 //! How Go's `fmt` prints values: `%v` and all other verbs.
 
+use crate::float::{exponent, shortest, significant};
 use crate::value::{Struct, Value};
 use std::fmt::Write as _;
 
 /// Widths and precisions end here, as in Go.
 const WIDTH_MAX: usize = 1_000_000;
 
-/// Where a text that grows by widths stops: more than any template may print.
+/// Limit on a text that grows by padding: more than any template may print.
 const TEXT_BYTES_MAX: usize = 64 << 20;
 
-/// What stands between `%` and the verb.
+/// The flags, width and precision between `%` and the verb.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Flags {
     pub(crate) minus: bool,
@@ -184,41 +185,6 @@ fn real(out: &mut String, number: f64, verb: char, flags: Flags) {
     let width = flags.width.unwrap_or(0).min(WIDTH_MAX);
     let zeros = if flags.zero && !flags.minus { width.saturating_sub(sign.len() + digits.len()) } else { 0 };
     pad(out, &format!("{sign}{}{digits}", "0".repeat(zeros)), Flags { zero: false, ..flags });
-}
-
-/// A number as JSON has it.
-pub(crate) fn json_number(number: f64) -> String {
-    shortest(number, 21)
-}
-
-/// The fewest digits that mean the number; an exponent below 0.0001 and from ten to the power of `limit`.
-fn shortest(number: f64, limit: i32) -> String {
-    let scientific = format!("{number:e}");
-    let power: i32 = scientific.split_once('e').and_then(|(_, power)| power.parse().ok()).unwrap_or(0);
-    if (-4..limit).contains(&power) { number.to_string() } else { exponent(&scientific) }
-}
-
-/// `%.3g`
-fn significant(number: f64, digits: usize) -> String {
-    let scientific = format!("{number:.*e}", digits - 1);
-    let (mantissa, power) = scientific.split_once('e').unwrap_or((&scientific, "0"));
-    let power: i32 = power.parse().unwrap_or(0);
-    let trimmed = |text: &str| match text.contains('.') {
-        true => text.trim_end_matches('0').trim_end_matches('.').to_owned(),
-        false => text.to_owned(),
-    };
-    let places = i32::try_from(digits).unwrap_or(i32::MAX) - 1 - power;
-    match usize::try_from(places) {
-        Ok(places) if power >= -4 => trimmed(&format!("{number:.places$}")),
-        _ => exponent(&format!("{}e{power}", trimmed(mantissa))),
-    }
-}
-
-/// `1e21` as Go writes it: `1e+21`.
-fn exponent(text: &str) -> String {
-    let Some((mantissa, power)) = text.split_once('e') else { return text.to_owned() };
-    let (sign, digits) = power.strip_prefix('-').map_or(('+', power), |digits| ('-', digits));
-    format!("{mantissa}e{sign}{digits:0>2}")
 }
 
 /// A text in double quotes, as Go's source has it.

@@ -320,7 +320,7 @@ impl<'a> Run<'a> {
     }
 }
 
-/// What an action prints.
+/// Returns the text that an action prints for a value.
 fn shown(value: &Value) -> String {
     match value {
         Value::Nil => "<no value>".into(),
@@ -332,7 +332,7 @@ fn fault(term: &Term, why: impl Into<String>) -> Fault {
     Fault { at: term.at, begin: term.begin, end: term.end, why: why.into() }
 }
 
-/// What a function says, with the whole call; of a wrong number of arguments, its name alone.
+/// Wraps a function's error with the whole call, or with its name alone for a wrong number of arguments.
 fn of_call(term: &Term, end: usize, name: &str, why: String) -> Fault {
     match why.starts_with("wrong number of args") {
         true => fault(term, why),

@@ -90,7 +90,7 @@ fn end_of_action(text: &str, at: usize) -> Option<(usize, bool)> {
     rest.strip_prefix(BLANKS).filter(|rest| rest.starts_with("-}}")).map(|_| (at + 4, true))
 }
 
-/// What stands between `{{` and `}}`.
+/// Scans the text between `{{` and `}}`.
 struct Action<'a> {
     text: &'a str,
     at: usize,
@@ -238,7 +238,7 @@ fn described(c: char) -> String {
     format!("U+{:04X} '{c}'", u32::from(c))
 }
 
-/// What follows a backslash.
+/// Decodes the escape sequence after a backslash.
 fn escape(letters: &mut std::str::CharIndices<'_>, quote: char, bytes: &mut Vec<u8>) -> Option<()> {
     let letter = letters.next()?.1;
     let mut digits = |first: Option<char>, count: usize, radix: u32| {

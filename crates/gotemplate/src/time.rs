@@ -114,61 +114,12 @@ pub fn go_time(at: &DateTime<FixedOffset>) -> String {
 
 /// A duration in nanoseconds, which prints itself as `1m30s`.
 pub fn duration(nanoseconds: i64) -> Value {
-    shown(go_duration(nanoseconds), Value::Int(nanoseconds.into()), "time.Duration")
-}
-
-fn go_duration(nanoseconds: i64) -> String {
-    let sign = if nanoseconds < 0 { "-" } else { "" };
-    let whole = nanoseconds.unsigned_abs();
-    let with_fraction = |unit: u64| {
-        let digits = unit.ilog10() as usize;
-        let fraction = format!("{:0digits$}", whole % unit);
-        match (digits, fraction.trim_end_matches('0')) {
-            (0, _) | (_, "") => (whole / unit).to_string(),
-            (_, rest) => format!("{}.{rest}", whole / unit),
-        }
-    };
-    match whole {
-        0 => "0s".into(),
-        1..1_000 => format!("{sign}{whole}ns"),
-        1_000..1_000_000 => format!("{sign}{}µs", with_fraction(1_000)),
-        1_000_000..1_000_000_000 => format!("{sign}{}ms", with_fraction(1_000_000)),
-        _ => {
-            let minutes = whole / 60_000_000_000;
-            let seconds = with_fraction(1_000_000_000);
-            let within = whole / 1_000_000_000 % 60;
-            let seconds = match seconds.split_once('.') {
-                Some((_, fraction)) => format!("{within}.{fraction}s"),
-                None => format!("{within}s"),
-            };
-            match (minutes / 60, minutes % 60) {
-                (0, 0) => format!("{sign}{seconds}"),
-                (0, minutes) => format!("{sign}{minutes}m{seconds}"),
-                (hours, minutes) => format!("{sign}{hours}h{minutes}m{seconds}"),
-            }
-        }
-    }
+    shown(skep_units::duration::text(nanoseconds), Value::Int(nanoseconds.into()), "time.Duration")
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn durations_are_shown_as_go_shows_them() {
-        for (nanoseconds, expect) in [
-            (0, "0s"),
-            (7, "7ns"),
-            (1_500, "1.5µs"),
-            (20_000_000, "20ms"),
-            (30_000_000_000, "30s"),
-            (90_250_000_000, "1m30.25s"),
-            (7_200_000_000_000, "2h0m0s"),
-            (-1_000_000_000, "-1s"),
-        ] {
-            assert_eq!(go_duration(nanoseconds), expect);
-        }
-    }
 
     #[test]
     fn layouts_are_samples() {

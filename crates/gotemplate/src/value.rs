@@ -56,11 +56,11 @@ pub struct Field {
     pub embedded: bool,
 }
 
-/// What a [`Value::Shown`] holds.
+/// A value with a printed form of its own: see [`Value::Shown`].
 pub struct Shown {
-    /// What is printed.
+    /// The printed form.
     pub text: String,
-    /// What is compared, calculated and given as JSON.
+    /// The value for comparisons, arithmetic and JSON.
     pub plain: Value,
     /// The name of its type.
     pub kind: &'static str,
@@ -171,7 +171,7 @@ fn write_json(value: &Value, out: &mut String) {
         Value::Nil | Value::NilPointer(_) | Value::NilList | Value::Method(_) => out.push_str("null"),
         Value::Bool(flag) => out.push_str(if *flag { "true" } else { "false" }),
         Value::Int(number) => out.push_str(&number.to_string()),
-        Value::Float(number) => out.push_str(&crate::print::json_number(*number)),
+        Value::Float(number) => out.push_str(&crate::float::json_number(*number)),
         Value::Text(text) => out.push_str(&quoted(text)),
         Value::Bytes(bytes) => {
             use base64::Engine as _;

@@ -5,7 +5,7 @@ mod values;
 
 use crate::error::{Error, Result};
 use crate::merge::{first_double, once};
-use crate::schema::Purpose;
+use crate::shape::Purpose;
 use crate::short::{device, hosts, mount, ports, published_range, table};
 use crate::tree::{Entry, Map, Node, Value};
 use std::cell::Cell;
@@ -55,7 +55,7 @@ impl<'a> Base<'a> {
     }
 }
 
-/// What [`rewrite`] left as it is written in a service of one machine.
+/// Checks the values that [`rewrite`] left as written in a local service.
 ///
 /// # Errors
 /// The first value that makes no sense.
@@ -151,7 +151,7 @@ fn each_once(key: &str, value: &Node, base: &Base<'_>) -> Result<Value> {
     }
 }
 
-/// What only a service of one machine has.
+/// Rewrites the keys that only local services have.
 fn local(node: &mut Node, base: &Base<'_>) -> Result<()> {
     replace(node, "devices", |value| {
         long_forms(value, |item| Ok(vec![if base.is_open(item) { item.clone() } else { device(item) }]))

@@ -2,14 +2,14 @@
 
 use super::child_mut;
 use crate::error::Result;
-use crate::schema::Purpose;
+use crate::shape::Purpose;
 use crate::short::table;
 use crate::tree::{Entry, Map, Merge, Node, Value};
 use crate::words;
 
 /// `[A=b, C]` and `{A: b, C: null}` as a mapping of texts; a name alone has null.
 pub(super) fn pairs(node: &Node) -> Value {
-    let entry = |at: &crate::error::Place, value| Entry { key_at: at.clone(), node: Node::new(at, value) };
+    let entry = |at: &crate::error::Position, value| Entry { key_at: at.clone(), node: Node::new(at, value) };
     let text = |node: &Node| node.as_text().map_or(Value::Null, Value::Text);
     if let Some(map) = node.map() {
         // Changed in place, so that `!reset` and `!override` stay with their values.

@@ -1,7 +1,7 @@
 //! `deploy` and the older keys that say the same: mode, resources, restarts, updates, placement.
 
 use super::list;
-use super::service::set;
+use super::set;
 use crate::error::Result;
 use crate::tree::Node;
 use crate::units;

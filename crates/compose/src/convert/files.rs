@@ -2,7 +2,7 @@
 
 use super::{FileObject, Namespace};
 use crate::error::Result;
-use crate::load::{Files, read_bytes};
+use crate::files::{Files, read_bytes};
 use crate::project::Project;
 use crate::tree::Node;
 use crate::units;
@@ -39,7 +39,7 @@ impl Kind {
     }
 }
 
-/// What is to be created; external ones are not.
+/// Returns the secrets or configs to create, which excludes external ones.
 ///
 /// # Errors
 /// Content that is missing or cannot be read.
@@ -103,7 +103,7 @@ fn content(project: &Project, kind: Kind, key: &str, node: &Node, files: &dyn Fi
 /// There is none, or more than one.
 pub(super) fn own_content(project: &Project, section: &str, key: &str, node: &Node) -> Result<Vec<u8>> {
     let kind = if section == Kind::Secret.section() { Kind::Secret } else { Kind::Config };
-    let nothing = crate::load::NoFiles;
+    let nothing = crate::files::NoFiles;
     content(project, kind, key, node, &nothing)
 }
 

@@ -8,7 +8,7 @@ mod networks;
 mod service;
 
 use crate::error::Result;
-use crate::load::Files;
+use crate::files::Files;
 use crate::order;
 use crate::project::{Dependency, Project};
 pub use local::{Action, Build, Hook, Local, LocalNetwork, LocalService, LocalVolume, PlacedFile, Watch};
@@ -108,4 +108,10 @@ fn texts(node: Option<&crate::tree::Node>) -> Map<String, Json> {
 /// A list of scalars as texts.
 fn list(node: Option<&crate::tree::Node>) -> Vec<String> {
     node.map_or(&[][..], crate::tree::Node::items).iter().filter_map(crate::tree::Node::as_text).collect()
+}
+
+fn set(object: &mut Json, field: &str, value: Option<Json>) {
+    if let Some(value) = value {
+        object[field] = value;
+    }
 }

@@ -1,6 +1,6 @@
 //! Mounts of a service.
 
-use super::service::set;
+use super::set;
 use super::{Namespace, list, texts};
 use crate::error::Result;
 use crate::project::Project;

@@ -1,6 +1,6 @@
-//! Networks: those a stack makes, and how services attach to them.
+//! Networks: those a stack makes, and how services connect to them.
 
-use super::service::set;
+use super::set;
 use super::{Namespace, list, texts};
 use crate::error::Result;
 use crate::project::Project;

@@ -1,6 +1,6 @@
 //! One service as the API's ServiceSpec.
 
-use super::{IMAGE_LABEL, Namespace, Service, deploy, files, list, mounts, networks, texts};
+use super::{IMAGE_LABEL, Namespace, Service, deploy, files, list, mounts, networks, set, texts};
 use crate::error::Result;
 use crate::project::Project;
 use crate::tree::Node;
@@ -102,12 +102,6 @@ fn container(project: &Project, node: &Node, namespace: &Namespace<'_>, health: 
         .collect();
     set(&mut spec, "DNSConfig", (!dns.is_empty()).then_some(Json::Object(dns)));
     Ok(spec)
-}
-
-pub(super) fn set(object: &mut Json, field: &str, value: Option<Json>) {
-    if let Some(value) = value {
-        object[field] = value;
-    }
 }
 
 /// Sorted, so that the order in the file does not restart anything.

@@ -1,5 +1,4 @@
-//! Whatever stands in a file, in a variable or on standard input: an answer within limits,
-//! never a panic.
+//! Any text in a file, in a variable or on standard input gets an answer within limits, never a panic.
 
 use crate::common::Memory;
 use proptest::prelude::*;
@@ -10,7 +9,7 @@ use std::time::Duration;
 /// More than any text of these tests may take of a slow processor.
 const WORK_MAX: Duration = Duration::from_secs(5);
 
-/// What this thread has had of a processor: how busy the machine is does not count.
+/// Returns this thread's CPU time: how busy the machine is does not count.
 fn work() -> Duration {
     nix::time::clock_gettime(nix::time::ClockId::CLOCK_THREAD_CPUTIME_ID).unwrap().into()
 }
@@ -173,7 +172,6 @@ proptest! {
         prop_assert_eq!(bodies(&printed).0, first);
     }
 
-    /// What is written reads back: names, values and all.
     #[test]
     fn any_value_survives_being_written(value in "\\PC{0,40}", key in "[a-zA-Z0-9 :#'\"\\-\\.]{1,20}") {
         let json = serde_json::json!({"services": {"w": {"image": "x", "labels": {key: value.replace('$', "$$")}}}});

@@ -1,4 +1,4 @@
-//! What is wrong with one service of one machine stops that service alone.
+//! An error in one local service stops that service alone.
 
 use crate::common::Memory;
 use crate::local::{check, local, project};

@@ -132,7 +132,7 @@ fn ulimits(build: &Node) -> Result<Vec<String>> {
     Ok(service::ulimits(build)?.iter().map(one).collect())
 }
 
-/// What names stand for: files and images, and apart from them what other services are built to.
+/// Splits `additional_contexts` into files and images, and references to other services' images.
 fn named_contexts(node: &Node) -> (Vec<String>, Vec<(String, String)>) {
     let (mut named, mut from_services) = (Vec::new(), Vec::new());
     for (name, value) in node.get("additional_contexts").into_iter().flat_map(Node::entries) {

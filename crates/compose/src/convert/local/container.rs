@@ -1,10 +1,11 @@
 //! The body of `/containers/create`.
 
 use super::{files, host, mounts, networks, seconds};
-use crate::convert::service::{environment, set};
+use crate::convert::service::environment;
+use crate::convert::set;
 use crate::convert::{list, texts};
 use crate::error::Result;
-use crate::load::Files;
+use crate::files::Files;
 use crate::project::Project;
 use crate::short::range;
 use crate::tree::Node;

@@ -1,4 +1,4 @@
-//! What is done in a service's containers while they run: hooks, and rules of `develop.watch`.
+//! Actions in running containers: hooks, and rules of `develop.watch`.
 
 use super::build::words;
 use crate::convert::list;
@@ -18,7 +18,7 @@ pub struct Hook {
     pub environment: Vec<String>,
 }
 
-/// What a change of files brings about.
+/// The action that a file change triggers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Action {
     /// Copies them into the containers.

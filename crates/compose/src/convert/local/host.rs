@@ -1,10 +1,11 @@
 //! The body's `HostConfig`: limits, privileges, namespaces, ports.
 
 use super::mounts::Mounts;
-use crate::convert::service::{number, set, ulimits};
+use crate::convert::service::{number, ulimits};
+use crate::convert::set;
 use crate::convert::{list, texts};
 use crate::error::Result;
-use crate::load::{Files, read_text};
+use crate::files::{Files, read_text};
 use crate::tree::{Node, Value};
 use crate::units;
 use serde_json::{Map, Value as Json, json};
@@ -166,7 +167,7 @@ fn microseconds(node: &Node) -> Result<i64> {
     node.as_int().or_else(|_| units::duration_ns(node).map(|ns| ns / 1000))
 }
 
-/// What `deploy.restart_policy` says where it is given, else `restart`.
+/// Returns the restart policy from `deploy.restart_policy` if given, else from `restart`.
 fn restart(node: &Node) -> Result<Json> {
     let plan = node.get("deploy").and_then(|plan| plan.get("restart_policy"));
     let (given, word, attempts) = match (plan, node.get("restart")) {

@@ -11,11 +11,11 @@ mod printed;
 
 use super::{files, list, service};
 use crate::error::Result;
-use crate::load::Files;
+use crate::files::Files;
 use crate::order;
 use crate::project::{Dependency, Project};
-use crate::schema::Shape;
 use crate::schema_keys::SERVICE;
+use crate::shape::Shape;
 use crate::tree::{Node, Value};
 use crate::{typed, units};
 pub use build::Build;
@@ -28,9 +28,9 @@ use std::collections::BTreeMap;
 #[derive(Debug)]
 pub struct Local {
     pub name: String,
-    /// Those that services use.
+    /// Only those that a service uses.
     pub networks: Vec<LocalNetwork>,
-    /// Those that services use.
+    /// Only those that a service uses.
     pub volumes: Vec<LocalVolume>,
     /// Each after those it depends on.
     pub services: Vec<LocalService>,
@@ -155,7 +155,7 @@ fn convert(project: &Project, key: &str, files: &dyn Files) -> LocalService {
 }
 
 /// # Errors
-/// What makes no sense or is not supported, and what is named and not there.
+/// A setting is invalid or unsupported, or names something undefined.
 fn fill(project: &Project, node: &Node, files: &dyn Files, service: &mut LocalService) -> Result<()> {
     scale(node)?;
     build::convert(project, node, &service.image)?;
@@ -193,7 +193,7 @@ fn fill(project: &Project, node: &Node, files: &dyn Files, service: &mut LocalSe
     Ok(())
 }
 
-/// Whoever disables a check need not take away its test.
+/// Converts a health check; a disabled one may still have a test.
 ///
 /// # Errors
 /// Values that make no sense.
@@ -228,7 +228,7 @@ fn scale(node: &Node) -> Result<u64> {
     replicas.map_or(Ok(1), Node::as_count)
 }
 
-/// What says what a service's containers are.
+/// Returns the part of a service that defines its containers.
 fn defining(node: &Node) -> Json {
     let mut json = node.to_json();
     if let Some(object) = json.as_object_mut() {

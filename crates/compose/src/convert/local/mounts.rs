@@ -1,7 +1,7 @@
 //! Volumes of a project, and mounts of its containers.
 
 use super::{LocalVolume, name_of};
-use crate::convert::{list, service::set, texts};
+use crate::convert::{list, set, texts};
 use crate::error::Result;
 use crate::project::Project;
 use crate::tree::Node;
@@ -38,7 +38,7 @@ fn is_volume(node: &Node) -> bool {
     matches!(node.text_of("type").as_str(), "" | "volume")
 }
 
-/// What a container mounts, in the API's three forms.
+/// A container's mounts, in the API's three forms.
 #[derive(Debug, Default)]
 pub(super) struct Mounts {
     /// `source:target:options`
@@ -172,7 +172,7 @@ fn file(project: &Project, section: &str, folder: &str, node: &Node) -> Result<O
     Ok(Some(mount("bind", &path, &target(node, &source, folder), true, "BindOptions", options)))
 }
 
-/// What a reference names.
+/// Looks up the definition that a reference names.
 ///
 /// # Errors
 /// It is not defined.

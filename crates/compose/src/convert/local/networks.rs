@@ -1,7 +1,7 @@
-//! Networks of a project, and how its containers attach to them.
+//! Networks of a project, and how its containers connect to them.
 
 use super::{LocalNetwork, name_of};
-use crate::convert::{list, networks as shared, service::set, texts};
+use crate::convert::{list, networks as shared, set, texts};
 use crate::error::Result;
 use crate::project::Project;
 use crate::tree::Node;

@@ -121,7 +121,7 @@ fn note_used(service: &Node, used: &mut BTreeMap<&str, BTreeSet<String>>) {
     }
 }
 
-/// What reads it back replaces variables again.
+/// Doubles dollar signs, because reading the output interpolates again.
 fn escape(node: &mut Node) {
     match &mut node.value {
         Value::Text(text) if text.contains('$') => *text = text.replace('$', "$$"),

@@ -1,7 +1,7 @@
 //! `extends`: a service laid over another one, of the same file or of another.
 
-use crate::error::{Error, Place, Result};
-use crate::load::Loader;
+use super::Loader;
+use crate::error::{Error, Position, Result};
 use crate::merge::merge_service;
 use crate::tree::{Entry, Map, Node, Value};
 use std::path::{Path, PathBuf};
@@ -38,7 +38,7 @@ pub(crate) fn resolve<'l>(root: &mut Node, loader: &mut Loader<'l>, file: &Path,
 fn one<'l>(
     services: &Map,
     name: &str,
-    asked_at: &Place,
+    asked_at: &Position,
     file: &Path,
     loader: &mut Loader<'l>,
     open: Open<'_, 'l>,

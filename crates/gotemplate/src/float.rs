@@ -1,0 +1,36 @@
+//! Floating-point numbers as Go's `strconv` prints them.
+
+/// A number as JSON has it.
+pub(crate) fn json_number(number: f64) -> String {
+    shortest(number, 21)
+}
+
+/// The fewest digits that mean the number; an exponent below 0.0001 and from ten to the power of `limit`.
+pub(crate) fn shortest(number: f64, limit: i32) -> String {
+    let scientific = format!("{number:e}");
+    let power: i32 = scientific.split_once('e').and_then(|(_, power)| power.parse().ok()).unwrap_or(0);
+    if (-4..limit).contains(&power) { number.to_string() } else { exponent(&scientific) }
+}
+
+/// `%.3g`
+pub(crate) fn significant(number: f64, digits: usize) -> String {
+    let scientific = format!("{number:.*e}", digits - 1);
+    let (mantissa, power) = scientific.split_once('e').unwrap_or((&scientific, "0"));
+    let power: i32 = power.parse().unwrap_or(0);
+    let trimmed = |text: &str| match text.contains('.') {
+        true => text.trim_end_matches('0').trim_end_matches('.').to_owned(),
+        false => text.to_owned(),
+    };
+    let places = i32::try_from(digits).unwrap_or(i32::MAX) - 1 - power;
+    match usize::try_from(places) {
+        Ok(places) if power >= -4 => trimmed(&format!("{number:.places$}")),
+        _ => exponent(&format!("{}e{power}", trimmed(mantissa))),
+    }
+}
+
+/// `1e21` as Go writes it: `1e+21`.
+pub(crate) fn exponent(text: &str) -> String {
+    let Some((mantissa, power)) = text.split_once('e') else { return text.to_owned() };
+    let (sign, digits) = power.strip_prefix('-').map_or(('+', power), |digits| ('-', digits));
+    format!("{mantissa}e{sign}{digits:0>2}")
+}
