@@ -1,4 +1,4 @@
-//! Where the machine has its trees of control groups mounted.
+//! The mounted cgroup hierarchies.
 
 use crate::{ROOT, below_root};
 use std::fs;

@@ -41,7 +41,7 @@ pub struct Entry {
 }
 
 impl Entry {
-    /// Of the group with this directory.
+    /// Describes the cgroup in the directory `group`.
     #[must_use]
     pub fn of(group: &Path) -> Self {
         let threads = group.join(THREADS);
@@ -69,14 +69,14 @@ pub struct Groups {
 }
 
 impl Groups {
-    /// Of the group `path` (absolute within the hierarchies, from the OCI spec).
+    /// Finds the directories of the cgroup `path` (absolute within the hierarchies, from the OCI spec).
     pub fn of_path(path: &Path) -> Self {
         let Some(relative) = below_root(path) else { return Self { dirs: Vec::new() } };
         let dirs = hierarchies().into_iter().map(|root| root.join(relative)).filter(|dir| dir.is_dir()).collect();
         Self { dirs }
     }
 
-    /// Of a living process.
+    /// Finds the cgroups of a running process.
     pub fn of_process(pid: u32) -> Self {
         let text = fs::read_to_string(format!("/proc/{pid}/cgroup")).unwrap_or_default();
         let all = Hierarchy::all();

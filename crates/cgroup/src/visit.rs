@@ -18,7 +18,7 @@ impl Visit {
     /// Makes the groups `path` in the `hierarchies` that need it, and enters them.
     ///
     /// # Errors
-    /// What the kernel says, with the group's name. This process may be in some of them then.
+    /// The kernel's error, with the group's name. This process may be in some of them then.
     pub fn begin(hierarchies: &[Hierarchy], path: &Path) -> Result<Self> {
         let mut visit = Self { origin: Vec::new() };
         let here = fs::read_to_string("/proc/self/cgroup")?;
@@ -39,7 +39,7 @@ impl Visit {
     /// Goes back.
     ///
     /// # Errors
-    /// What the kernel says, with the group's name.
+    /// The kernel's error, with the group's name.
     pub fn end(self) -> Result<()> {
         self.origin.iter().try_for_each(|group| enter(group))
     }

@@ -4,7 +4,7 @@
 //! and a runtime for protocol buffers along. This one says that there is no CRIU; what would come
 //! after that is never called, and so it is not in the program.
 
-/// What is known of CRIU: nothing, so there is no value of this type.
+/// A handle to CRIU. It is not supported, so the type has no values.
 #[derive(Debug, Clone, Copy)]
 pub enum Criu {}
 

@@ -1,5 +1,4 @@
-//! What libcontainer is given to make a container from: the specification, but for two mounts that
-//! it would make differently.
+//! The OCI bundle for libcontainer: the specification, but for two mounts that it would make differently.
 //!
 //! * **Control groups of version 1.** Libcontainer mounts each hierarchy without the options that
 //!   the specification asks for, and guesses the group from that of its parent. Here the tree is
@@ -26,7 +25,7 @@ const GROUPS: &str = "cgroup";
 /// Where libcontainer finds its own specification, in the run directory.
 const REVISED: &str = "bundle";
 
-/// What [`Bundle::prepare`] has made.
+/// A bundle that [`Bundle::prepare`] has made.
 pub(crate) struct Bundle {
     /// Holds the `config.json` for libcontainer.
     pub(crate) path: PathBuf,
@@ -222,5 +221,5 @@ pub(crate) fn close_folders(spec: &Spec) -> Result<(), LaunchError> {
 /// Shows the user's `/dev`, in the container's mounts.
 pub(crate) fn uncover_devices(cwd: &Path) -> Result<(), LaunchError> {
     umount2(DEVICES, MntFlags::MNT_DETACH).map_err(ShimError::at("uncover /dev")).map_err(LaunchError::runtime)?;
-    crate::exec::enter_directory(cwd)
+    crate::workdir::enter_directory(cwd)
 }

@@ -1,6 +1,6 @@
 //! One connection to `shim.sock`: a request, then an answer or a stream.
 
-use crate::log::OutputStream;
+use crate::stdio::OutputStream;
 use serde::Serialize;
 use skep_model::shim::ShimReply;
 use std::collections::VecDeque;
@@ -15,7 +15,7 @@ const REQUEST_LENGTH_MAX: usize = 64 * 1024;
 pub(crate) const OUTPUT_BUFFER_MAX: usize = 1024 * 1024;
 const FRAME_HEADER_LENGTH: usize = 8;
 
-/// What a connection is for.
+/// The purpose of a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Role {
     /// It has not said yet.

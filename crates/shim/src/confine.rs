@@ -5,7 +5,7 @@ use crate::filter::Filter;
 use caps::{CapSet, Capability, CapsHashSet};
 use skep_model::shim::ShimConfig;
 
-/// What a process keeps.
+/// The capabilities and the seccomp filter of a process.
 pub(crate) struct Confinement {
     capabilities: CapsHashSet,
     filter: Option<Filter>,

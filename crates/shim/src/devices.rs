@@ -120,7 +120,7 @@ fn answer(allow: bool) -> [Instruction; 2] {
     [Instruction::new(MOVE, ANSWER, 0, 0, i32::from(allow)), Instruction::new(EXIT, 0, 0, 0, 0)]
 }
 
-/// What must be so for a rule to fit.
+/// A condition under which a device rule matches.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Condition {
     Equals {

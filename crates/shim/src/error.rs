@@ -1,4 +1,4 @@
-//! What can go wrong in a shim before its process runs.
+//! Errors of a shim before its process runs.
 
 use std::path::PathBuf;
 

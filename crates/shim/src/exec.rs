@@ -6,10 +6,12 @@
 use crate::confine::Confinement;
 use crate::error::LaunchError;
 use crate::files::read_json;
-use crate::launch::{execute, read_status, write_status};
-use crate::start::start_ticks;
+use crate::launch::execute;
+use crate::procfs::start_ticks;
+use crate::status_pipe::{read_status, write_status};
 use crate::stdio::{self, ChildEnds, ShimEnds};
 use crate::sys;
+use crate::workdir::enter_directory;
 use libcontainer::oci_spec::runtime::{PosixRlimitType, Process};
 use nix::fcntl::OFlag;
 use nix::sched::{CloneFlags, setns};
@@ -197,30 +199,6 @@ fn enter(plan: &Plan<'_>, is_placed: bool) -> Result<(), LaunchError> {
     sys::close_others_on_exec().map_err(runtime("close descriptors"))?;
     sys::reset_signals();
     Ok(())
-}
-
-/// Changes to the process's working directory.
-pub(crate) fn enter_directory(cwd: &Path) -> Result<(), LaunchError> {
-    nix::unistd::chdir(cwd).map_err(|errno| {
-        LaunchError::process(
-            crate::error::EXIT_NOT_EXECUTABLE,
-            format!("chdir to cwd ({:?}) set in config.json failed: {}", cwd.display(), errno.desc().to_lowercase()),
-        )
-    })?;
-    stay_inside()
-}
-
-/// A working directory like `/proc/self/fd/7` may name a directory of the host's that is open here.
-fn stay_inside() -> Result<(), LaunchError> {
-    // The kernel itself is asked: it says `(unreachable)` before a path that is not below the root.
-    let is_inside = rustix::process::getcwd(Vec::new()).is_ok_and(|cwd| cwd.to_bytes().starts_with(b"/"));
-    is_inside.then_some(()).ok_or_else(|| {
-        LaunchError::process(
-            crate::error::EXIT_NOT_EXECUTABLE,
-            "current working directory is outside of container mount namespace root -- possible container breakout \
-             detected",
-        )
-    })
 }
 
 fn connect_streams(plan: &Plan<'_>) -> Result<(), LaunchError> {

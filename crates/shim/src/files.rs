@@ -4,7 +4,7 @@
 use crate::error::ShimError;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use skep_model::Timestamp;
+use skep_os::{AtomicFile, Durability};
 use std::path::Path;
 
 /// Reads a JSON file.
@@ -17,14 +17,10 @@ pub(crate) fn read_json<T: DeserializeOwned>(path: &Path) -> Result<T, ShimError
 /// reboot, so nothing is synced to disk.
 pub(crate) fn write_json<T: Serialize>(dir: &Path, name: &str, value: &T) -> Result<(), ShimError> {
     let path = dir.join(name);
-    let temporary = dir.join(format!(".{name}.tmp"));
     let bytes = serde_json::to_vec(value).map_err(|source| ShimError::Json { path: path.clone(), source })?;
-    std::fs::write(&temporary, bytes)
-        .and_then(|()| std::fs::rename(&temporary, &path))
+    AtomicFile::new(&path)
+        .mode(0o666)
+        .durability(Durability::Volatile)
+        .write(&bytes)
         .map_err(|source| ShimError::File { path, source })
-}
-
-/// The wall clock.
-pub(crate) fn now() -> Timestamp {
-    Timestamp::from_chrono(chrono::Utc::now())
 }

@@ -8,6 +8,7 @@ use libcontainer::oci_spec::runtime::{
 };
 use libseccomp::{ScmpAction, ScmpArch, ScmpArgCompare, ScmpCompareOp, ScmpFilterContext, ScmpSyscall};
 use skep_model::shim::SeccompProfile;
+use skep_os::{AtomicFile, Durability};
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{Read, Seek};
@@ -60,10 +61,12 @@ impl Filter {
         };
         let source = std::fs::read(&profile.source).map_err(file(&profile.source))?;
         let filter = Self::compile(&serde_json::from_slice(&source)?)?;
-        // Renamed, so that nobody reads half of it; several shims may do this at once.
-        let temporary = profile.compiled.with_extension(format!("{}.tmp", std::process::id()));
-        std::fs::write(&temporary, filter.encode())
-            .and_then(|()| std::fs::rename(&temporary, &profile.compiled))
+        // Several shims may do this at once.
+        AtomicFile::new(&profile.compiled)
+            .shared()
+            .mode(0o666)
+            .durability(Durability::Volatile)
+            .write(&filter.encode())
             .map_err(file(&profile.compiled))?;
         Ok(filter)
     }
@@ -126,8 +129,9 @@ fn export(context: &ScmpFilterContext) -> Result<Vec<u8>, FilterError> {
     Ok(bytes)
 }
 
-/// What libseccomp does not know cannot be allowed by name. C libraries do without a new call that
-/// is missing (ENOSYS), as on an older kernel, but take any other error for the answer.
+/// Returns instructions that answer ENOSYS to calls unknown to libseccomp, which cannot be allowed by name. C
+/// libraries do without a new call that is missing (ENOSYS), as on an older kernel, but take any other error for
+/// the answer.
 fn newer_calls_are_missing() -> [libc::sock_filter; 4] {
     let is_known = |number: &i32| ScmpSyscall::from(*number).get_name().is_ok();
     let last = (FIRST_COMMON_CALL..).take_while(is_known).last().unwrap_or(FIRST_COMMON_CALL).unsigned_abs();

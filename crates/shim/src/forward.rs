@@ -2,7 +2,7 @@
 //! loses lines, never holds the container up; the log file has them all.
 
 use crate::error::ShimError;
-use crate::log::OutputStream;
+use crate::stdio::OutputStream;
 use skep_model::Timestamp;
 use skep_model::shim::{LogAddress, LogForward};
 use skep_model::syslog::SyslogHead;

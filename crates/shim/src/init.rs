@@ -4,7 +4,7 @@
 //! comes from memory, so it needs nothing of the image.
 
 use crate::error::{EXIT_NOT_STARTED, LaunchError};
-use crate::launch::write_status;
+use crate::status_pipe::write_status;
 use crate::sys;
 use nix::fcntl::{FcntlArg, fcntl};
 use nix::sys::signal::{SigSet, SigmaskHow, Signal, kill, sigprocmask};

@@ -3,6 +3,7 @@
 use crate::bundle::{self, Bundle};
 use crate::confine::Confinement;
 use crate::error::{EXIT_NOT_EXECUTABLE, LaunchError, ShimError};
+use crate::status_pipe::{ProcessFailure, read_status, write_status};
 use crate::stdio::{self, ChildEnds, ShimEnds};
 use crate::users::Users;
 use crate::{init, lookup, sys};
@@ -13,11 +14,9 @@ use libcontainer::syscall::syscall::SyscallType;
 use libcontainer::workload::{Executor, ExecutorError, ExecutorSetEnvsError, ExecutorValidationError};
 use nix::fcntl::OFlag;
 use nix::unistd::{Pid, pipe2};
-use serde::{Deserialize, Serialize};
 use skep_model::shim::ShimConfig;
 use std::collections::HashMap;
 use std::ffi::CString;
-use std::io::Read;
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 use std::os::unix::net::UnixListener;
 use std::path::{Path, PathBuf};
@@ -166,34 +165,6 @@ fn explain(error: &dyn std::error::Error) -> LaunchError {
 
 /// Surrounds a [`ProcessFailure`] on its way through libcontainer's error texts.
 const MARK: char = '\u{1}';
-
-/// A [`LaunchError`] on the wire between the forked child and the shim.
-#[derive(Serialize, Deserialize)]
-pub(crate) struct ProcessFailure {
-    exit_code: i32,
-    text: String,
-}
-
-/// Writes a failure to the status pipe.
-pub(crate) fn write_status(status: RawFd, failure: LaunchError) {
-    let failure = ProcessFailure { exit_code: failure.exit_code, text: failure.text };
-    let bytes = serde_json::to_vec(&failure).unwrap_or_default();
-    sys::write_raw(status, &bytes);
-}
-
-/// Reads the status pipe to its end: `None` means that the process was executed.
-pub(crate) fn read_status(status: OwnedFd) -> Result<Option<LaunchError>, LaunchError> {
-    let mut bytes = Vec::new();
-    std::fs::File::from(status)
-        .read_to_end(&mut bytes)
-        .map_err(|e| LaunchError::runtime(format!("read start status: {e}")))?;
-    if bytes.is_empty() {
-        return Ok(None);
-    }
-    let failure: ProcessFailure =
-        serde_json::from_slice(&bytes).map_err(|_| LaunchError::runtime(String::from_utf8_lossy(&bytes)))?;
-    Ok(Some(LaunchError { exit_code: failure.exit_code, text: failure.text }))
-}
 
 /// The container's process, from libcontainer's point of view.
 #[derive(Clone)]

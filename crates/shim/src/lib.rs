@@ -24,9 +24,11 @@ mod log;
 mod lookup;
 #[cfg(target_arch = "x86_64")]
 mod older_kernels;
+mod procfs;
 mod rootfs;
 mod serve;
 mod start;
+mod status_pipe;
 mod stdio;
 mod surroundings;
 mod sys;

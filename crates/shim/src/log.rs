@@ -2,6 +2,7 @@
 
 use crate::error::ShimError;
 use crate::forward::Forwarder;
+use crate::stdio::OutputStream;
 use skep_model::Timestamp;
 use skep_model::shim::ShimLog;
 use std::fs::{File, OpenOptions};
@@ -11,30 +12,6 @@ use std::path::{Path, PathBuf};
 
 /// A line longer than this is logged in pieces, all but the last without a newline.
 const LINE_LENGTH_MAX: usize = 16 * 1024;
-
-/// Which of a process's output streams.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum OutputStream {
-    Stdout,
-    Stderr,
-}
-
-impl OutputStream {
-    /// Its number in the frames sent to clients.
-    pub(crate) fn number(self) -> u8 {
-        match self {
-            Self::Stdout => 1,
-            Self::Stderr => 2,
-        }
-    }
-
-    fn name(self) -> &'static str {
-        match self {
-            Self::Stdout => "stdout",
-            Self::Stderr => "stderr",
-        }
-    }
-}
 
 /// An open log and the beginnings of lines that are not complete yet.
 pub(crate) struct LogFile {

@@ -27,7 +27,7 @@ const FLAGS: [(u64, c_ulong); 8] = [
     (libc::MOUNT_ATTR_NODIRATIME, libc::MS_NODIRATIME),
     (libc::MOUNT_ATTR_NOSYMFOLLOW, libc::MS_NOSYMFOLLOW),
 ];
-/// What statvfs(3) calls the flags that a mount has.
+/// Pairs the flags of statvfs(3) with the mount flags that they report.
 const PRESENT: [(c_ulong, c_ulong); 7] = [
     (libc::ST_RDONLY, libc::MS_RDONLY),
     (libc::ST_NOSUID, libc::MS_NOSUID),

@@ -3,8 +3,8 @@
 
 use crate::clients::{Client, Role};
 use crate::error::ShimError;
-use crate::files::now;
-use crate::log::{LogFile, OutputStream};
+use crate::log::LogFile;
+use crate::stdio::OutputStream;
 use crate::stdio::ShimEnds;
 use crate::sys;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
@@ -13,6 +13,7 @@ use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use nix::unistd::Pid;
 use skep_model::Timestamp;
 use skep_model::shim::{ExitRecord, ShimReply, ShimRequest};
+use skep_os::now;
 use std::collections::VecDeque;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::os::unix::net::UnixListener;
@@ -31,7 +32,7 @@ const STALL_MAX: Duration = Duration::from_secs(30);
 /// After the process ended, how long its output may be held open by others.
 pub(crate) const DRAIN_MAX: Duration = Duration::from_millis(250);
 
-/// Where the process stands.
+/// The state of the process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Process {
     NotStarted,
@@ -58,7 +59,7 @@ pub(crate) struct Server {
     record: Option<ExitRecord>,
 }
 
-/// What a round of the loop was about.
+/// The events of one round of the loop.
 #[derive(Default)]
 pub(crate) struct Round {
     /// The extra descriptor is readable or closed.
@@ -451,7 +452,7 @@ impl Server {
     }
 }
 
-/// What `poll` found.
+/// The descriptors that `poll` found ready.
 struct Ready {
     signal: bool,
     listener: bool,

@@ -1,9 +1,10 @@
 //! From the engine's order to the exit record.
 
 use crate::error::{LaunchError, ShimError};
-use crate::files::{now, read_json, write_json};
+use crate::files::{read_json, write_json};
 use crate::forward::Forwarder;
 use crate::log::LogFile;
+use crate::procfs::start_ticks;
 use crate::serve::Server;
 use crate::stdio::ShimEnds;
 use crate::users::Users;
@@ -14,6 +15,7 @@ use nix::sys::wait::{WaitPidFlag, waitpid};
 use nix::unistd::Pid;
 use skep_cgroup::Groups;
 use skep_model::shim::{ExitRecord, ShimConfig, ShimTarget, StartCommand, StartReport, Started};
+use skep_os::now;
 use std::io::{Read, Write};
 use std::os::fd::AsFd;
 use std::os::unix::net::{UnixListener, UnixStream};
@@ -21,7 +23,7 @@ use std::path::{Path, PathBuf};
 
 const START_COMMAND_LENGTH_MAX: usize = 4096;
 
-/// What is to be started, read from the run directory.
+/// The process to start, read from the run directory.
 enum Work {
     Init { spec: Box<Spec> },
     Exec { container_root: PathBuf, process: Box<Process> },
@@ -214,12 +216,6 @@ fn describe(pid: Pid) -> Started {
     }
 }
 
-/// Field 22 of `/proc/<pid>/stat`; the name before it may contain anything.
-pub(crate) fn start_ticks(pid: u32) -> Option<u64> {
-    let text = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    text.rsplit_once(')')?.1.split_ascii_whitespace().nth(19)?.parse().ok()
-}
-
 fn failed(failure: LaunchError) -> ExitRecord {
     ExitRecord { exit_code: failure.exit_code, at: now(), oom_killed: false, error: failure.text, started: false }
 }
@@ -234,8 +230,7 @@ fn groups_of(spec: &Spec) -> Groups {
     Groups::of_path(&path.unwrap_or_default())
 }
 
-/// What is to be undone at the end; all else of the specification is forgotten while
-/// the process runs.
+/// The clean-up after the process; all else of the specification is forgotten while the process runs.
 enum End {
     Init { groups: PathBuf, state_dir: PathBuf, kill_rest: bool },
     Exec,

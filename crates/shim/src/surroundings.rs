@@ -1,11 +1,11 @@
-//! What `execve` passes on from whoever started the daemon, and a container must not get.
+//! Resets process state that is inherited from the daemon's parent and must not reach a container.
 
 use crate::error::{LaunchError, ShimError};
 use crate::sys;
 use nix::sys::stat::{Mode, umask};
 use std::ffi::CString;
 
-/// What a process finds at the start of a machine, and in Docker's containers.
+/// The umask at boot, and in Docker's containers.
 const UMASK: Mode = Mode::S_IWGRP.union(Mode::S_IWOTH);
 
 /// Sets what every process of a shim inherits.

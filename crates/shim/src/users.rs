@@ -22,7 +22,7 @@ use std::path::{Path, PathBuf};
 /// Below the place for the container's files.
 const ROOTFS: &str = "rootfs";
 
-/// What such a container is made with.
+/// The user namespace of a container, and its settings.
 pub(crate) struct Users {
     wish: ShimUsers,
     /// That of its processes.

@@ -1,4 +1,4 @@
-//! Makes the process's working directory if the image has none, as Docker does.
+//! Makes the process's working directory if the image has none, as Docker does, and enters it.
 
 use crate::error::LaunchError;
 use libcontainer::oci_spec::runtime::Spec;
@@ -64,4 +64,28 @@ fn open_inside(root: &OwnedFd, path: &Path) -> Result<OwnedFd, Errno> {
         }
     }
     openat2(root, path, DIRECTORY, Mode::empty(), resolve)
+}
+
+/// Changes to the process's working directory.
+pub(crate) fn enter_directory(cwd: &Path) -> Result<(), LaunchError> {
+    nix::unistd::chdir(cwd).map_err(|errno| {
+        LaunchError::process(
+            crate::error::EXIT_NOT_EXECUTABLE,
+            format!("chdir to cwd ({:?}) set in config.json failed: {}", cwd.display(), errno.desc().to_lowercase()),
+        )
+    })?;
+    stay_inside()
+}
+
+/// A working directory like `/proc/self/fd/7` may name a directory of the host's that is open here.
+fn stay_inside() -> Result<(), LaunchError> {
+    // The kernel itself is asked: it says `(unreachable)` before a path that is not below the root.
+    let is_inside = rustix::process::getcwd(Vec::new()).is_ok_and(|cwd| cwd.to_bytes().starts_with(b"/"));
+    is_inside.then_some(()).ok_or_else(|| {
+        LaunchError::process(
+            crate::error::EXIT_NOT_EXECUTABLE,
+            "current working directory is outside of container mount namespace root -- possible container breakout \
+             detected",
+        )
+    })
 }

@@ -13,12 +13,12 @@ use std::path::Path;
 use std::sync::Arc;
 use verifier::{Known, Verifier};
 
-/// What this side shows: a certificate, those of its issuers behind it, and its key.
+/// This side's identity: a certificate, those of its issuers behind it, and its key.
 #[derive(Debug)]
 pub struct Own {
     chain: Vec<CertificateDer<'static>>,
     key: PrivateKeyDer<'static>,
-    /// Where it came from, for messages.
+    /// Its origin, for messages.
     source: String,
 }
 
@@ -45,10 +45,10 @@ impl Own {
     }
 }
 
-/// Whom a server must be.
+/// The policy for verifying a server.
 #[derive(Debug)]
 pub enum Trust {
-    /// Whoever answers.
+    /// Accepts any server.
     Anybody,
     /// One whom these certificates, or an authority among them, vouch for.
     These(Vec<CertificateDer<'static>>),

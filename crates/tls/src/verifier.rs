@@ -1,4 +1,4 @@
-//! Who a server is.
+//! Verifies a server's certificate.
 
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};

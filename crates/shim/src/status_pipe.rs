@@ -1,0 +1,35 @@
+//! The pipe on which a child reports a failure before `execve`.
+
+use crate::error::LaunchError;
+use crate::sys;
+use serde::{Deserialize, Serialize};
+use std::io::Read;
+use std::os::fd::{OwnedFd, RawFd};
+
+/// A [`LaunchError`] on the wire between the forked child and the shim.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct ProcessFailure {
+    pub(crate) exit_code: i32,
+    pub(crate) text: String,
+}
+
+/// Writes a failure to the status pipe.
+pub(crate) fn write_status(status: RawFd, failure: LaunchError) {
+    let failure = ProcessFailure { exit_code: failure.exit_code, text: failure.text };
+    let bytes = serde_json::to_vec(&failure).unwrap_or_default();
+    sys::write_raw(status, &bytes);
+}
+
+/// Reads the status pipe to its end: `None` means that the process was executed.
+pub(crate) fn read_status(status: OwnedFd) -> Result<Option<LaunchError>, LaunchError> {
+    let mut bytes = Vec::new();
+    std::fs::File::from(status)
+        .read_to_end(&mut bytes)
+        .map_err(|e| LaunchError::runtime(format!("read start status: {e}")))?;
+    if bytes.is_empty() {
+        return Ok(None);
+    }
+    let failure: ProcessFailure =
+        serde_json::from_slice(&bytes).map_err(|_| LaunchError::runtime(String::from_utf8_lossy(&bytes)))?;
+    Ok(Some(LaunchError { exit_code: failure.exit_code, text: failure.text }))
+}
