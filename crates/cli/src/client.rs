@@ -31,7 +31,7 @@ const API_VERSION: u32 = 50;
 const API_VERSION_OLDEST: u32 = 39;
 const DEFAULT_HOST: &str = "unix:///run/skep/skep.sock";
 
-/// What the daemon refused, in its own words; people see the next step too.
+/// An error from the daemon, in its own words; people see the next step too.
 #[derive(Debug, thiserror::Error)]
 #[error("Error response from daemon: {}", refusal::shown(message))]
 pub struct ApiError {
@@ -44,7 +44,7 @@ pub struct ApiError {
 pub struct Client {
     address: Address,
     host: String,
-    /// What people call who is there.
+    /// The daemon's name in messages.
     daemon: &'static str,
     /// The API's version 1 in this one of its revisions.
     revision: u32,

@@ -1,6 +1,6 @@
 //! The keys that leave an attached container running: `ctrl-p,ctrl-q`, or others that were asked for.
 
-use crate::cmd::docker_config::DockerConfig;
+use crate::docker_config::DockerConfig;
 use anyhow::{Result, bail};
 
 /// Looks for the keys in what is typed.
@@ -14,7 +14,7 @@ impl DetachKeys {
     /// The keys of `--detach-keys`, else the user's own in `config.json`, else docker's.
     ///
     /// # Errors
-    /// What was typed names no keys.
+    /// `typed` is not a key sequence.
     pub(crate) fn of(typed: &str) -> Result<Self> {
         let own = || DockerConfig::read().ok()?.setting("detachKeys").and_then(|keys| parse(&keys).ok());
         let keys = match typed {
@@ -24,7 +24,7 @@ impl DetachKeys {
         Ok(Self { keys, seen: 0 })
     }
 
-    /// What of the input goes on to the container; nothing more once the keys are complete.
+    /// Returns the input that goes on to the container; nothing more once the keys are complete.
     pub(crate) fn filter(&mut self, input: &[u8]) -> Filtered {
         let mut passed = Vec::with_capacity(input.len());
         for &byte in input {

@@ -1,6 +1,7 @@
 //! Tables, JSON and templates: how lists are shown.
 
-use crate::cmd::docker_config::DockerConfig;
+use crate::cell::text;
+use crate::docker_config::DockerConfig;
 use crate::raw::Formats;
 use crate::template::Format;
 use crate::{Failure, Outcome};
@@ -141,15 +142,6 @@ pub(crate) fn table_with(headers: &[String], rows: &[Vec<String>], width_min: us
         text.push('\n');
     }
     text
-}
-
-/// A JSON value as a cell.
-pub(crate) fn text(value: &Value) -> String {
-    match value {
-        Value::Null => String::new(),
-        Value::String(text) => text.clone(),
-        other => other.to_string(),
-    }
 }
 
 /// Prints objects as `inspect` does: an indented list, or a template per object. One that does not fit the template

@@ -1,4 +1,4 @@
-//! What fuzzers feed: templates of `--format`.
+//! Entry points for fuzzers: templates of `--format`.
 
 use crate::template::Format;
 

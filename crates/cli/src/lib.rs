@@ -5,11 +5,12 @@
 #[macro_use]
 mod output;
 
+mod cell;
 mod client;
 mod cmd;
-mod compose;
 mod context;
 mod detach;
+mod docker_config;
 mod doctor;
 #[cfg(test)]
 mod fake;
@@ -18,7 +19,6 @@ mod format;
 #[cfg(fuzzing)]
 pub mod fuzzing;
 mod human;
-mod import;
 mod long_query;
 mod manifest;
 mod pack;
@@ -33,7 +33,7 @@ pub use client::Client;
 pub use parse::{bytes as parse_bytes, ulimit as parse_ulimit};
 use std::ffi::OsString;
 
-/// What a verb ends with: an exit code of its own, or a message.
+/// A verb's failure: an exit code of its own, or a message.
 #[derive(Debug, thiserror::Error)]
 pub enum Failure {
     /// A program's own exit code (`run`, `exec`, `wait`), already explained.

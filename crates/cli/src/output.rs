@@ -36,8 +36,8 @@ const STANDARD_OUTPUT: u8 = 0;
 const STANDARD_ERROR: u8 = 1;
 const NOWHERE: u8 = 2;
 
-/// Where what is printed goes.
-static PLACE: AtomicU8 = AtomicU8::new(STANDARD_OUTPUT);
+/// The destination of printed output.
+static DESTINATION: AtomicU8 = AtomicU8::new(STANDARD_OUTPUT);
 
 /// Keeps what a verb prints from standard output until dropped, for a command that runs the verb on its way to
 /// something else and whose own output others read.
@@ -45,24 +45,24 @@ pub(crate) struct Diverted;
 
 impl Diverted {
     pub(crate) fn to_standard_error() -> Self {
-        PLACE.store(STANDARD_ERROR, Ordering::Relaxed);
+        DESTINATION.store(STANDARD_ERROR, Ordering::Relaxed);
         Self
     }
 
     pub(crate) fn to_nowhere() -> Self {
-        PLACE.store(NOWHERE, Ordering::Relaxed);
+        DESTINATION.store(NOWHERE, Ordering::Relaxed);
         Self
     }
 }
 
 impl Drop for Diverted {
     fn drop(&mut self) {
-        PLACE.store(STANDARD_OUTPUT, Ordering::Relaxed);
+        DESTINATION.store(STANDARD_OUTPUT, Ordering::Relaxed);
     }
 }
 
 pub(crate) fn text(text: Arguments<'_>) {
-    match PLACE.load(Ordering::Relaxed) {
+    match DESTINATION.load(Ordering::Relaxed) {
         STANDARD_OUTPUT => printed(io::stdout().write_fmt(text)),
         STANDARD_ERROR => complaint(text, ""),
         _ => {}
@@ -70,7 +70,7 @@ pub(crate) fn text(text: Arguments<'_>) {
 }
 
 pub(crate) fn line(text: Arguments<'_>) {
-    match PLACE.load(Ordering::Relaxed) {
+    match DESTINATION.load(Ordering::Relaxed) {
         STANDARD_OUTPUT => {
             let mut out = io::stdout().lock();
             printed(out.write_fmt(text).and_then(|()| out.write_all(b"\n")));

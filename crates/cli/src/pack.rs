@@ -1,5 +1,4 @@
-//! What a command sends of this machine's files: one walk and one archive for `build`, `cp` and
-//! plugins.
+//! Packs local files for the daemon: one walk and one archive for `build`, `cp` and plugins.
 //!
 //! Where a file cannot be read, the stream ends with an error, so that the daemon takes no part for the whole.
 
@@ -19,16 +18,16 @@ use std::task::{Poll, ready};
 use tokio::io::{AsyncRead, DuplexStream, ReadBuf};
 use tokio_util::io::SyncIoBridge;
 
-/// What the thread that packs hands on at once.
+/// Size of one write of the packing thread.
 const PIECE_BYTES: usize = 64 * 1024;
-/// What may wait between the thread that packs and the connection.
+/// Size of the buffer between the packing thread and the connection.
 const PIPE_BYTES: usize = 8 * PIECE_BYTES;
 /// The extended attribute that is part of a program: what it may do without being root.
 const CAPABILITY_XATTR: &str = "security.capability";
 /// The kernel's limit for one attribute.
 const XATTR_BYTES_MAX: usize = 64 * 1024;
 
-/// What is to be sent.
+/// A selection of files to send.
 #[derive(Debug, Default)]
 pub(crate) struct Pack {
     pub(crate) source: PathBuf,
@@ -39,7 +38,7 @@ pub(crate) struct Pack {
     pub(crate) always: Vec<String>,
     /// Texts that are no files here, by their names in the archive.
     pub(crate) texts: Vec<(String, Vec<u8>)>,
-    /// What else is sent, each by rules of its own.
+    /// Further sources, each with rules of its own.
     pub(crate) also: Vec<Self>,
 }
 

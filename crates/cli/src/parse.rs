@@ -14,30 +14,14 @@ pub(crate) use path::mount_source;
 
 use anyhow::{Context, Result, anyhow, bail};
 use serde_json::{Value, json};
+use skep_units::{duration, size};
 
 /// `64m`, `1.5g`, `512` bytes; binary units as in docker.
 ///
 /// # Errors
 /// For anything else.
 pub fn bytes(text: &str) -> Result<i64> {
-    let lower = text.trim().to_ascii_lowercase();
-    let digits = lower.trim_end_matches(|c: char| c.is_ascii_alphabetic());
-    let unit = &lower[digits.len()..];
-    let digits = digits.trim_end();
-    let power = match unit.trim_end_matches('b').trim_end_matches('i') {
-        "" => 0,
-        "k" => 1,
-        "m" => 2,
-        "g" => 3,
-        "t" => 4,
-        "p" => 5,
-        _ => bail!("invalid size: '{text}'"),
-    };
-    let number: f64 = digits.parse().map_err(|_| anyhow!("invalid size: '{text}'"))?;
-    if number < 0.0 {
-        bail!("invalid size: '{text}'");
-    }
-    Ok((number * 1024_f64.powi(power)) as i64)
+    size::parse(text).ok_or_else(|| anyhow!("invalid size: '{text}'"))
 }
 
 /// Memory plus swap: a size, or `-1` for no limit.
@@ -47,36 +31,10 @@ pub(crate) fn swap_bytes(text: &str) -> Result<i64> {
 
 /// Go's durations, `1h2m3.5s`, `100ms`; nanoseconds.
 pub(crate) fn duration_ns(text: &str) -> Result<i64> {
-    let bad = || anyhow!("time: invalid duration \"{text}\"");
-    if text == "0" {
-        return Ok(0);
-    }
-    let mut rest = text;
-    let mut total = 0.0;
-    if rest.is_empty() {
-        return Err(bad());
-    }
-    while !rest.is_empty() {
-        let end = rest.find(|c: char| !c.is_ascii_digit() && c != '.').ok_or_else(bad)?;
-        let number: f64 = rest[..end].parse().map_err(|_| bad())?;
-        rest = &rest[end..];
-        let unit_end = rest.find(|c: char| c.is_ascii_digit()).unwrap_or(rest.len());
-        total += number
-            * match &rest[..unit_end] {
-                "ns" => 1.0,
-                "us" | "µs" => 1e3,
-                "ms" => 1e6,
-                "s" => 1e9,
-                "m" => 60e9,
-                "h" => 3600e9,
-                _ => return Err(bad()),
-            };
-        rest = &rest[unit_end..];
-    }
-    Ok(total as i64)
+    duration::parse_ns(text).ok_or_else(|| anyhow!("time: invalid duration \"{text}\""))
 }
 
-/// What is lost by calculating with binary fractions.
+/// Tolerance for floating-point rounding.
 const NANO_CPUS_ERROR_MAX: f64 = 1e-3;
 
 /// `0.5` or `1/2` CPUs in billionths.

@@ -1,5 +1,5 @@
-//! What docker's client has for each list beside its table: `--format raw`, and the setting in `config.json` that
-//! holds somebody's own format.
+//! Each list's formats besides its table: `--format raw`, and the setting in `config.json` that holds somebody's
+//! own format.
 
 /// The formats of one list.
 pub(crate) struct Formats {

@@ -20,18 +20,18 @@ use tokio_util::io::SyncIoBridge;
 /// Pieces of standard input under way at most.
 const INPUT_QUEUE: usize = 16;
 const CHUNK_BYTES: usize = 32 * 1024;
-/// What may wait between a connection and the thread that reads its body.
+/// Size of the buffer between a connection and the thread that reads its body.
 const PIPE_BYTES: usize = 512 * 1024;
 /// Larger frames than this are no frames of ours.
 const FRAME_BYTES_MAX: usize = 64 * 1024 * 1024;
 const LINE_BYTES_MAX: usize = 4 * 1024 * 1024;
 
-/// What goes from here to an attached process.
+/// The input for an attached process.
 pub(crate) enum Input {
     Nothing,
     /// All of standard input.
     Piped,
-    /// What is typed at a terminal, until the keys that detach it.
+    /// Terminal input, up to the detach keys.
     Typed(DetachKeys),
 }
 
@@ -178,7 +178,7 @@ pub(crate) fn body_reader(response: Response<Incoming>) -> impl AsyncBufRead + S
 /// Calls `each` for every JSON line of a body.
 ///
 /// # Errors
-/// What `each` returns, or a malformed line.
+/// The error of `each`, or a malformed line.
 pub(crate) async fn json_lines(response: Response<Incoming>, mut each: impl FnMut(Value) -> Outcome) -> Outcome {
     let mut body = response.into_body();
     let mut pending = Vec::new();
@@ -261,7 +261,7 @@ pub(crate) fn forward_signals(client: Client, id: String) -> tokio::task::JoinHa
 /// A GET whose answer is an output stream.
 ///
 /// # Errors
-/// What the daemon refused.
+/// The daemon refused the request.
 pub(crate) async fn get_stream(client: &Client, path: &str) -> Outcome<Response<Incoming>> {
     client.send(Method::GET, path, &[], crate::client::Payload::Empty).await
 }
@@ -293,7 +293,7 @@ pub(crate) async fn download(response: Response<Incoming>, mut to: impl AsyncWri
 /// Gives a body to a blocking function on a thread of its own; returns how long the body was.
 ///
 /// # Errors
-/// What `read` returns, or the body broke off, even behind what `read` wanted.
+/// `read` failed, or the body broke off, even after the part that `read` took.
 pub(crate) async fn read_blocking(
     response: Response<Incoming>,
     read: impl FnOnce(&mut dyn Read) -> anyhow::Result<()> + Send + 'static,

@@ -25,7 +25,7 @@ pub(crate) fn row(json: &Json) -> Value {
 }
 
 fn label_method(labels: serde_json::Map<String, Json>) -> Value {
-    method(move |name| labels.get(name).map(crate::format::text).unwrap_or_default())
+    method(move |name| labels.get(name).map(crate::cell::text).unwrap_or_default())
 }
 
 /// The title of a column with a label: the last part of its name, in words.

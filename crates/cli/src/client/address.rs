@@ -1,4 +1,4 @@
-//! Where a daemon is, and the way there.
+//! A daemon's address, and connecting to it.
 
 use super::ssh::Ssh;
 use super::tls;
@@ -58,7 +58,7 @@ impl Address {
         }
     }
 
-    /// Who may use the socket, where that is why nobody could connect.
+    /// Explains who may use the socket, if the connection failed for lack of permission.
     pub(super) fn forbidden(&self, error: &anyhow::Error) -> Option<String> {
         let Self::Unix(path) = self else { return None };
         let kind = error.downcast_ref::<std::io::Error>()?.kind();

@@ -1,5 +1,5 @@
-//! What the daemon refuses, for people. Its words stay as stock clients match them; this client puts names
-//! for the ids that nobody typed, and adds the next step.
+//! Rewords the daemon's errors for people. Its words stay as stock clients match them; this client puts names for
+//! the ids that nobody typed, and adds the next step.
 
 use std::collections::BTreeMap;
 
@@ -35,7 +35,7 @@ const NEXT_STEPS: [(&str, &str); 8] = [
     ("the shim ended without a reason", "'skep system doctor' tells what containers need and this machine lacks."),
 ];
 
-/// What the daemon says, and how this client says it: there may be a leader whom this manager does not hear.
+/// The daemon's messages and this client's wording of them: there may be a leader whom this manager does not hear.
 const OWN_WORDS: [(&str, &str); 2] = [
     ("\"docker swarm ", "\"skep swarm "),
     ("the swarm does not have a leader at present", "this manager hears of no leader ('skep system doctor' says more)"),

@@ -35,7 +35,7 @@ impl Ssh {
         Ok(Self { user: url.username().into(), host: host.into(), port: url.port(), socket: socket.into() })
     }
 
-    /// What `ssh` is started with.
+    /// Returns the arguments for `ssh`.
     fn arguments(&self) -> Vec<String> {
         let mut arguments: Vec<String> = ["-o", "ConnectTimeout=30", "-T"].map(str::to_owned).into();
         if !self.user.is_empty() {

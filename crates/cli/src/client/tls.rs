@@ -1,7 +1,6 @@
-//! How this client meets a daemon on the network: by the flags, by the environment, or by a context's keys.
+//! TLS connectors for a daemon on the network, from the flags and the environment.
 
-use crate::cmd::docker_config;
-use crate::context::Context;
+use crate::docker_config;
 use crate::flags::TlsFlags;
 use anyhow::Result;
 use skep_tls::{Own, Trust};
@@ -9,7 +8,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use tokio_rustls::TlsConnector;
 
-/// What `--tls...` and docker's variables ask for; nothing where they ask for no TLS.
+/// Builds the connector that `--tls...` and docker's variables ask for; `None` without TLS.
 ///
 /// # Errors
 /// A key or certificate cannot be used.
@@ -42,29 +41,6 @@ pub(crate) fn asked_for(flags: &TlsFlags) -> Result<Option<TlsConnector>> {
     Ok(Some(connector(trust, own)?))
 }
 
-/// What a context's keys ask for; nothing where it has none.
-///
-/// # Errors
-/// A key or certificate cannot be used.
-pub(crate) fn of_context(context: &Context) -> Result<Option<TlsConnector>> {
-    let checks = context.endpoints["docker"]["SkipTLSVerify"] != true;
-    if checks && context.tls.is_empty() {
-        return Ok(None);
-    }
-    let source = format!("context \"{}\"", context.name);
-    let file = |name: &str| context.tls.iter().find(|file| file.name == name).map(|file| file.content.as_slice());
-    let own = match (file("cert.pem"), file("key.pem")) {
-        (Some(certificate), Some(key)) => Some(Own::parse(certificate, key, &source)?),
-        _ => None,
-    };
-    let trust = match file("ca.pem") {
-        _ if !checks => Trust::Anybody,
-        None => Trust::MachineAnd(Vec::new()),
-        Some(pem) => Trust::These(skep_tls::parse_certificates(pem, &format!("ca.pem of {source}"))?),
-    };
-    Ok(Some(connector(trust, own)?))
-}
-
 /// For `https://`, of which nothing more is said.
 ///
 /// # Errors
@@ -73,6 +49,6 @@ pub(crate) fn usual() -> Result<TlsConnector> {
     connector(Trust::MachineAnd(Vec::new()), None)
 }
 
-fn connector(trust: Trust, own: Option<Own>) -> Result<TlsConnector> {
+pub(crate) fn connector(trust: Trust, own: Option<Own>) -> Result<TlsConnector> {
     Ok(Arc::new(skep_tls::client(trust, own)?).into())
 }

@@ -13,6 +13,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE};
 use hyper::Method;
 use serde_json::{Map, Value, json};
+use skep_units::size;
 use std::collections::BTreeMap;
 use std::slice;
 
@@ -26,7 +27,7 @@ pub(crate) async fn dispatch(client: &Client, verb: Builder) -> Outcome {
     }
 }
 
-/// How the steps are shown.
+/// The style of progress output.
 enum Shown {
     Nothing,
     /// The classic builder's lines, as they come.
@@ -173,7 +174,7 @@ fn options(client: &Client, flags: &Build, dockerfile: &str, steps: bool) -> any
     Ok(options)
 }
 
-/// What was asked for of limits: a daemon may refuse what it does not know.
+/// Returns query parameters for only the limits that were given: a daemon may refuse what it does not know.
 fn limits(flags: &BuildLimits) -> anyhow::Result<Vec<(&'static str, String)>> {
     let swap = flags.memory_swap.as_deref().map(parse::swap_bytes).transpose()?.unwrap_or(0);
     let ulimits = flags.ulimit.iter().map(|limit| parse::ulimit(limit)).collect::<anyhow::Result<Vec<_>>>()?;
@@ -237,7 +238,7 @@ fn agents(client: &Client, given: &[String]) -> anyhow::Result<String> {
 
 fn headers(flags: &Build) -> anyhow::Result<Vec<(&'static str, String)>> {
     let mut headers = Vec::new();
-    let auths = super::docker_config::DockerConfig::read_or_warn().all_credentials();
+    let auths = crate::docker_config::DockerConfig::read_or_warn().all_credentials();
     if !auths.is_empty() {
         headers.push(("X-Registry-Config", URL_SAFE.encode(Value::Object(auths).to_string())));
     }
@@ -304,7 +305,7 @@ pub(crate) async fn prune(client: &Client, flags: &Prune) -> Outcome {
     for id in answer["CachesDeleted"].as_array().into_iter().flatten().filter_map(Value::as_str) {
         println!("{id}");
     }
-    println!("Total reclaimed space: {}", human::size(answer["SpaceReclaimed"].as_f64().unwrap_or(0.0)));
+    println!("Total reclaimed space: {}", size::decimal(answer["SpaceReclaimed"].as_f64().unwrap_or(0.0)));
     Ok(())
 }
 

@@ -1,4 +1,4 @@
-//! What `build` sends: the folder without what it ignores, and the Dockerfile wherever it lies.
+//! The build context: the folder less its ignored files, and the Dockerfile wherever it lies.
 
 use crate::flags::image::Build;
 use crate::pack::{Pack, Packing};
@@ -27,7 +27,7 @@ const ADDRESSES: [&str; 6] = ["http://", "https://", "git://", "ssh://", "git@",
 pub(super) struct BuildContext {
     /// The daemon fetches it from there.
     pub(super) address: String,
-    /// What names stand for, as the daemon takes it.
+    /// Named contexts, in the daemon's notation.
     pub(super) named: Map<String, Value>,
     pub(super) reader: Box<dyn AsyncRead + Send + Sync + Unpin>,
     /// Where the archive has the Dockerfile; empty for the usual place.
@@ -76,10 +76,10 @@ pub(super) fn dockerfile(flags: &Build) -> anyhow::Result<(String, String)> {
         .as_deref()
         .and_then(Path::file_name)
         .map_or_else(|| DOCKERFILE.into(), |name| name.to_string_lossy());
-    let text = match (&found.path, found.place) {
-        (_, Place::Elsewhere(text)) => text,
-        (Some(path), Place::Inside(_)) => std::fs::read(path).with_context(|| path.display().to_string())?,
-        (None, Place::Inside(_)) => Vec::new(),
+    let text = match (&found.path, found.source) {
+        (_, DockerfileSource::Elsewhere(text)) => text,
+        (Some(path), DockerfileSource::Inside(_)) => std::fs::read(path).with_context(|| path.display().to_string())?,
+        (None, DockerfileSource::Inside(_)) => Vec::new(),
     };
     Ok((name.into_owned(), String::from_utf8_lossy(&text).into_owned()))
 }
@@ -88,7 +88,7 @@ fn is_address(context: &str) -> bool {
     ADDRESSES.iter().any(|start| context.starts_with(start)) && !Path::new(context).exists()
 }
 
-/// What `--build-context` names: for the daemon to know, and the folders to send.
+/// Parses `--build-context` into the daemon's parameter and the folders to send.
 fn named(given: &[String]) -> anyhow::Result<(Map<String, Value>, Vec<Pack>)> {
     let (mut named, mut folders) = (Map::new(), Vec::new());
     for (number, text) in given.iter().enumerate() {
@@ -102,9 +102,9 @@ fn named(given: &[String]) -> anyhow::Result<(Map<String, Value>, Vec<Pack>)> {
         let source = Path::new(value).canonicalize().with_context(|| format!("--build-context {text}"))?;
         let rules = read_rules(&source.join(IGNORE_FILE))?.unwrap_or_default();
         let ignore = Ignore::parse(&rules).map_err(|text| anyhow!(text))?;
-        let place = format!("{NAMED_FOLDERS}/{number}");
-        named.insert(name.to_owned(), format!("folder:{place}").into());
-        folders.push(Pack { source, name: Some(place.into()), ignore, ..Pack::default() });
+        let entry = format!("{NAMED_FOLDERS}/{number}");
+        named.insert(name.to_owned(), format!("folder:{entry}").into());
+        folders.push(Pack { source, name: Some(entry.into()), ignore, ..Pack::default() });
     }
     Ok((named, folders))
 }
@@ -155,12 +155,12 @@ fn folder_pack(folder: PathBuf, file: Option<&str>, input: impl Read) -> anyhow:
     };
     let ignore = Ignore::parse(&rules).map_err(|text| anyhow!(text))?;
     let mut pack = Pack { source: folder, ignore, always: vec![IGNORE_FILE.to_owned()], ..Pack::default() };
-    match dockerfile.place {
-        Place::Inside(name) => {
+    match dockerfile.source {
+        DockerfileSource::Inside(name) => {
             pack.always.extend([name.clone(), format!("{name}{IGNORE_FILE}")]);
             Ok((pack, name))
         }
-        Place::Elsewhere(text) => {
+        DockerfileSource::Elsewhere(text) => {
             let name = format!(".dockerfile.{:016x}", std::hash::RandomState::new().build_hasher().finish());
             let own_rules = format!("{name}{IGNORE_FILE}");
             let rules = format!("{rules}\n{name}\n{own_rules}\n");
@@ -173,10 +173,10 @@ fn folder_pack(folder: PathBuf, file: Option<&str>, input: impl Read) -> anyhow:
 struct Dockerfile {
     /// `None` for one from the standard input.
     path: Option<PathBuf>,
-    place: Place,
+    source: DockerfileSource,
 }
 
-enum Place {
+enum DockerfileSource {
     /// Relative to the context.
     Inside(String),
     /// Its text.
@@ -189,7 +189,7 @@ impl Dockerfile {
             Some("-") => {
                 let mut text = Vec::new();
                 input.read_to_end(&mut text).context("read the standard input")?;
-                return Ok(Self { path: None, place: Place::Elsewhere(text) });
+                return Ok(Self { path: None, source: DockerfileSource::Elsewhere(text) });
             }
             Some(file) => {
                 let found = Path::new(file).canonicalize().or_else(|_| folder.join(file).canonicalize());
@@ -203,11 +203,11 @@ impl Dockerfile {
                 .find_map(|name| folder.join(name).canonicalize().ok())
                 .unwrap_or_else(|| folder.join(DOCKERFILE)),
         };
-        let place = match path.strip_prefix(folder) {
-            Ok(inside) => Place::Inside(inside.to_string_lossy().into_owned()),
-            Err(_) => Place::Elsewhere(std::fs::read(&path).with_context(|| path.display().to_string())?),
+        let source = match path.strip_prefix(folder) {
+            Ok(inside) => DockerfileSource::Inside(inside.to_string_lossy().into_owned()),
+            Err(_) => DockerfileSource::Elsewhere(std::fs::read(&path).with_context(|| path.display().to_string())?),
         };
-        Ok(Self { path: Some(path), place })
+        Ok(Self { path: Some(path), source })
     }
 }
 

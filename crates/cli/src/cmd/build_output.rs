@@ -7,12 +7,12 @@ use anyhow::{Context, anyhow};
 use hyper::Method;
 use std::path::PathBuf;
 
-/// What becomes of the image's files.
+/// The format of a build's output.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Form {
     Folder,
     Tar,
-    /// What `load` reads, which is an OCI layout too.
+    /// An archive for `load`, which is an OCI layout too.
     Image,
 }
 

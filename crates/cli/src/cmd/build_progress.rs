@@ -14,7 +14,7 @@ const TICK: Duration = Duration::from_millis(120);
 
 type Time = DateTime<FixedOffset>;
 
-/// What is known of one step.
+/// The progress of one build step.
 #[derive(Debug, Default)]
 struct Step {
     name: String,
@@ -38,7 +38,7 @@ impl Step {
         }
     }
 
-    /// What to say of a failure after all; empty if there was none.
+    /// Returns the closing report of the step's failure; empty if there was none.
     fn report(&self) -> String {
         if self.error.is_empty() {
             return String::new();
@@ -95,7 +95,7 @@ impl Plain {
     }
 }
 
-/// What to say of the failed step after all.
+/// Returns the closing report of the failed step, if any.
 pub(crate) fn plain_error(plain: &Plain) -> Option<String> {
     plain.steps.values().map(Step::report).find(|text| !text.is_empty())
 }

@@ -3,14 +3,16 @@
 use super::inspect::{CONTAINER, inspect_with};
 use super::ports::ports;
 use super::{container_files, container_tune, copy, for_each, process};
+use crate::cell::text;
 use crate::client::{filters, query, segment};
 use crate::flags::container::{Container, Kill, Logs, Port, Ps, Rename, Rm, Stop, Top};
-use crate::format::{Listing, asked_for, joined_labels, table_with, text};
+use crate::format::{Listing, asked_for, joined_labels, table_with};
 use crate::template::Format;
 use crate::{Client, Failure, Outcome, human, raw, stream};
 use anyhow::anyhow;
 use chrono::Utc;
 use serde_json::{Value, json};
+use skep_units::size;
 use std::fmt::Write as _;
 
 pub(crate) async fn dispatch(client: &Client, verb: Container) -> Outcome {
@@ -115,9 +117,9 @@ pub(crate) fn row(container: &Value, whole: bool) -> Value {
         .flatten()
         .map(|(name, _)| name.as_str())
         .collect();
-    let written = human::size(container["SizeRw"].as_f64().unwrap_or(0.0));
+    let written = size::decimal(container["SizeRw"].as_f64().unwrap_or(0.0));
     let size = match container["SizeRootFs"].as_f64().filter(|size| *size > 0.0) {
-        Some(whole) => format!("{written} (virtual {})", human::size(whole)),
+        Some(whole) => format!("{written} (virtual {})", size::decimal(whole)),
         None => written,
     };
     let created = container["Created"].as_i64().unwrap_or(0);

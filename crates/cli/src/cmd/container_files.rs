@@ -1,8 +1,8 @@
 //! `diff`, `export` and `commit`. Copying is in `copy`.
 
+use crate::cell::text;
 use crate::client::{add_parameter, query, segment};
 use crate::flags::container_files::{Commit, Diff, Export};
-use crate::format::text;
 use crate::{Client, Outcome, stream};
 use anyhow::{Context, anyhow};
 use serde_json::Value;

@@ -1,13 +1,15 @@
 //! `stats` and `update`.
 
 use super::for_each;
+use crate::cell::text;
 use crate::client::segment;
 use crate::flags::container_tune::{Stats, Update};
-use crate::format::{Listing, text};
+use crate::format::Listing;
 use crate::{Client, Failure, Outcome, human, parse, raw, terminal};
 use anyhow::anyhow;
 use futures_util::future::join_all;
 use serde_json::{Map, Value, json};
+use skep_units::size;
 use std::time::Duration;
 
 /// Time before a list that was empty is asked for again.
@@ -78,10 +80,10 @@ fn row(container: &str, reading: &Value, whole: bool) -> Value {
         "ID": if whole { id } else { human::short_id(&id) },
         "Name": text(&reading["name"]).trim_start_matches('/'),
         "CPUPerc": format!("{:.2}%", cpu(reading)),
-        "MemUsage": format!("{} / {}", human::binary_size(used), human::binary_size(limit)),
+        "MemUsage": format!("{} / {}", size::binary(used), size::binary(limit)),
         "MemPerc": format!("{share:.2}%"),
-        "NetIO": format!("{} / {}", human::size(received), human::size(sent)),
-        "BlockIO": format!("{} / {}", human::size(block("read")), human::size(block("write"))),
+        "NetIO": format!("{} / {}", size::decimal(received), size::decimal(sent)),
+        "BlockIO": format!("{} / {}", size::decimal(block("read")), size::decimal(block("write"))),
         "PIDs": reading["pids_stats"]["current"].as_u64().unwrap_or(0).to_string(),
     })
 }
@@ -95,7 +97,7 @@ fn cpu(reading: &Value) -> f64 {
     if used > 0.0 && machine > 0.0 { used / machine * cpus * 100.0 } else { 0.0 }
 }
 
-/// What is used without the page cache that can be dropped, and the limit.
+/// Returns the memory usage less the inactive page cache, and the limit.
 fn memory(stats: &Value) -> (f64, f64) {
     let usage = stats["usage"].as_f64().unwrap_or(0.0);
     let cache = ["total_inactive_file", "inactive_file"].iter().find_map(|name| stats["stats"][*name].as_f64());
@@ -115,7 +117,7 @@ pub(crate) async fn update(client: &Client, flags: &Update) -> Outcome {
     let body = &update_body(flags)?;
     for_each(&flags.containers, |name| async move {
         let answer = client.post(&format!("/containers/{}/update", segment(name)), body.clone()).await?;
-        super::service::warn(&answer);
+        super::service_answer::warn(&answer);
         Ok(Some(name.to_owned()))
     })
     .await

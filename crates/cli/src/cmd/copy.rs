@@ -4,13 +4,14 @@ use super::copy_paths::{Target, land, split};
 use crate::client::{Payload, query, segment};
 use crate::flags::container_files::Cp;
 use crate::pack::{Pack, Packing};
-use crate::{Client, Failure, Outcome, human, stream};
+use crate::{Client, Failure, Outcome, stream};
 use anyhow::{Context, anyhow};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use hyper::Method;
 use nix::sys::stat::{Mode, SFlag, makedev, mknod};
 use serde_json::Value;
+use skep_units::size;
 use std::io::{BufReader, BufWriter, Read};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Component, Path, PathBuf};
@@ -79,7 +80,7 @@ async fn to_container(client: &Client, flags: &Cp, path: &str, container: &str, 
 
 fn told(flags: &Cp, bytes: u64, target: &str) {
     if !flags.quiet && flags.source != "-" {
-        eprintln!("Successfully copied {} to {target}", human::size(bytes as f64));
+        eprintln!("Successfully copied {} to {target}", size::decimal(bytes as f64));
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-/// What is at the destination.
+/// The kind of file at the destination.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Target {
     Nothing,

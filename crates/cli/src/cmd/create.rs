@@ -160,7 +160,7 @@ fn storage_options(given: &[String]) -> Result<Value> {
     Ok(parse::options(given))
 }
 
-/// What the kernel shows of itself is neither hidden nor read-only.
+/// The security option that leaves `/proc` and `/sys` without masked or read-only paths.
 const OPEN_SYSTEM_PATHS: &str = "systempaths=unconfined";
 
 fn hosts(given: &[String]) -> Result<Vec<String>> {
@@ -277,7 +277,7 @@ fn network(text: &str) -> Result<(String, Value)> {
     Ok((name, endpoint))
 }
 
-/// What the health flags make of the health check that is there; nothing if none was given.
+/// Applies the health flags to the current health check; `None` if no flag was given.
 pub(crate) fn health(flags: &HealthFlags, mut current: Value) -> Result<Option<Value>> {
     let durations = [
         ("Interval", &flags.health_interval),

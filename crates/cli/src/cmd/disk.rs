@@ -1,11 +1,13 @@
 //! `system df`: what takes space, and how much of it could be freed.
 
+use crate::cell::text;
 use crate::flags::system::Df;
-use crate::format::{Listing, table, text};
+use crate::format::{Listing, table};
 use crate::{Client, Outcome, human, raw};
 use anyhow::anyhow;
 use chrono::Utc;
 use serde_json::{Value, json};
+use skep_units::size;
 
 const COLUMNS: [(&str, &str); 5] =
     [("Type", "TYPE"), ("TotalCount", "TOTAL"), ("Active", "ACTIVE"), ("Size", "SIZE"), ("Reclaimable", "RECLAIMABLE")];
@@ -24,7 +26,8 @@ pub(crate) async fn usage(client: &Client, flags: &Df) -> Outcome {
 
 /// A table for each kind of object.
 fn details(usage: &Value) -> String {
-    let size = |value: &Value| value.as_f64().filter(|size| *size >= 0.0).map_or_else(|| "N/A".to_owned(), human::size);
+    let size =
+        |value: &Value| value.as_f64().filter(|size| *size >= 0.0).map_or_else(|| "N/A".to_owned(), size::decimal);
     let ago = |value: &Value| human::ago_seconds(value.as_i64().unwrap_or(0), Utc::now());
     let part = |title: &str, headers: &[&str], list: &str, row: &dyn Fn(&Value) -> Vec<String>| {
         let headers: Vec<String> = headers.iter().map(|&header| header.to_owned()).collect();
@@ -41,7 +44,7 @@ fn details(usage: &Value) -> String {
             let (whole, shared) = (&image["Size"], &image["SharedSize"]);
             let unique = whole.as_f64().unwrap_or(0.0) - shared.as_f64().unwrap_or(0.0).max(0.0);
             let id = human::short_id(&text(&image["Id"]));
-            let sizes = [size(whole), size(shared), human::precise_size(unique), image["Containers"].to_string()];
+            let sizes = [size(whole), size(shared), size::precise(unique), image["Containers"].to_string()];
             [repository.to_owned(), tag.to_owned(), id, ago(&image["Created"])].into_iter().chain(sizes).collect()
         },
     );
@@ -51,7 +54,7 @@ fn details(usage: &Value) -> String {
         "Containers",
         &|container| {
             let name = text(&container["Names"][0]).trim_start_matches('/').to_owned();
-            let written = human::size(container["SizeRw"].as_f64().unwrap_or(0.0));
+            let written = size::decimal(container["SizeRw"].as_f64().unwrap_or(0.0));
             let (id, created) = (human::short_id(&text(&container["Id"])), ago(&container["Created"]));
             vec![id, text(&container["Image"]), written, created, text(&container["Status"]), name]
         },
@@ -91,8 +94,8 @@ fn rows(usage: &Value) -> Vec<Value> {
         } else {
             String::new()
         };
-        json!({"Type": kind, "TotalCount": list.len().to_string(), "Active": active.to_string(), "Size": human::precise_size(size),
-            "Reclaimable": format!("{}{share}", human::precise_size(free))})
+        json!({"Type": kind, "TotalCount": list.len().to_string(), "Active": active.to_string(),
+            "Size": size::precise(size), "Reclaimable": format!("{}{share}", size::precise(free))})
     };
     let count = |name: &str, active: &dyn Fn(&Value) -> bool| list(name).iter().filter(|object| active(object)).count();
     vec![

@@ -1,15 +1,18 @@
 //! Verbs on images.
 
 use super::inspect::{IMAGE, inspect_with};
+use super::platform::{check_platform, platform};
 use super::registry;
+use crate::cell::text;
 use crate::client::{Payload, add_parameter, filters, query, segment};
 use crate::flags::image::{History, Image, Images, Import, Load, Rmi, Save, Tag};
-use crate::format::{Listing, text};
+use crate::format::Listing;
 use crate::{Client, Outcome, human, raw, stream};
 use anyhow::{Context, anyhow};
 use chrono::Utc;
 use hyper::Method;
 use serde_json::{Value, json};
+use skep_units::size;
 use std::slice;
 use tokio::io::AsyncRead;
 
@@ -63,30 +66,6 @@ pub(crate) async fn list(client: &Client, flags: &Images) -> Outcome {
     Listing { columns: &columns, rows, id: "ID", formats }.print(&flags.list.format, flags.list.quiet)
 }
 
-/// `linux/arm64/v8` as the API has it.
-pub(crate) fn platform(typed: &str) -> String {
-    if typed.is_empty() {
-        return String::new();
-    }
-    let names = ["os", "architecture", "variant"];
-    let parts = names.iter().zip(typed.split('/')).map(|(name, part)| ((*name).to_owned(), part.into()));
-    Value::Object(parts.collect()).to_string()
-}
-
-/// Whether images are for the platform that was asked for: here each is for one.
-///
-/// # Errors
-/// One is not, or is not there.
-pub(crate) async fn check_platform(client: &Client, images: &[String], typed: &str) -> Outcome {
-    if typed.is_empty() {
-        return Ok(());
-    }
-    for image in images {
-        client.get(&format!("/images/{}/json{}", segment(image), query(&[("platform", &platform(typed))]))).await?;
-    }
-    Ok(())
-}
-
 /// A row for each name of an image, or one without.
 fn rows(image: &Value, flags: &Images) -> Vec<Value> {
     let id = text(&image["Id"]);
@@ -103,8 +82,8 @@ fn rows(image: &Value, flags: &Images) -> Vec<Value> {
             "Digest": digest_of(repository),
             "CreatedSince": human::ago_seconds(image["Created"].as_i64().unwrap_or(0), Utc::now()),
             "CreatedAt": human::go_time_of_seconds(image["Created"].as_i64().unwrap_or(0)),
-            "Size": human::size(image["Size"].as_f64().unwrap_or(0.0)),
-            "VirtualSize": human::precise_size(image["Size"].as_f64().unwrap_or(0.0)),
+            "Size": size::decimal(image["Size"].as_f64().unwrap_or(0.0)),
+            "VirtualSize": size::precise(image["Size"].as_f64().unwrap_or(0.0)),
             "Containers": "N/A", "SharedSize": "N/A", "UniqueSize": "N/A",
         })
     };
@@ -137,7 +116,7 @@ pub(crate) async fn history(client: &Client, flags: &History) -> Outcome {
             "CreatedSince": human::ago_seconds(created, now),
             "CreatedAt": human::rfc3339_of_seconds(created),
             "CreatedBy": shorten(text(&entry["CreatedBy"]), 45),
-            "Size": if flags.human { human::size(size) } else { size.to_string() },
+            "Size": if flags.human { size::decimal(size) } else { size.to_string() },
             "Comment": entry["Comment"],
         })
     });

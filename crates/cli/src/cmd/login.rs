@@ -1,9 +1,9 @@
 //! `login` and `logout`: credentials for registries, kept where docker keeps them.
 
-use super::docker_config::{DockerConfig, Kept, registry_key};
 use super::secret_text::without_line_end;
+use crate::cell::text;
+use crate::docker_config::{DockerConfig, Kept, registry_key};
 use crate::flags::image::{Login, Logout};
-use crate::format::text;
 use crate::{Client, Outcome};
 use anyhow::anyhow;
 use serde_json::json;

@@ -1,4 +1,4 @@
-//! What the verbs do: one file a noun. Each builds a request, shows the answer, decides nothing.
+//! The verbs' implementations: one file a noun. Each builds a request, shows the answer, decides nothing.
 
 mod build;
 mod build_check;
@@ -6,6 +6,7 @@ mod build_context;
 mod build_output;
 mod build_progress;
 mod cidfile;
+mod compose;
 pub(crate) mod container;
 pub(crate) mod container_files;
 pub(crate) mod container_tune;
@@ -14,8 +15,8 @@ pub(crate) mod copy;
 mod copy_paths;
 mod create;
 mod disk;
-pub(crate) mod docker_config;
 mod image;
+mod import;
 mod inspect;
 mod login;
 mod manifest;
@@ -25,6 +26,7 @@ mod network_trace;
 mod node;
 mod node_pretty;
 mod orchestrate;
+mod platform;
 mod plugin;
 pub(crate) mod ports;
 pub(crate) mod process;
@@ -33,6 +35,7 @@ mod secret;
 mod secret_text;
 pub(crate) mod sequence;
 mod service;
+mod service_answer;
 mod service_logs;
 mod service_pretty;
 mod service_progress;
@@ -49,7 +52,7 @@ mod task;
 
 use crate::context::Said;
 use crate::flags::{Skep, Verb};
-use crate::{Client, Failure, Outcome};
+use crate::{Client, Failure, Outcome, docker_config};
 use anyhow::anyhow;
 use std::ffi::OsString;
 use std::os::unix::process::CommandExt as _;
@@ -105,7 +108,7 @@ pub(crate) async fn dispatch(parsed: Skep) -> Outcome {
         Verb::Rm(flags) => container::remove(client, &flags).await,
         Verb::Top(flags) => container::top(client, &flags).await,
         Verb::Wait(names) => container::wait(client, &names.names).await,
-        Verb::Compose(flags) => crate::compose::dispatch(client, *flags).await,
+        Verb::Compose(flags) => compose::dispatch(client, *flags).await,
         Verb::Container(verb) => container::dispatch(client, verb).await,
         // Done already: they ask no daemon.
         Verb::Context(_)
@@ -139,7 +142,7 @@ pub(crate) async fn dispatch(parsed: Skep) -> Outcome {
         Verb::Secret(verb) => secret::secrets(client, verb).await,
         Verb::Config(verb) => secret::configs(client, verb).await,
         Verb::System(verb) => system::dispatch(client, verb).await,
-        Verb::ImportDocker(flags) => crate::import::import_machine(client, &flags).await,
+        Verb::ImportDocker(flags) => import::import_machine(client, &flags).await,
         Verb::Doctor(flags) => crate::doctor::run(client, &flags).await,
         Verb::Version(flags) => system::version(client, &flags.format).await,
         Verb::Info(flags) => system::info(client, &flags.format).await,

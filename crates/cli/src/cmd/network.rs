@@ -2,14 +2,16 @@
 
 use super::for_each;
 use super::inspect::{NETWORK, VOLUME, inspect_kind, inspect_with};
+use crate::cell::text;
 use crate::client::refusal::own_words;
 use crate::client::{filters, query, segment};
 use crate::flags::network::{Connect, Network, NetworkCreate, VerifyFlags, Volume, VolumeCreate};
 use crate::flags::{ListFlags, RemoveFlags};
-use crate::format::{Listing, joined_labels, text};
+use crate::format::{Listing, joined_labels};
 use crate::{Client, Outcome, human, parse, raw};
 use anyhow::anyhow;
 use serde_json::{Map, Value, json};
+use skep_units::size;
 
 pub(crate) async fn networks(client: &Client, verb: Network) -> Outcome {
     match verb {
@@ -56,7 +58,7 @@ async fn verify(client: &Client, flags: &VerifyFlags) -> Outcome {
     }
 }
 
-/// What to print of one node or all, and whether each line is good news.
+/// Returns the lines to print for one node or all, each with whether it is good news.
 fn verified(answer: &Value) -> Vec<(String, bool)> {
     let Some(nodes) = answer["Nodes"].as_array() else { return verified_node(answer, "") };
     nodes.iter().flat_map(|node| verified_node(node, &format!("{}: ", text(&node["Hostname"])))).collect()
@@ -232,7 +234,7 @@ pub(crate) fn show_volumes<'a>(volumes: impl Iterator<Item = &'a Value>, format:
             "Driver": volume["Driver"], "Name": volume["Name"], "Mountpoint": volume["Mountpoint"], "Scope": volume["Scope"],
             "Labels": joined_labels(&volume["Labels"]), "Label": volume["Labels"],
             "Links": counted("RefCount").map_or_else(|| "N/A".to_owned(), |links| links.to_string()),
-            "Size": counted("Size").map_or_else(|| "N/A".to_owned(), |bytes| human::size(bytes as f64)),
+            "Size": counted("Size").map_or_else(|| "N/A".to_owned(), |bytes| size::decimal(bytes as f64)),
             "Availability": "N/A", "Group": "N/A", "Status": "N/A",
         })
     }).collect();

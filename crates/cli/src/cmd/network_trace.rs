@@ -1,9 +1,9 @@
 //! `skep network trace`: the path of a service's packets, for people who look for one.
 
+use crate::cell::text;
 use crate::client::query;
 use crate::client::refusal::own_words;
 use crate::flags::network::TraceFlags;
-use crate::format::text;
 use crate::{Client, Outcome};
 use serde_json::Value;
 use std::fmt::Write as _;

@@ -3,10 +3,11 @@
 use super::inspect::{NODE, inspect_kind};
 use super::sequence::in_sequence;
 use super::{for_each, task};
+use crate::cell::text;
 use crate::client::{filters, query, segment};
 use crate::flags::ListFlags;
 use crate::flags::swarm::{Node, NodePs, NodeUpdate};
-use crate::format::{Listing, asked_for, text};
+use crate::format::{Listing, asked_for};
 use crate::{Client, Outcome, raw};
 use anyhow::{Result, anyhow};
 use serde_json::{Value, json};

@@ -1,9 +1,11 @@
 //! `node inspect --pretty`.
 
 use super::task::capital;
-use crate::format::{pairs, text};
+use crate::cell::text;
+use crate::format::pairs;
 use crate::human;
 use serde_json::Value;
+use skep_units::size;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 
@@ -31,7 +33,7 @@ pub(crate) fn pretty(node: &Value) -> String {
     let _ = writeln!(out, " Architecture:\t\t{}", text(&platform["Architecture"]));
     let resources = &description["Resources"];
     let _ = writeln!(out, "Resources:\n CPUs:\t\t\t{}", resources["NanoCPUs"].as_i64().unwrap_or(0) / 1_000_000_000);
-    let _ = writeln!(out, " Memory:\t\t{}", human::binary_size(resources["MemoryBytes"].as_f64().unwrap_or(0.0)));
+    let _ = writeln!(out, " Memory:\t\t{}", size::binary(resources["MemoryBytes"].as_f64().unwrap_or(0.0)));
     let engine = &description["Engine"];
     plugins(&mut out, &engine["Plugins"]);
     let _ = writeln!(out, "Engine Version:\t\t{}", text(&engine["EngineVersion"]));

@@ -1,8 +1,8 @@
 //! `service rebalance` and `service why`: what stock clients do not have.
 
+use crate::cell::text;
 use crate::client::{query, segment};
 use crate::flags::service::{Rebalance, WhyFlags};
-use crate::format::text;
 use crate::{Client, Failure, Outcome};
 use anyhow::anyhow;
 use serde_json::{Value, json};

@@ -3,10 +3,11 @@
 use super::for_each;
 use super::inspect::{PLUGIN, inspect_kind};
 use super::registry::{Progress, auth_header, with_tag};
+use crate::cell::text;
 use crate::client::{Payload, filters, query, segment};
 use crate::flags::ListFlags;
 use crate::flags::plugin::{Create, Install, Plugin, Push, Upgrade};
-use crate::format::{Listing, text};
+use crate::format::Listing;
 use crate::pack::Pack;
 use crate::{Client, Outcome, human, raw, stream};
 use anyhow::{Context, anyhow};

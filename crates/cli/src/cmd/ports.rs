@@ -1,6 +1,6 @@
 //! Ports of a container as lists show them.
 
-use crate::format::text;
+use crate::cell::text;
 use serde_json::Value;
 
 /// A row of ports that lead to the ports of the same numbers inside, or to none.

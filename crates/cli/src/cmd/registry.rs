@@ -1,9 +1,10 @@
 //! `pull` and `push`, with progress bars.
 
-use super::docker_config::{DockerConfig, registry_key};
+use crate::cell::text;
 use crate::client::{Payload, filters, query, segment};
+use crate::docker_config::{DockerConfig, registry_key};
 use crate::flags::image::{Pull, Push, Search};
-use crate::format::{Listing, text};
+use crate::format::Listing;
 use crate::{Client, Outcome, human, raw, stream, terminal};
 use anyhow::anyhow;
 use base64::Engine as _;
@@ -47,7 +48,7 @@ pub(crate) async fn push(client: &Client, flags: &Push) -> Outcome {
     if image != flags.image && !flags.quiet {
         println!("Using default tag: latest");
     }
-    super::image::check_platform(client, std::slice::from_ref(&image), &flags.platform).await?;
+    super::platform::check_platform(client, std::slice::from_ref(&image), &flags.platform).await?;
     push_images(client, &image, &[], flags.quiet).await?;
     if flags.quiet {
         println!("{}", canonical(&image));
@@ -122,7 +123,7 @@ pub(crate) fn auth_header(image: &str) -> Vec<(&'static str, String)> {
     credentials(image).into_iter().map(|auth| ("X-Registry-Auth", auth)).collect()
 }
 
-/// What `login` stored for the image's registry, as the header wants it.
+/// Returns the stored credentials for the image's registry, encoded for `X-Registry-Auth`.
 pub(crate) fn credentials(image: &str) -> Option<String> {
     let reference = skep_model::image::Reference::parse(image).ok()?;
     let mut auth = DockerConfig::read_or_warn().credentials(&reference.registry)?;

@@ -2,10 +2,11 @@
 
 use super::for_each;
 use super::inspect::{CONFIG, SECRET, inspect_kind};
+use crate::cell::text;
 use crate::client::{filters, query, segment};
 use crate::flags::ListFlags;
 use crate::flags::swarm::{Config, CreateFile, PrettyInspect, Secret, UpdateFile};
-use crate::format::{Listing, joined_labels, pairs, text};
+use crate::format::{Listing, joined_labels, pairs};
 use crate::{Client, Outcome, human, parse, raw};
 use anyhow::{Context, anyhow};
 use base64::Engine as _;

@@ -22,8 +22,8 @@ pub(crate) fn read_passphrase(path: &Path) -> anyhow::Result<String> {
     passphrase_in(&read(path)?).with_context(|| path.display().to_string())
 }
 
-/// What a backup may have been sealed with that was given this file: its passphrase, or, by
-/// version 0.1.0, all of the first line, marks and blanks included.
+/// Returns the passphrases that this file may have given a backup: its passphrase, or, by version 0.1.0, all of the
+/// first line, marks and blanks included.
 ///
 /// # Errors
 /// When it cannot be read or holds nothing.

@@ -3,9 +3,9 @@
 use crate::{Failure, Outcome};
 use std::time::{Duration, Instant};
 
-/// How the daemon refuses a change of what has changed since it was read.
+/// The daemon's error for an update with a stale version.
 pub(crate) const OUT_OF_SEQUENCE: &str = "update out of sequence";
-/// Who is refused for so long competes with a program, not with a person or a manager.
+/// Limit on retries: a conflict that lasts longer is with a program, not with a person or a manager.
 const COMPETING_MAX: Duration = Duration::from_secs(10);
 /// Until this manager has what another has written.
 const PAUSE: Duration = Duration::from_millis(50);
@@ -13,7 +13,7 @@ const PAUSE: Duration = Duration::from_millis(50);
 /// Reads, changes and writes again until nobody wrote in between.
 ///
 /// # Errors
-/// Those of `attempt`.
+/// The errors of `attempt`.
 pub(crate) async fn in_sequence<T, F>(mut attempt: impl FnMut() -> F) -> Outcome<T>
 where
     F: Future<Output = Outcome<T>>,

@@ -2,13 +2,16 @@
 
 use super::inspect::{SERVICE, inspect_kind};
 use super::sequence::in_sequence;
+use super::service_answer::{mode, read, warn};
 use super::service_progress::converge;
 use super::{for_each, service_scale, service_spec, service_update, task};
+use crate::cell::text;
 use crate::client::{Payload, filters, query, segment};
 use crate::flags::ListFlags;
-use crate::flags::service::{Convergence, Create, Rollback, Service};
+use crate::flags::service::{Create, Rollback, Service};
+use crate::flags::service_settings::Convergence;
 use crate::flags::service_update::Update;
-use crate::format::{Listing, text};
+use crate::format::Listing;
 use crate::{Client, Failure, Outcome, human, raw};
 use hyper::Method;
 use serde_json::{Value, json};
@@ -103,7 +106,7 @@ pub(crate) async fn pin(client: &Client, spec: &mut Value) -> Outcome {
     Ok(())
 }
 
-/// Where an image can run, for the scheduler. Nodes name the many kinds of arm differently,
+/// Returns an image's platforms, for the scheduler. Nodes name the many kinds of arm differently,
 /// so arm means any, as in the reference.
 fn platforms(answer: &Value) -> Vec<Value> {
     let wire = |platform: &Value| {
@@ -113,20 +116,8 @@ fn platforms(answer: &Value) -> Vec<Value> {
     answer["Platforms"].as_array().into_iter().flatten().map(wire).collect()
 }
 
-pub(crate) fn warn(answer: &Value) {
-    for warning in answer["Warnings"].as_array().into_iter().flatten() {
-        eprintln!("{}", text(warning));
-    }
-}
-
 async fn wait(client: &Client, id: &str, convergence: &Convergence) -> Outcome {
     if convergence.detach { Ok(()) } else { converge(client, id, convergence.quiet).await }
-}
-
-/// A service's id, version and spec.
-pub(super) async fn read(client: &Client, name: &str) -> Outcome<(String, String, Value)> {
-    let service = client.get(&format!("/services/{}", segment(name))).await?;
-    Ok((text(&service["ID"]), service["Version"]["Index"].to_string(), service["Spec"].clone()))
 }
 
 async fn update(client: &Client, flags: &Update) -> Outcome {
@@ -235,15 +226,6 @@ fn ports(list: &Value) -> String {
     let range = |(first, last): (u64, u64)| if first == last { first.to_string() } else { format!("{first}-{last}") };
     let shown = runs.iter().map(|run| format!("*:{}->{}/{}", range(run.published), range(run.target), run.protocol));
     shown.collect::<Vec<_>>().join(", ")
-}
-
-pub(crate) fn mode(mode: &Value) -> &'static str {
-    match mode.as_object().and_then(|m| m.iter().find(|(_, value)| !value.is_null())).map(|(name, _)| name.as_str()) {
-        Some("Global") => "global",
-        Some("ReplicatedJob") => "replicated job",
-        Some("GlobalJob") => "global job",
-        _ => "replicated",
-    }
 }
 
 #[cfg(test)]

@@ -1,8 +1,8 @@
 //! `service logs`: each line behind the name of the task that wrote it.
 
+use crate::cell::text;
 use crate::client::{query, segment};
 use crate::flags::service::Logs;
-use crate::format::text;
 use crate::{Client, Failure, Outcome, output, stream};
 use chrono::Utc;
 use serde_json::Value;
@@ -59,7 +59,7 @@ fn tty(task: &Value) -> bool {
     task["ContainerSpec"]["TTY"].as_bool().unwrap_or_default()
 }
 
-/// What ids are called, asked once each.
+/// Resolves ids to names, asking once for each.
 struct Names<'a> {
     client: &'a Client,
     flags: &'a Logs,

@@ -1,12 +1,14 @@
 //! `service inspect --pretty`.
 
-use super::service::mode;
+use super::service_answer::mode;
 use super::task::capital;
+use crate::cell::text;
 use crate::client::segment;
-use crate::format::{pairs, text};
+use crate::format::pairs;
 use crate::{Client, Outcome, human};
 use chrono::Utc;
 use serde_json::Value;
+use skep_units::{duration, size};
 use std::fmt::Write as _;
 
 /// Prints a service for people.
@@ -117,11 +119,11 @@ fn update_config(out: &mut String, kind: &str, config: &Value) {
         return;
     }
     let _ = writeln!(out, "{kind}Config:\n Parallelism:\t{}", config["Parallelism"]);
-    if let Some(delay) = config["Delay"].as_u64().filter(|delay| *delay > 0) {
-        let _ = writeln!(out, " Delay:\t\t{}", human::go_duration(delay));
+    if let Some(delay) = config["Delay"].as_i64().filter(|delay| *delay > 0) {
+        let _ = writeln!(out, " Delay:\t\t{}", duration::text(delay));
     }
     let _ = writeln!(out, " On failure:\t{}", text(&config["FailureAction"]));
-    let _ = writeln!(out, " Monitoring Period: {}", human::go_duration(config["Monitor"].as_u64().unwrap_or(0)));
+    let _ = writeln!(out, " Monitoring Period: {}", duration::text(config["Monitor"].as_i64().unwrap_or(0)));
     let _ = writeln!(out, " Max failure ratio: {}", config["MaxFailureRatio"].as_f64().unwrap_or(0.0));
     let _ = writeln!(out, " {:<18} {}", format!("{kind} order:"), text(&config["Order"]));
 }
@@ -147,7 +149,7 @@ fn container(out: &mut String, spec: &Value) {
     lines(out, "Ulimits:\n", &list(&spec["Ulimits"]).map(limit).collect::<Vec<_>>());
 }
 
-/// What its containers find in their filesystem: mounts, configs and secrets.
+/// Prints a service's mounts, configs and secrets.
 fn files(out: &mut String, spec: &Value) {
     let mount = |mount: &Value| {
         let (target, source, kind) = (text(&mount["Target"]), text(&mount["Source"]), text(&mount["Type"]));
@@ -178,7 +180,7 @@ fn resources(out: &mut String, resources: &Value) {
     for section in ["Reservations", "Limits"] {
         let amount = |field: &str| resources[section][field].as_f64().filter(|amount| *amount > 0.0);
         let cpus = amount("NanoCPUs").map(|nanos| format!("CPU:\t\t{}", nanos / 1e9));
-        let memory = amount("MemoryBytes").map(|bytes| format!("Memory:\t{}", human::binary_size(bytes)));
+        let memory = amount("MemoryBytes").map(|bytes| format!("Memory:\t{}", size::binary(bytes)));
         let pids = amount("Pids").map(|count| format!("PIDs:\t\t{count}"));
         let amounts: Vec<String> = [cpus, memory, pids].into_iter().flatten().map(|line| format!(" {line}")).collect();
         lines(out, &format!(" {section}:\n"), &amounts);
@@ -198,7 +200,7 @@ fn health(out: &mut String, check: &Value) {
     if check.is_null() {
         return;
     }
-    let span = |field: &str| human::go_duration(check[field].as_u64().unwrap_or(0));
+    let span = |field: &str| duration::text(check[field].as_i64().unwrap_or(0));
     let _ = writeln!(out, "Healthcheck:\n  Interval = {}", span("Interval"));
     let _ = writeln!(out, "  Retries = {}", check["Retries"].as_u64().unwrap_or(0));
     let _ = writeln!(out, "  StartPeriod =\t{}\n  Timeout =\t{}", span("StartPeriod"), span("Timeout"));

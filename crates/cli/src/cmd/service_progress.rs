@@ -1,7 +1,7 @@
 //! The convergence display: one bar a task, until all run and stayed up for a while.
 
+use crate::cell::text;
 use crate::client::{filters, query, segment};
-use crate::format::text;
 use crate::{Client, Outcome, terminal};
 use anyhow::anyhow;
 use indicatif::{MultiProgress, ProgressBar, ProgressStyle};
@@ -17,7 +17,7 @@ const MONITOR_DEFAULT: Duration = Duration::from_secs(5);
 /// Filter for tasks that are as their service's spec asks.
 pub(crate) const UP_TO_DATE: &str = "_up-to-date=true";
 
-/// What one look at a service says.
+/// A service's progress at one poll.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Look {
     /// Slots that are to have a task: replicas, completions, or nodes that have one.

@@ -2,11 +2,12 @@
 
 use super::for_each;
 use super::sequence::in_sequence;
-use super::service::{read, warn};
+use super::service_answer::{read, warn};
 use super::service_progress::converge;
 use super::service_update::{replace_tasks, set_count};
 use crate::client::query;
-use crate::flags::service::{Convergence, Scale, Services};
+use crate::flags::service::{Scale, Services};
+use crate::flags::service_settings::Convergence;
 use crate::{Client, Outcome};
 use anyhow::{Result, anyhow, bail};
 use serde_json::{Value, json};

@@ -1,11 +1,11 @@
 //! Flags of `service create` as a ServiceSpec; the flags that `update` shares.
 
 use super::create::health;
-use super::service_update::change_map;
 use crate::Client;
+use crate::cell::text;
 use crate::client::segment;
-use crate::flags::service::{Common, Create};
-use crate::format::text;
+use crate::flags::service::Create;
+use crate::flags::service_settings::Common;
 use crate::{Outcome, parse};
 use anyhow::{Result, anyhow, bail};
 use serde_json::{Value, json};
@@ -313,6 +313,25 @@ pub(crate) async fn file_reference(client: &Client, given: &str, kind: &str) -> 
         id_field: text(&object["ID"]), name_field: text(&object["Spec"]["Name"]),
         "File": {"Name": target, "UID": uid, "GID": gid, "Mode": mode},
     }))
+}
+
+/// Drops keys, then sets those of `KEY=value`.
+pub(super) fn change_map(map: &mut Value, add: &[String], remove: &[String]) {
+    if add.is_empty() && remove.is_empty() {
+        return;
+    }
+    if !map.is_object() {
+        *map = json!({});
+    }
+    if let Value::Object(map) = map {
+        for key in remove {
+            map.remove(key);
+        }
+        for text in add {
+            let (key, value) = text.split_once('=').unwrap_or((text, ""));
+            map.insert(key.to_owned(), value.into());
+        }
+    }
 }
 
 #[cfg(test)]

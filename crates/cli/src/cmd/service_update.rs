@@ -1,12 +1,14 @@
 //! `service update`: list edits on a spec that was read before. Pure but for look-ups by name.
 
-use super::service_spec::{apply, file_reference, generic_resources, host, network, ports, preferences, split_words};
+use super::service_spec::{
+    apply, change_map, file_reference, generic_resources, host, network, ports, preferences, split_words,
+};
+use crate::cell::text;
 use crate::client::segment;
 use crate::flags::service_update::Update;
-use crate::format::text;
 use crate::{Client, Outcome, parse};
 use anyhow::anyhow;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 /// Applies all flags to `spec`.
 ///
@@ -101,7 +103,7 @@ fn container(spec: &mut Value, flags: &Update) -> anyhow::Result<()> {
     hosts(&mut spec["Hosts"], flags)
 }
 
-/// What is added is no longer dropped, and the other way round; adding wins.
+/// Applies `--cap-add` and `--cap-drop`: each takes a capability off the other list; adding wins.
 fn capabilities(spec: &mut Value, flags: &Update) {
     let name = |given: &str| {
         let name = given.to_ascii_uppercase();
@@ -145,25 +147,6 @@ pub(crate) fn set_count(spec: &mut Value, count: u64) -> Option<()> {
     None
 }
 
-/// Drops keys, then sets those of `KEY=value`.
-pub(super) fn change_map(map: &mut Value, add: &[String], remove: &[String]) {
-    if add.is_empty() && remove.is_empty() {
-        return;
-    }
-    if !map.is_object() {
-        *map = json!({});
-    }
-    if let Value::Object(map) = map {
-        for key in remove {
-            map.remove(key);
-        }
-        for text in add {
-            let (key, value) = text.split_once('=').unwrap_or((text, ""));
-            map.insert(key.to_owned(), value.into());
-        }
-    }
-}
-
 /// A list whose entries are their own keys.
 fn change_texts(list: &mut Value, add: &[String], remove: &[String]) {
     change_list(list, add.iter().cloned().map(Value::from).collect(), remove, text);
@@ -200,6 +183,7 @@ mod tests {
     use super::*;
     use crate::flags::service::Service;
     use crate::flags::{Skep, Verb};
+    use serde_json::json;
 
     #[test]
     fn lists_replace_by_key() {

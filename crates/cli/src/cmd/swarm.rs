@@ -1,9 +1,9 @@
 //! Verbs on the swarm itself.
 
 use super::{swarm_backup, swarm_ca, swarm_lock};
+use crate::cell::text;
 use crate::client::query;
 use crate::flags::swarm::{Address, Init, Join, JoinToken, Leave, Settings, Swarm, Update};
-use crate::format::text;
 use crate::{Client, Outcome, parse};
 use serde_json::{Value, json};
 
@@ -12,7 +12,7 @@ pub(crate) async fn dispatch(client: &Client, verb: Swarm) -> Outcome {
         Swarm::Address(flags) => address(client, flags).await,
         Swarm::Backup(flags) => swarm_backup::backup(client, &flags).await,
         Swarm::Ca(flags) => swarm_ca::run(client, &flags).await,
-        Swarm::Import(flags) => crate::import::import_swarm(client, &flags).await,
+        Swarm::Import(flags) => super::import::import_swarm(client, &flags).await,
         Swarm::Init(flags) => init(client, &flags).await,
         Swarm::Join(flags) => join(client, &flags).await,
         Swarm::JoinToken(flags) => join_token(client, &flags).await,

@@ -2,9 +2,9 @@
 
 use super::secret_text::{read_old_passphrases, read_passphrase};
 use super::swarm_lock::ask;
+use crate::cell::text;
 use crate::client::{Payload, query};
 use crate::flags::swarm::{Backup, Restore};
-use crate::format::text;
 use crate::{Client, Outcome, terminal};
 use anyhow::{Context, anyhow};
 use base64::Engine as _;
@@ -12,10 +12,9 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
 use http_body_util::BodyExt;
 use hyper::Method;
-use std::fs::OpenOptions;
-use std::io::{Cursor, Read as _, Write as _};
-use std::os::unix::fs::OpenOptionsExt;
-use std::path::{Path, PathBuf};
+use skep_os::{AtomicFile, Durability};
+use std::io::{Cursor, Read as _};
+use std::path::Path;
 
 const SECRET_HEADER: &str = "X-Skep-Secret";
 const FILE_MODE: u32 = 0o600;
@@ -113,11 +112,5 @@ fn read_file(path: &Path) -> std::io::Result<Bytes> {
 
 /// Whole or not at all, and for its owner's eyes only.
 fn write_file(path: &Path, bytes: &[u8]) -> std::io::Result<()> {
-    let mut temp = path.as_os_str().to_owned();
-    temp.push(".tmp");
-    let temp = PathBuf::from(temp);
-    let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(FILE_MODE).open(&temp)?;
-    file.write_all(bytes)?;
-    file.sync_all()?;
-    std::fs::rename(&temp, path)
+    AtomicFile::new(path).mode(FILE_MODE).durability(Durability::Whole).write(bytes)
 }

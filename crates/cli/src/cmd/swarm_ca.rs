@@ -1,8 +1,8 @@
 //! The swarm's root certificate: showing it, and replacing it while all nodes watch.
 
+use crate::cell::text;
 use crate::client::query;
 use crate::flags::swarm::Ca;
-use crate::format::text;
 use crate::{Client, Outcome, parse, terminal};
 use anyhow::{Context, anyhow};
 use indicatif::{MultiProgress, ProgressBar, ProgressStyle};
@@ -120,7 +120,7 @@ fn print_root(swarm: &Value) -> Outcome {
     Ok(())
 }
 
-/// How far the nodes are.
+/// The progress of the nodes.
 #[derive(Debug, PartialEq, Eq)]
 struct Look {
     digest: String,

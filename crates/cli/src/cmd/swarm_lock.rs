@@ -1,9 +1,9 @@
 //! Unlocking managers, and the key for it.
 
 use super::secret_text::without_line_end;
+use crate::cell::text;
 use crate::client::query;
 use crate::flags::swarm::UnlockKey;
-use crate::format::text;
 use crate::{Client, Outcome, terminal};
 use anyhow::anyhow;
 use serde_json::json;

@@ -1,16 +1,18 @@
 //! Verbs on the daemon and the machine.
 
 use super::confirm;
+use crate::cell::text;
 use crate::client::{filters, query};
 use crate::flags::PruneFlags;
 use crate::flags::system::{Events, System, SystemPrune};
-use crate::format::{malformed, text};
+use crate::format::malformed;
 use crate::template::Format;
-use crate::{Client, Outcome, human, parse, stream};
+use crate::{Client, Outcome, parse, stream};
 use anyhow::anyhow;
 use chrono::{DateTime, Local, SecondsFormat, Utc};
 use serde_json::{Value, json};
 use skep_model::image::host_architecture;
+use skep_units::size;
 
 pub(crate) async fn dispatch(client: &Client, verb: System) -> Outcome {
     match verb {
@@ -111,7 +113,7 @@ pub(crate) async fn info(client: &Client, format: &str) -> Outcome {
     ] {
         line(1, name, text(&info[field]));
     }
-    line(1, "Total Memory", human::binary_size(info["MemTotal"].as_f64().unwrap_or(0.0)));
+    line(1, "Total Memory", size::binary(info["MemTotal"].as_f64().unwrap_or(0.0)));
     for (name, field) in [
         ("Name", "Name"),
         ("ID", "ID"),
@@ -135,7 +137,7 @@ pub(crate) async fn info(client: &Client, format: &str) -> Outcome {
     Ok(())
 }
 
-/// What the client adds for templates.
+/// Adds `ClientInfo`, for templates.
 fn with_client(mut info: Value) -> Value {
     info["ClientInfo"] = json!({
         "Debug": false, "Context": "default", "Version": env!("CARGO_PKG_VERSION"), "Os": std::env::consts::OS,
@@ -242,7 +244,7 @@ pub(crate) async fn prune_kind(client: &Client, kind: &str, flags: &PruneFlags, 
     let answer =
         client.post(&format!("/{kind}/prune{}", query(&[("filters", &filters(&given)?)])), Value::Null).await?;
     report(&answer);
-    println!("Total reclaimed space: {}", human::size(answer["SpaceReclaimed"].as_f64().unwrap_or(0.0)));
+    println!("Total reclaimed space: {}", size::decimal(answer["SpaceReclaimed"].as_f64().unwrap_or(0.0)));
     Ok(())
 }
 
@@ -306,7 +308,7 @@ async fn prune(client: &Client, flags: &SystemPrune) -> Outcome {
         report(&answer);
         reclaimed += answer["SpaceReclaimed"].as_f64().unwrap_or(0.0);
     }
-    println!("Total reclaimed space: {}", human::size(reclaimed));
+    println!("Total reclaimed space: {}", size::decimal(reclaimed));
     Ok(())
 }
 

@@ -1,9 +1,10 @@
 //! Task tables, shared by `service ps` and `node ps`.
 
 use super::for_each;
+use crate::cell::text;
 use crate::client::{filters, query, segment};
 use crate::flags::ListFlags;
-use crate::format::{Listing, asked_for, text};
+use crate::format::{Listing, asked_for};
 use crate::{Client, Outcome, human, raw};
 use chrono::Utc;
 use serde_json::{Value, json};

@@ -2,6 +2,7 @@
 //! each client keeps for itself: whoever has both daemons must not reach the other's by surprise.
 
 mod archive;
+mod connector;
 mod store;
 
 pub(crate) use archive::{pack, unpack};
@@ -12,7 +13,7 @@ use crate::flags::{Skep, TlsFlags};
 use anyhow::{Result, anyhow, bail};
 use tokio_rustls::TlsConnector;
 
-/// What says which daemon is meant, each empty where nothing does.
+/// The settings that select the daemon, each empty if unset.
 #[derive(Debug, Default, Clone)]
 pub(crate) struct Said {
     /// `--host`
@@ -28,7 +29,7 @@ pub(crate) struct Said {
 }
 
 impl Said {
-    /// What the command line, the environment and the user's configuration say.
+    /// Reads them from the command line, the environment and the user's configuration.
     pub(crate) fn here(flags: &Skep) -> Self {
         let variable = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
         Self {
@@ -76,7 +77,7 @@ pub(crate) fn endpoint(said: &Said, flags: &TlsFlags) -> Result<(Option<String>,
     let host = context
         .host()
         .ok_or_else(|| anyhow!("context \"{name}\" has no docker endpoint: update it with --docker host="))?;
-    Ok((Some(host), tls::of_context(&context)?))
+    Ok((Some(host), connector::of_context(&context)?))
 }
 
 #[cfg(test)]

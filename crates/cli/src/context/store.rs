@@ -1,12 +1,13 @@
 //! The files of the contexts.
 
-use crate::cmd::docker_config;
+use crate::docker_config;
 use anyhow::{Result, anyhow, bail};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
+use skep_os::{AtomicFile, Durability};
 use std::fs;
-use std::io::{ErrorKind, Write};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::io::ErrorKind;
+use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 /// The context that is in no file: what `--host` and the environment say.
@@ -92,7 +93,7 @@ impl Store {
         }
     }
 
-    /// Where the parts of a context lie: `meta` and `tls`.
+    /// Returns the folder of a context's part: `meta` or `tls`.
     pub(crate) fn place(&self, part: &str, name: &str) -> PathBuf {
         self.folder.join(part).join(hex::encode(Sha256::digest(name.as_bytes())))
     }
@@ -192,11 +193,7 @@ fn remove(folder: &Path) -> Result<()> {
 /// Whole or not at all, and for the user's eyes only: there may be keys.
 fn write(folder: &Path, name: &str, content: &[u8]) -> Result<()> {
     fs::DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
-    let temporary = folder.join(format!(".{name}.{}", std::process::id()));
-    let mut file = fs::OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&temporary)?;
-    file.write_all(content)?;
-    fs::rename(&temporary, folder.join(name))?;
-    Ok(())
+    Ok(AtomicFile::new(&folder.join(name)).shared().durability(Durability::Volatile).write(content)?)
 }
 
 #[cfg(test)]

@@ -37,7 +37,7 @@ pub(super) struct Facts {
     pub(super) controllers: BTreeSet<String>,
     /// The answer of `/info`, or why there is none.
     pub(super) daemon: Result<Value, String>,
-    /// What a manager knows of its swarm.
+    /// The swarm's state, if this node is a manager.
     pub(super) swarm: Option<SwarmFacts>,
     /// Ports in use with their protocol: `(2377, "tcp")`.
     pub(super) ports: BTreeSet<(u16, &'static str)>,

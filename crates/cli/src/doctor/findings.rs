@@ -1,12 +1,13 @@
-//! What the facts mean. Pure.
+//! Turns facts into findings. Pure.
 
 use super::facts::{Cgroups, Facts};
 use super::kernel::{FEATURES, Presence};
+use super::verdict::{Finding, Level};
 use super::{network, swarm};
+use crate::cell::text;
 use crate::client::FORBIDDEN;
-use crate::format::text;
-use crate::human;
 use chrono::{TimeZone, Utc};
+use skep_units::size;
 
 /// Less memory is not enough for a daemon and its containers.
 const MEMORY_BYTES_MIN: u64 = 256 << 20;
@@ -42,58 +43,6 @@ const CONTROLLERS: [(&str, &str, &str); 6] = [
     ("blkio", "io", "no limits of disk traffic, no BLOCK I/O in stats"),
     ("devices", "", "containers may open every device"),
 ];
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Level {
-    Ok,
-    /// Something does not work or will not for long.
-    Warning,
-    /// Containers cannot be run.
-    Problem,
-}
-
-impl Level {
-    pub(super) fn word(self) -> &'static str {
-        match self {
-            Self::Ok => "ok",
-            Self::Warning => "warning",
-            Self::Problem => "problem",
-        }
-    }
-}
-
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Finding {
-    pub(super) level: Level,
-    pub(super) subject: String,
-    pub(super) found: String,
-    /// What does not work; empty when all is well.
-    pub(super) cost: String,
-    /// What helps, where anything does.
-    pub(super) remedy: String,
-}
-
-impl Finding {
-    pub(super) fn ok(subject: &str, found: impl Into<String>) -> Self {
-        Self {
-            level: Level::Ok,
-            subject: subject.into(),
-            found: found.into(),
-            cost: String::new(),
-            remedy: String::new(),
-        }
-    }
-
-    pub(super) fn bad(
-        level: Level,
-        subject: &str,
-        found: impl Into<String>,
-        cost: &str,
-        remedy: impl Into<String>,
-    ) -> Self {
-        Self { level, subject: subject.into(), found: found.into(), cost: cost.into(), remedy: remedy.into() }
-    }
-}
 
 /// All findings, in the order in which a person would look.
 pub(super) fn judge(facts: &Facts) -> Vec<Finding> {
@@ -263,7 +212,7 @@ fn clock(facts: &Facts) -> Finding {
 
 fn disk(facts: &Facts) -> Vec<Finding> {
     let root = facts.data_root.display();
-    let (free, all) = (human::binary_size(facts.disk_free_bytes as f64), human::binary_size(facts.disk_bytes as f64));
+    let (free, all) = (size::binary(facts.disk_free_bytes as f64), size::binary(facts.disk_bytes as f64));
     let shown = format!("{root}: {free} of {all} free, {}", facts.file_system);
     let share = |free: u64, all: u64| if all == 0 { 1.0 } else { free as f64 / all as f64 };
     let mut found = Vec::new();
@@ -306,7 +255,7 @@ fn disk(facts: &Facts) -> Vec<Finding> {
 
 fn room(facts: &Facts) -> Vec<Finding> {
     let mut found = Vec::new();
-    let memory = human::binary_size(facts.memory_bytes as f64);
+    let memory = size::binary(facts.memory_bytes as f64);
     found.push(if facts.memory_bytes < MEMORY_BYTES_MIN {
         Finding::bad(Level::Warning, "memory", memory, "the daemon may be killed for want of memory", "")
     } else {

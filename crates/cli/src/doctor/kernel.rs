@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-/// How a feature is there.
+/// The availability of a kernel feature.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Presence {
     /// Built in, or its module is loaded.
@@ -22,7 +22,7 @@ pub(super) struct Feature {
     pub(super) module: &'static str,
     /// Without it nothing works.
     pub(super) required: bool,
-    /// What does not work without it.
+    /// The consequence of its absence.
     pub(super) cost: &'static str,
 }
 
@@ -75,7 +75,7 @@ pub(super) const FEATURES: &[Feature] = &[
     may("NFS_FS", "nfs", "volumes with type=nfs cannot be mounted"),
 ];
 
-/// What is known of a kernel.
+/// A kernel's release and configuration.
 #[derive(Debug, Default, Clone)]
 pub(super) struct Kernel {
     pub(super) release: String,

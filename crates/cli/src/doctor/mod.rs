@@ -7,17 +7,18 @@ mod findings;
 mod kernel;
 mod network;
 mod swarm;
+mod verdict;
 
+use crate::cell::text;
 use crate::flags::system::Doctor;
-use crate::format::text;
 use crate::{Client, Failure, Outcome};
 use anyhow::anyhow;
-use findings::{Finding, Level};
 use serde_json::{Value, json};
 use std::path::PathBuf;
 use swarm::SwarmFacts;
+use verdict::{Finding, Level};
 
-/// Where the daemon keeps its data, unless it says otherwise.
+/// The daemon's default data root.
 const DATA_ROOT: &str = "/var/lib/skep";
 
 pub(crate) async fn run(client: &Client, flags: &Doctor) -> Outcome {
@@ -46,7 +47,7 @@ pub(crate) async fn run(client: &Client, flags: &Doctor) -> Outcome {
     if found.iter().any(|finding| finding.level == Level::Problem) { Err(Failure::Code(1)) } else { Ok(()) }
 }
 
-/// What a manager answers; an older one has no answer for some of it.
+/// Asks a manager about its swarm; an older one lacks some of the answers.
 async fn swarm_facts(client: &Client) -> SwarmFacts {
     let ask = async |path: &str| client.get(path).await.unwrap_or_default();
     let health = ask("/skep/nodes/health").await;

@@ -1,7 +1,7 @@
 //! Findings about the network: what the daemon reports as failing, and cards known to break tunnels. Pure.
 
 use super::facts::Facts;
-use super::findings::{Finding, Level};
+use super::verdict::{Finding, Level};
 
 /// Beginning of the warnings in `/info` that come from netd.
 const FAILING: &str = "WARNING: network: ";

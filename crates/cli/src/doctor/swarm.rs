@@ -1,8 +1,8 @@
-//! What a manager knows of its swarm, judged like the machine: a majority, managers and nodes that are away,
-//! clocks, certificates. Pure.
+//! Checks of the swarm, from a manager's view: a majority, managers and nodes that are away, clocks, certificates.
+//! Pure.
 
-use super::findings::{Finding, Level};
-use crate::format::text;
+use super::verdict::{Finding, Level};
+use crate::cell::text;
 use chrono::{DateTime, Utc};
 use serde_json::Value;
 
@@ -10,7 +10,7 @@ use serde_json::Value;
 const CLOCK_APART_SECONDS_MAX: i64 = 5;
 /// A certificate is renewed after half to four fifths of its life. With less than this share left that has failed.
 const LIFE_LEFT_MIN: f64 = 0.15;
-/// What a swarm's certificates live for unless it says otherwise.
+/// The default lifetime of node certificates.
 const LIFE_SECONDS: f64 = 90.0 * 24.0 * 3600.0;
 
 /// The daemon's answers about its swarm.
@@ -177,7 +177,7 @@ mod tests {
         }
     }
 
-    /// What is not well, as `level subject: found`.
+    /// Asserts the findings that are not ok, as `level subject: found`.
     fn check(change: impl FnOnce(&mut SwarmFacts), expect: &[&str]) {
         let mut facts = facts();
         change(&mut facts);

@@ -90,7 +90,7 @@ pub(crate) struct Create {
     pub(crate) create: CreateFlags,
 }
 
-/// What `run` and `create` share.
+/// Flags that `run` and `create` share.
 #[derive(Args, Debug, Default)]
 pub(crate) struct CreateFlags {
     /// Print help

@@ -1,4 +1,4 @@
-//! What few ask for when they create a container.
+//! Rarely used flags of `run` and `create`.
 
 use clap::Args;
 

@@ -26,7 +26,7 @@ pub(crate) enum Context {
     Use(Use),
 }
 
-/// What a context says.
+/// The settings of a context.
 #[derive(Args, Debug)]
 pub(crate) struct Settings {
     /// Description

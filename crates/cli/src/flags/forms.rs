@@ -1,5 +1,5 @@
-//! What docker's users may write for the flags of the whole command line, said once: a verb declares
-//! no more than a field of type `bool`, `Option<bool>` or `String`.
+//! Docker's spellings of flag values, defined once for the whole command line: a verb declares no more than a field
+//! of type `bool`, `Option<bool>` or `String`.
 
 use clap::{Arg, ArgAction, Command};
 use std::any::TypeId;

@@ -1,4 +1,4 @@
-//! What help pages say beyond the names of flags: an example, what `--filter` knows, and no default that is none.
+//! Additions to the help pages: examples and the keys of `--filter`. Empty defaults are hidden.
 
 mod examples;
 mod filters;
@@ -57,7 +57,7 @@ mod tests {
     /// Verbs that only say that they are not supported, or have help of their own.
     const WITHOUT_PAGE: [&str; 6] = ["trust", "checkpoint", "daemon", "raft", "compose bridge", "compose publish"];
 
-    /// What is wrong with the page of one command.
+    /// Lists the faults of one command's help page.
     fn faults(command: &Command, path: &str) -> Vec<String> {
         let mut faults = Vec::new();
         for arg in command.get_arguments().filter(|arg| !arg.is_hide_set()) {

@@ -17,6 +17,7 @@ pub(crate) mod manifest;
 pub(crate) mod network;
 pub(crate) mod plugin;
 pub(crate) mod service;
+pub(crate) mod service_settings;
 pub(crate) mod service_update;
 pub(crate) mod stack;
 mod strangers;
@@ -77,7 +78,7 @@ pub(crate) struct TlsFlags {
     pub(crate) tlskey: String,
 }
 
-/// What docker's client has before the verb, and this one does not need.
+/// Global flags of docker's client that are accepted and ignored.
 #[derive(Args, Debug)]
 pub(crate) struct Accepted {
     /// More messages of the client, which has none
@@ -278,7 +279,7 @@ pub(crate) enum Verb {
 /// A verb of docker's that is only refused.
 #[derive(Args, Debug)]
 pub(crate) struct Refused {
-    /// Whatever docker takes
+    /// Arguments of the docker command (ignored)
     #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
     pub(crate) words: Vec<String>,
 }

@@ -1,6 +1,6 @@
 //! `service update`: the flags of `service create` that hold one value, and edits of lists.
 
-use super::service::{Common, Convergence};
+use super::service_settings::{Common, Convergence};
 use clap::Args;
 
 #[derive(Args, Debug)]

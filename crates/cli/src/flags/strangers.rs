@@ -23,7 +23,7 @@ const OF_CONTAINERS: [(&[&str], &str); 13] = [
     (&["--security-opt"], "services cannot have security options yet"),
 ];
 
-/// What to say instead of "unexpected argument", which guesses by spelling alone.
+/// Returns a better error than "unexpected argument", which guesses by spelling alone.
 pub(super) fn explained(error: &Error, verb: Option<&str>) -> Option<Error> {
     if error.kind() != ErrorKind::UnknownArgument || verb != Some("service") {
         return None;

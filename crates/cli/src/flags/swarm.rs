@@ -159,7 +159,7 @@ pub(crate) struct Init {
     pub(crate) settings: Settings,
 }
 
-/// What `init` and `update` share.
+/// Flags that `init` and `update` share.
 #[derive(Args, Debug)]
 pub(crate) struct Settings {
     /// Validity of node certificates
@@ -287,7 +287,7 @@ pub(crate) struct NodeUpdate {
     /// Remove a label
     #[arg(long)]
     pub(crate) label_rm: Vec<String>,
-    /// What it is in the swarm
+    /// Role of the node
     #[arg(long, value_parser = one_of(&["worker", "manager"]))]
     pub(crate) role: Option<String>,
     /// Node by host name or id

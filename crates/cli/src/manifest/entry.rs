@@ -13,7 +13,7 @@ const OCI_MANIFEST: &str = "application/vnd.oci.image.manifest.v1+json";
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Entry(pub(crate) Value);
 
-/// What `manifest annotate` says of a platform; empty leaves it as it is.
+/// Platform fields from `manifest annotate`; an empty one changes nothing.
 #[derive(Debug, Default)]
 pub(crate) struct Annotations {
     pub(crate) architecture: String,
@@ -24,7 +24,7 @@ pub(crate) struct Annotations {
 }
 
 impl Entry {
-    /// Of a manifest as the registry has it, and the image's configuration, which knows the platform.
+    /// Creates an entry from a registry's manifest and the image's configuration, which names the platform.
     ///
     /// # Errors
     /// The manifest is no JSON.

@@ -1,7 +1,7 @@
 //! Registries, by the oci-client crate.
 
 use super::Entry;
-use crate::cmd::docker_config::DockerConfig;
+use crate::docker_config::DockerConfig;
 use anyhow::{Context, Result, anyhow, bail};
 use oci_client::client::{Certificate, CertificateEncoding, ClientConfig, ClientProtocol};
 use oci_client::errors::{OciDistributionError, OciErrorCode};
@@ -11,7 +11,7 @@ use serde_json::Value;
 use std::path::Path;
 use std::time::Duration;
 
-/// What a registry may answer with.
+/// The accepted media types of manifests.
 const TYPES: [&str; 4] = [
     "application/vnd.docker.distribution.manifest.v2+json",
     super::LIST_TYPE,

@@ -1,7 +1,7 @@
 //! Lists that are not pushed yet, in files where docker's client has its own: `~/.docker/manifests`.
 
 use super::Entry;
-use crate::cmd::docker_config;
+use crate::docker_config;
 use anyhow::{Context, Result};
 use oci_client::Reference;
 use std::fs;

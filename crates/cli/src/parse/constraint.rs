@@ -6,7 +6,7 @@ use anyhow::{Result, bail};
 const KEYS: [&str; 6] = ["node.id", "node.hostname", "node.ip", "node.role", "node.platform.os", "node.platform.arch"];
 /// Before the name of a label.
 const LABELS: [&str; 2] = ["node.labels", "engine.labels"];
-/// How like a key must be to one that exists to be taken for it.
+/// The similarity from which an existing key is suggested.
 const LIKENESS_MIN: f32 = 0.6;
 
 /// Refuses a constraint that no node can ever meet, with the key that was probably meant.

@@ -1,4 +1,4 @@
-//! What a container may share with the machine or with others.
+//! Namespace modes, by which a container shares with the host or with other containers.
 
 use anyhow::{Result, bail};
 

@@ -1,8 +1,8 @@
 //! Waits until a deployed stack runs, and shows how far it is.
 
 use super::objects;
+use crate::cell::text;
 use crate::cmd::service_progress::{Look, UP_TO_DATE, look, monitor};
-use crate::format::text;
 use crate::{Client, Outcome};
 use anyhow::anyhow;
 use skep_compose::Service;

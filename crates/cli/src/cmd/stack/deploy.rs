@@ -1,23 +1,23 @@
 //! `stack deploy`: makes what is missing, changes what differs, leaves the rest alone.
 
+use super::resolve::{network_ids, spec};
 use super::{by_name, converge, dependencies, diff, files, objects, remove, same, stack_name};
+use crate::cell::text;
 use crate::client::{Payload, query, segment};
 use crate::cmd::sequence::OUT_OF_SEQUENCE;
 use crate::cmd::service_progress::stopped_update;
-use crate::cmd::{registry, service};
+use crate::cmd::{registry, service_answer};
 use crate::flags::stack::Deploy;
-use crate::format::text;
 use crate::{Client, Failure, Outcome, parse};
 use anyhow::anyhow;
 use http_body_util::BodyExt;
 use hyper::Method;
 use serde_json::Value;
-use skep_compose::{FileObject, IMAGE_LABEL, Service, Stack};
-use std::collections::BTreeMap;
+use skep_compose::{FileObject, Service, Stack};
 
 type Answer = hyper::Response<hyper::body::Incoming>;
 
-/// How often a service that changes under our hands is written.
+/// Attempts to update a service that others change concurrently.
 const UPDATE_ATTEMPTS: usize = 10;
 /// Networks that every node has by itself.
 const NODE_LOCAL: [&str; 4] = ["bridge", "default", "host", "none"];
@@ -141,25 +141,6 @@ async fn services(client: &Client, flags: &Deploy, name: &str, stack: &Stack) ->
     Ok(())
 }
 
-/// What a service is to be, with the ids and the digest that the file does not know. Secrets and configs `to_come`
-/// need not be there yet.
-pub(super) async fn spec(
-    client: &Client,
-    flags: &Deploy,
-    wanted: &Service,
-    old: Option<&Value>,
-    to_come: &[&FileObject],
-) -> Outcome<Value> {
-    let mut spec = wanted.spec.clone();
-    fill_ids(client, &mut spec, "Secrets", "Secret", to_come).await?;
-    fill_ids(client, &mut spec, "Configs", "Config", to_come).await?;
-    resolve_image(client, flags, wanted, old, &mut spec).await?;
-    if let Some(old) = old {
-        spec["TaskTemplate"]["ForceUpdate"] = old["Spec"]["TaskTemplate"]["ForceUpdate"].clone();
-    }
-    Ok(spec)
-}
-
 /// Whether a service is sent though its spec stays as it is: an update that stopped goes on, a
 /// rollback is no longer the last word, and nodes get the present credentials. A job would run
 /// again.
@@ -188,7 +169,7 @@ async fn send(client: &Client, wanted: &Service, old: Option<&Value>, spec: Valu
     };
     let bytes = answer.into_body().collect().await.map_err(anyhow::Error::from)?.to_bytes();
     let answer: Value = serde_json::from_slice(&bytes).unwrap_or_default();
-    service::warn(&answer);
+    service_answer::warn(&answer);
     Ok(())
 }
 
@@ -210,60 +191,6 @@ async fn update(client: &Client, old: &Value, mut spec: Value, headers: &[(&str,
     }
     let path = format!("/services/{id}/update{}", query(&[("version", &version)]));
     client.send(Method::POST, &path, headers, Payload::Json(spec)).await
-}
-
-/// Pins the image to the digest its registry knows, or keeps the one an earlier deploy found.
-async fn resolve_image(
-    client: &Client,
-    flags: &Deploy,
-    wanted: &Service,
-    old: Option<&Value>,
-    spec: &mut Value,
-) -> Outcome {
-    let unchanged = old.filter(|old| old["Spec"]["Labels"][IMAGE_LABEL] == wanted.image.as_str());
-    match (flags.resolve_image.as_str(), unchanged) {
-        ("changed" | "never", Some(old)) => {
-            let image = &old["Spec"]["TaskTemplate"]["ContainerSpec"]["Image"];
-            spec["TaskTemplate"]["ContainerSpec"]["Image"] = image.clone();
-            let platforms = &old["Spec"]["TaskTemplate"]["Placement"]["Platforms"];
-            if platforms.is_array() {
-                spec["TaskTemplate"]["Placement"]["Platforms"] = platforms.clone();
-            }
-            Ok(())
-        }
-        ("never", None) => {
-            spec["TaskTemplate"]["ContainerSpec"]["Image"] = registry::with_tag(&wanted.image).into();
-            Ok(())
-        }
-        _ => service::pin(client, spec).await,
-    }
-}
-
-/// Puts ids beside the names of secrets or configs.
-async fn fill_ids(client: &Client, spec: &mut Value, field: &str, kind: &str, to_come: &[&FileObject]) -> Outcome {
-    let (name_field, id_field) = (format!("{kind}Name"), format!("{kind}ID"));
-    let word = kind.to_lowercase();
-    let references = spec["TaskTemplate"]["ContainerSpec"][field].as_array_mut();
-    for reference in references.into_iter().flatten() {
-        let name = text(&reference[&name_field]);
-        let found = client.get(&format!("/{word}s/{}", segment(&name))).await;
-        match found {
-            Ok(found) if found["Spec"]["Name"] == name.as_str() => reference[&id_field] = found["ID"].clone(),
-            Ok(_) | Err(Failure::Api(_)) if to_come.iter().any(|object| object.name == name) => {}
-            Ok(_) => return Err(anyhow!("{word} not found: {name}").into()),
-            Err(Failure::Api(error)) if error.status == 404 => {
-                return Err(anyhow!("{word} not found: {name}").into());
-            }
-            Err(failure) => return Err(failure),
-        }
-    }
-    Ok(())
-}
-
-pub(super) async fn network_ids(client: &Client) -> Outcome<BTreeMap<String, String>> {
-    let answer = client.get("/networks").await?;
-    let swarm = answer.as_array().into_iter().flatten().filter(|network| network["Scope"] == "swarm");
-    Ok(swarm.map(|network| (text(&network["Name"]), text(&network["Id"]))).collect())
 }
 
 /// Says what was being done when the daemon refused.

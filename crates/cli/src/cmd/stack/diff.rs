@@ -1,11 +1,11 @@
 //! `stack deploy --diff`: what a deployment would make, change and remove.
 
 use super::difference::{self, Line};
-use super::{by_name, deploy, objects, same};
+use super::{by_name, objects, resolve, same};
+use crate::cell::text;
 use crate::client::segment;
 use crate::cmd::service_progress::stopped_update;
 use crate::flags::stack::Deploy;
-use crate::format::text;
 use crate::{Client, Failure, Outcome};
 use console::style;
 use serde_json::Value;
@@ -36,12 +36,12 @@ pub(super) async fn show(client: &Client, flags: &Deploy, name: &str, stack: &St
         }
     }
     let present = by_name(objects::list(client, "services", name, &[]).await?);
-    let networks = deploy::network_ids(client).await?;
+    let networks = resolve::network_ids(client).await?;
     let names: BTreeMap<String, String> = networks.into_iter().map(|(name, id)| (id, name)).collect();
     for wanted in &stack.services {
         let old = present.get(&wanted.name);
         let to_come: Vec<&FileObject> = stack.secrets.iter().chain(&stack.configs).collect();
-        let spec = deploy::spec(client, flags, wanted, old, &to_come).await?;
+        let spec = resolve::spec(client, flags, wanted, old, &to_come).await?;
         let Some(old) = old else {
             print(format!("Service {} would be created", wanted.name), Vec::new());
             continue;
@@ -68,7 +68,7 @@ pub(super) async fn show(client: &Client, flags: &Deploy, name: &str, stack: &St
     Ok(())
 }
 
-/// What would happen to a secret or config.
+/// Describes how a deployment would change a secret or config.
 async fn file_object(client: &Client, kind: &str, wanted: &FileObject) -> Outcome<Option<(String, Vec<Line>)>> {
     let name = &wanted.name;
     let title = |what: &str| format!("{}{} {name} {what}", kind[..1].to_uppercase(), &kind[1..]);

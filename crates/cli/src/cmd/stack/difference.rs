@@ -12,7 +12,7 @@ pub(crate) enum Line {
     Come(String),
 }
 
-/// What `new` has in the place of what `old` has, a line each, with the path of its field.
+/// Lists the differences from `old` to `new`, a line each, with the path of the field.
 pub(crate) fn fields(old: &Value, new: &Value) -> Vec<Line> {
     let mut lines = Vec::new();
     compare("", old, new, &mut lines);
@@ -54,7 +54,7 @@ fn list(items: &[Value]) -> Vec<Value> {
     vec![items.to_vec().into()]
 }
 
-/// Those of `items` that `others` lack; what is there twice counts twice.
+/// Returns the `items` that `others` lack; duplicates count separately.
 fn without(items: &[Value], others: &[Value]) -> Vec<Value> {
     let mut others: Vec<&Value> = others.iter().collect();
     let is_new = |item: &&Value| match others.iter().position(|other| other == item) {

@@ -22,7 +22,7 @@ impl Files for Disk {
 /// Loads and says, on standard error, what will not be honoured.
 ///
 /// # Errors
-/// What is wrong with the files.
+/// A file is unreadable or invalid.
 pub(super) fn load(flags: &Flags, interpolate: bool) -> Result<Project> {
     let mut inputs = Vec::new();
     for name in &flags.compose_file {

@@ -9,12 +9,14 @@ pub(crate) mod difference;
 pub(crate) mod files;
 mod objects;
 mod remove;
+mod resolve;
 pub(crate) mod same;
 
 use super::{service, task};
+use crate::cell::text;
 use crate::client::{filters, query};
 use crate::flags::stack::{Config, Ls, Ps, Services, Stack};
-use crate::format::{Listing, text};
+use crate::format::Listing;
 use crate::{Client, Outcome, raw};
 use anyhow::anyhow;
 use serde_json::{Value, json};

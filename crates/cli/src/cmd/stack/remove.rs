@@ -1,9 +1,9 @@
 //! `stack rm`: asks for everything to go, then waits until it is gone.
 
 use super::{by_name, objects, stack_name};
+use crate::cell::text;
 use crate::client::segment;
 use crate::flags::stack::Rm;
-use crate::format::text;
 use crate::{Client, Failure, Outcome};
 use anyhow::anyhow;
 use serde_json::Value;

@@ -103,7 +103,7 @@ pub(crate) struct Restart {
 
 #[derive(Args, Debug)]
 pub(crate) struct Rm {
-    /// Those of one-off runs too, which are removed anyway
+    /// Include containers of one-off runs (they are always removed)
     #[arg(short, long, hide = true)]
     pub(crate) all: bool,
     /// Do not ask

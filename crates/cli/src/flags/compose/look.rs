@@ -223,7 +223,7 @@ pub(crate) struct Ps {
     /// Do not shorten
     #[arg(long)]
     pub(crate) no_trunc: bool,
-    /// Those of services that the files do not name too (default: true)
+    /// Include containers of services that the files do not define (default: true)
     #[arg(long, default_value_t = true)]
     pub(crate) orphans: bool,
     /// Only ids

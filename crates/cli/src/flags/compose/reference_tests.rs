@@ -55,7 +55,7 @@ const LISTED: &[(&str, &str)] = &[
     ("watch", "no-up prune quiet"),
 ];
 
-/// Those that it takes without listing them.
+/// Flags that the reference accepts but does not list.
 const HIDDEN: &[(&str, &str)] = &[
     ("", "verbose workdir no-ansi"),
     ("build", "compress force-rm no-rm parallel progress"),

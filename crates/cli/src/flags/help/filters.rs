@@ -1,4 +1,4 @@
-//! What `--filter` knows, by the commands that have it. The daemon refuses other keys.
+//! The keys of `--filter`, by command. The daemon refuses other keys.
 
 pub(super) const FILTERS: &[(&[&str], &str)] = &[
     (

@@ -1,0 +1,12 @@
+//! JSON values as the text of a table cell or a message.
+
+use serde_json::Value;
+
+/// A JSON value as a cell.
+pub(crate) fn text(value: &Value) -> String {
+    match value {
+        Value::Null => String::new(),
+        Value::String(text) => text.clone(),
+        other => other.to_string(),
+    }
+}

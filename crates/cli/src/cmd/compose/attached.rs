@@ -1,0 +1,221 @@
+//! The output of containers that `up` started, until they end or are to end.
+
+use super::logs::{self, Options, Prefixes, short};
+use super::seen::{self, Seen};
+use super::{Context, labels, progress, requests, stopping};
+use crate::cell::text;
+use crate::client::query;
+use crate::cmd::system::point_in_time;
+use crate::{Client, Failure, Outcome, stream};
+use chrono::Utc;
+use futures_util::StreamExt;
+use futures_util::future::BoxFuture;
+use futures_util::stream::FuturesUnordered;
+use serde_json::json;
+use std::collections::BTreeSet;
+use tokio::signal::unix::{Signal, SignalKind, signal};
+use tokio::sync::mpsc;
+
+/// Exit code after Ctrl-C, as shells count it.
+const INTERRUPTED: i32 = 130;
+
+/// The reaction to the first container that stops.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum FirstEnd {
+    IsSaid,
+    StopsAll,
+    StopsAllIfItFailed,
+}
+
+impl FirstEnd {
+    fn stops_all(self, code: i64) -> bool {
+        match self {
+            Self::IsSaid => false,
+            Self::StopsAll => true,
+            Self::StopsAllIfItFailed => code != 0,
+        }
+    }
+}
+
+/// Options for following the output.
+pub(super) struct Follow {
+    /// Point in time, seconds since the epoch.
+    pub(super) since: String,
+    pub(super) timestamps: bool,
+    pub(super) prefix: bool,
+    pub(super) color: bool,
+    /// Ids of the containers whose output is shown.
+    pub(super) shown: Vec<String>,
+    pub(super) first_end: FirstEnd,
+    pub(super) exit_code_from: Option<String>,
+    pub(super) timeout: Option<i64>,
+}
+
+/// Containers whose output is shown or whose end is waited for.
+struct Attached<'a> {
+    context: &'a Context<'a>,
+    prefixes: Prefixes,
+    options: Options,
+    /// Services whose output is shown.
+    services: BTreeSet<String>,
+    ends: FuturesUnordered<BoxFuture<'static, (Seen, Outcome<i64>)>>,
+    waited: BTreeSet<String>,
+    /// Includes containers that have exited.
+    present: BTreeSet<String>,
+}
+
+impl Attached<'_> {
+    fn add(&mut self, one: Seen, is_shown: bool, since: &str) {
+        let (client, prefix) = (self.context.client.clone(), self.prefixes.of(&one));
+        let options = Options { since: since.to_owned(), ..self.options.clone() };
+        self.waited.insert(one.id.clone());
+        self.present.insert(one.id.clone());
+        self.ends.push(Box::pin(async move {
+            let code = if is_shown {
+                logs::follow(&client, &one, prefix, &options).await
+            } else {
+                logs::end(&client, &one).await
+            };
+            (one, code)
+        }));
+    }
+
+    /// A container of the project started: again, in another's place, or as one more.
+    async fn started(&mut self, id: &str, since: &str) -> Outcome {
+        if self.waited.contains(id) {
+            return Ok(());
+        }
+        let Some(one) = self.context.seen().await?.into_iter().find(|one| one.id == id) else { return Ok(()) };
+        let again = if self.present.contains(id) { Some(started_at(self.context.client, id).await?) } else { None };
+        let is_shown = self.services.contains(&one.service) && !one.one_off;
+        self.add(one, is_shown, again.as_deref().unwrap_or(since));
+        Ok(())
+    }
+
+    async fn next_end(&mut self) -> Outcome<Option<(Seen, i64)>> {
+        let Some((one, code)) = self.ends.next().await else { return Ok(None) };
+        self.waited.remove(&one.id);
+        Ok(Some((one, code?)))
+    }
+}
+
+/// Shows the output of containers until all have stopped, or Ctrl-C stops them.
+///
+/// # Errors
+/// Exit code 130 after Ctrl-C, or the code that was asked for.
+pub(super) async fn follow_all(context: &Context<'_>, containers: &[Seen], follow: &Follow) -> Outcome {
+    let shown: Vec<&Seen> = containers.iter().filter(|one| follow.shown.contains(&one.id)).collect();
+    let names: Vec<String> = shown.iter().map(|one| short(context.name(), one)).collect();
+    println!("Attaching to {}", names.join(", "));
+    let has_colors = follow.color && progress::has_colors();
+    let mut attached = Attached {
+        context,
+        prefixes: Prefixes::new(context.name(), containers, follow.prefix, has_colors),
+        options: Options { tail: "all".into(), timestamps: follow.timestamps, follow: true, ..Options::default() },
+        services: shown.iter().map(|one| one.service.clone()).collect(),
+        ends: FuturesUnordered::new(),
+        waited: BTreeSet::new(),
+        present: BTreeSet::new(),
+    };
+    for one in containers {
+        attached.add(one.clone(), follow.shown.contains(&one.id), &follow.since);
+    }
+    let (sender, mut started) = mpsc::unbounded_channel();
+    let events = started_containers(context.client, context.name(), sender);
+    tokio::pin!(events);
+    let mut interrupts = signal(SignalKind::interrupt())?;
+    let mut terminations = signal(SignalKind::terminate())?;
+    let mut exit_code = None;
+    loop {
+        let (one, code) = tokio::select! {
+            ended = attached.next_end() => match ended? {
+                Some(ended) => ended,
+                None => break,
+            },
+            Some(id) = started.recv() => {
+                attached.started(&id, &follow.since).await?;
+                continue;
+            }
+            // A daemon that tells no events has nothing more to say of this.
+            _ = &mut events, if !started.is_closed() => {
+                started.close();
+                continue;
+            }
+            _ = interrupts.recv() => return stop_gracefully(context, follow, &attached.present, &mut interrupts).await,
+            _ = terminations.recv() => return stop_gracefully(context, follow, &attached.present, &mut interrupts).await,
+        };
+        println!("{} exited with code {code}", short(context.name(), &one));
+        if follow.exit_code_from.as_ref().is_none_or(|key| *key == one.service) {
+            exit_code.get_or_insert(code);
+        }
+        if follow.first_end.stops_all(code) {
+            println!("Aborting on container exit...");
+            drop(attached);
+            return stop_all(context, follow, code, exit_code).await;
+        }
+    }
+    Ok(())
+}
+
+/// Stops what still runs, and ends with the code that was asked for.
+async fn stop_all(context: &Context<'_>, follow: &Follow, first: i64, asked: Option<i64>) -> Outcome {
+    stopping::stop_all(context, &context.seen().await?, follow.timeout).await?;
+    let code = match (follow.first_end, asked) {
+        (FirstEnd::StopsAllIfItFailed, _) => Some(first),
+        (_, Some(code)) => Some(code),
+        (_, None) => code_of(context, follow).await?,
+    };
+    match code {
+        Some(code) if code != 0 => Err(Failure::Code(i32::try_from(code).unwrap_or(1))),
+        _ => Ok(()),
+    }
+}
+
+async fn started_at(client: &Client, id: &str) -> Outcome<String> {
+    let seen = client.get(&format!("/containers/{id}/json")).await?;
+    Ok(point_in_time(&text(&seen["State"]["StartedAt"]), Utc::now())?)
+}
+
+/// Sends the id of each container of a project that starts from now on.
+async fn started_containers(client: &Client, project: &str, sender: mpsc::UnboundedSender<String>) -> Outcome {
+    let filters =
+        json!({"type": ["container"], "event": ["start"], "label": [format!("{}={project}", labels::PROJECT)]});
+    let path = format!("/events{}", query(&[("filters", &filters.to_string())]));
+    let answer = stream::get_stream(client, &path).await?;
+    stream::json_lines(answer, |event| {
+        // Whoever listens ends with the command.
+        let _ = sender.send(text(&event["Actor"]["ID"]));
+        Ok(())
+    })
+    .await
+}
+
+/// The code of the service that was asked for, once all are stopped.
+async fn code_of(context: &Context<'_>, follow: &Follow) -> Outcome<Option<i64>> {
+    let Some(key) = &follow.exit_code_from else { return Ok(None) };
+    let Some(one) = context.seen().await?.into_iter().find(|one| one.service == *key && !one.one_off) else {
+        return Ok(None);
+    };
+    let state = context.client.get(&format!("/containers/{}/json", one.id)).await?;
+    Ok(state["State"]["ExitCode"].as_i64())
+}
+
+async fn stop_gracefully(
+    context: &Context<'_>,
+    follow: &Follow,
+    present: &BTreeSet<String>,
+    interrupts: &mut Signal,
+) -> Outcome {
+    progress::note("Gracefully stopping... (press Ctrl+C again to force)");
+    let all = seen::containers(context.client, context.name()).await?;
+    let ours: Vec<Seen> = all.into_iter().filter(|one| present.contains(&one.id)).collect();
+    tokio::select! {
+        stopped = stopping::stop_all(context, &ours, follow.timeout) => stopped?,
+        _ = interrupts.recv() => {
+            for one in ours.iter().filter(|one| one.runs()) {
+                requests::stop(context.client, &one.id, &one.name, Some(0)).await?;
+            }
+        }
+    }
+    Err(Failure::Code(INTERRUPTED))
+}

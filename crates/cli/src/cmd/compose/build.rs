@@ -1,0 +1,281 @@
+//! `build`: images that the compose file says how to make.
+
+use super::delegate::{push_one, type_in};
+use super::progress::{self, note};
+use super::{Context, bake, order};
+use crate::flags::compose::Build as BuildFlags;
+use crate::output::Diverted;
+use crate::{Client, Failure, Outcome};
+use anyhow::{Context as _, anyhow};
+use skep_compose::{Build, LocalService};
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::Write;
+
+pub(super) async fn build(context: &Context<'_>, flags: &BuildFlags) -> Outcome {
+    let files = context.files()?;
+    let chosen = order::select(&files.local.services, &flags.services, flags.with_dependencies)?;
+    let buildable = |service: &&LocalService| chosen.contains(&service.key) && service.build.is_some();
+    let services: Vec<&LocalService> = context.services().iter().filter(buildable).collect();
+    if services.is_empty() {
+        note("No services to build");
+    }
+    order::able(&services)?;
+    if flags.print {
+        println!("{}", serde_json::to_string_pretty(&bake::file(&services))?);
+        return Ok(());
+    }
+    if context.is_dry() {
+        services.iter().for_each(|service| progress::say("Image", &service.image, "Build"));
+        return Ok(());
+    }
+    if !matches!(flags.sbom.as_str(), "" | "false") {
+        note("WARNING: --sbom is not supported: the image gets no list of its packages");
+    }
+    let mut builds = Builds::new(context, flags);
+    for service in &services {
+        builds.build(service).await?;
+    }
+    if flags.push {
+        for service in services {
+            push_one(context.client, service, flags.quiet).await?;
+        }
+    }
+    Ok(())
+}
+
+/// The builds of one command: each image is built once, also where others build on it.
+pub(super) struct Builds<'a> {
+    context: &'a Context<'a>,
+    flags: &'a BuildFlags,
+    built: BTreeSet<&'a str>,
+}
+
+impl<'a> Builds<'a> {
+    pub(super) fn new(context: &'a Context<'a>, flags: &'a BuildFlags) -> Self {
+        Self { context, flags, built: BTreeSet::new() }
+    }
+
+    /// Builds a service's image, and before it those of the services that its `additional_contexts` name.
+    pub(super) async fn build(&mut self, service: &LocalService) -> Outcome {
+        let services = self.context.services();
+        for one in bases_first(services, &service.key, &mut Vec::new())? {
+            if self.built.insert(&one.key) {
+                build_one(self.context, one, self.flags).await?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Pure: a service after all that its image is made from. `asking` are those that need it.
+fn bases_first<'a>(
+    services: &'a [LocalService],
+    key: &str,
+    asking: &mut Vec<String>,
+) -> anyhow::Result<Vec<&'a LocalService>> {
+    let asker = asking.last().cloned().unwrap_or_default();
+    let Some(service) = services.iter().find(|service| service.key == key) else {
+        return Err(anyhow!("service {asker}: additional_contexts names service {key}, which is not there"));
+    };
+    if asking.iter().any(|other| other == key) {
+        return Err(anyhow!(
+            "service {asker} and service {key} are built from each other: {} -> {key}",
+            asking.join(" -> ")
+        ));
+    }
+    asking.push(key.to_owned());
+    let mut order: Vec<&LocalService> = Vec::new();
+    for (_, base) in service.build.iter().flat_map(|build| &build.from_services) {
+        order.extend(bases_first(services, base, asking)?);
+    }
+    asking.pop();
+    order.push(service);
+    Ok(order)
+}
+
+async fn build_one(context: &Context<'_>, service: &LocalService, flags: &BuildFlags) -> Outcome {
+    let Some(wish) = &service.build else { return Ok(()) };
+    if wish.is_remote && wish.inline.is_some() {
+        let text = "dockerfile_inline needs a folder as its context, not an address";
+        return Err(anyhow!("service {}: {text}", service.key).into());
+    }
+    let inline = wish.inline.as_deref().map(written).transpose()?;
+    let variables = context.files()?.project.environment();
+    let (secrets, _files) = secrets(&wish.secrets, variables)?;
+    let mut words = words(context.client, wish, flags);
+    words.extend(secrets.iter().map(|secret| format!("--secret={secret}")));
+    if let Some(file) = &inline {
+        words.push(format!("--file={}", file.path().display()));
+    } else if !wish.dockerfile.is_empty() {
+        words.push(format!("--file={}", wish.dockerfile));
+    }
+    for (name, base) in &wish.from_services {
+        let image = context.service(base).map_or(base, |service| &service.image);
+        words.push(format!("--build-context={name}=docker-image://{image}"));
+    }
+    words.push(wish.context.clone());
+    for source in wish.cache_from.iter().filter(|source| !is_image(source)) {
+        note(&format!("WARNING: service {}: cache_from {source} is passed over: only images are used", service.key));
+    }
+    if !wish.cache_to.is_empty() {
+        note(&format!("WARNING: service {}: cache_to is passed over: the daemon keeps its cache itself", service.key));
+    }
+    progress::lead_in("Image", &service.image, "Building");
+    // Whoever runs a service's command reads its output alone.
+    let diverted = match (flags.check, flags.quiet) {
+        (true, _) => None,
+        (false, true) => Some(Diverted::to_nowhere()),
+        (false, false) => Some(Diverted::to_standard_error()),
+    };
+    let built = type_in(words).await;
+    drop(diverted);
+    built.map_err(|failure| match failure {
+        Failure::Code(code) => Failure::Code(code),
+        other => Failure::Other(anyhow!("service {}: {other}", service.key)),
+    })?;
+    progress::say("Image", &service.image, if flags.check { "Checked" } else { "Built" });
+    Ok(())
+}
+
+/// `NAME`, or `type=registry,ref=NAME`.
+fn is_image(source: &str) -> bool {
+    !source.contains('=') || source.split(',').any(|pair| pair == "type=registry")
+}
+
+/// Secrets as `skep build` takes them. What only a file of variables knows becomes a file, for as long as the
+/// image is built.
+fn secrets(
+    given: &[String],
+    variables: &BTreeMap<String, String>,
+) -> anyhow::Result<(Vec<String>, Vec<tempfile::NamedTempFile>)> {
+    let (mut words, mut files) = (Vec::new(), Vec::new());
+    for secret in given {
+        let variable = secret.split(',').find_map(|pair| pair.strip_prefix("env="));
+        let value = variable.filter(|name| std::env::var_os(name).is_none()).and_then(|name| variables.get(name));
+        let (Some(name), Some(value)) = (variable, value) else {
+            words.push(secret.clone());
+            continue;
+        };
+        let file = written(value)?;
+        words.push(secret.replace(&format!("env={name}"), &format!("src={}", file.path().display())));
+        files.push(file);
+    }
+    Ok((words, files))
+}
+
+/// The build as `skep build` takes it, but for secrets, the Dockerfile of the compose file and the context.
+fn words(client: &Client, wish: &Build, flags: &BuildFlags) -> Vec<String> {
+    let mut words: Vec<String> = vec!["skep".into(), "--host".into(), client.host().into(), "build".into()];
+    let mut add = |flag: &str, values: &[String]| {
+        for value in values.iter().filter(|value| !value.is_empty()) {
+            words.extend([format!("--{flag}={value}")]);
+        }
+    };
+    add("tag", &wish.tags);
+    // Of two values of one argument the later counts.
+    add("build-arg", &wish.arguments);
+    add("build-arg", &flags.build_arg);
+    add("build-context", &wish.named_contexts);
+    add("label", &wish.labels);
+    add("target", std::slice::from_ref(&wish.target));
+    add("network", std::slice::from_ref(&wish.network));
+    add("add-host", &wish.extra_hosts);
+    add("platform", std::slice::from_ref(&wish.platform));
+    add("shm-size", &wish.shm_bytes.map(|bytes| bytes.to_string()).into_iter().collect::<Vec<_>>());
+    add("ulimit", &wish.ulimits);
+    add("cache-from", &wish.cache_from.iter().filter(|source| is_image(source)).cloned().collect::<Vec<_>>());
+    add("ssh", if flags.ssh.is_empty() { &wish.ssh } else { &flags.ssh });
+    add("memory", flags.memory.as_slice());
+    add("progress", std::slice::from_ref(&flags.progress));
+    // There is no way to run the steps of some stages alone again.
+    let no_cache = wish.no_cache || flags.no_cache || !wish.no_cache_filter.is_empty();
+    for (flag, on) in [
+        ("--no-cache", no_cache),
+        ("--pull", wish.pull || flags.pull),
+        ("--quiet", flags.quiet),
+        ("--check", flags.check),
+    ] {
+        if on {
+            words.push(flag.into());
+        }
+    }
+    words
+}
+
+/// A text of the compose file as a file that only its owner reads, for as long as the image is built.
+fn written(text: &str) -> anyhow::Result<tempfile::NamedTempFile> {
+    let mut file =
+        tempfile::Builder::new().prefix("skep-build-").tempfile().context("a temporary file for the build")?;
+    file.write_all(text.as_bytes()).with_context(|| file.path().display().to_string())?;
+    Ok(file)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::flags::Skep;
+
+    #[test]
+    fn a_build_becomes_a_command_line() {
+        let wish = Build {
+            tags: vec!["shop-web".into()],
+            arguments: vec!["A=b c".into()],
+            target: "last".into(),
+            no_cache_filter: vec!["last".into()],
+            cache_from: vec!["shop-web:old".into(), "type=local,src=/cache".into()],
+            ssh: vec!["default".into()],
+            ulimits: vec!["nofile=1024".into()],
+            ..Build::default()
+        };
+        let flags = BuildFlags { build_arg: vec!["A=d".into()], ..BuildFlags::default() };
+        let client = Client::new(Some("unix:///x"), None).unwrap();
+        let found = words(&client, &wish, &flags);
+        let expect = [
+            "skep",
+            "--host",
+            "unix:///x",
+            "build",
+            "--tag=shop-web",
+            "--build-arg=A=b c",
+            "--build-arg=A=d",
+            "--target=last",
+            "--ulimit=nofile=1024",
+            "--cache-from=shop-web:old",
+            "--ssh=default",
+            "--no-cache",
+        ];
+        assert_eq!(found, expect);
+        let parsed = Skep::read(found.iter().map(String::as_str).chain(["."])).unwrap();
+        assert!(matches!(parsed.verb, crate::flags::Verb::Build(_)));
+    }
+
+    #[test]
+    fn a_secret_of_a_file_of_variables_becomes_a_file() {
+        let variables = BTreeMap::from([("ONLY_IN_DOTENV".to_owned(), "hidden".to_owned())]);
+        let given = ["id=a,env=ONLY_IN_DOTENV".to_owned(), "id=b,src=/x".to_owned()];
+        let (words, files) = secrets(&given, &variables).unwrap();
+        assert_eq!(words, [format!("id=a,src={}", files[0].path().display()), "id=b,src=/x".into()]);
+        assert_eq!(std::fs::read_to_string(files[0].path()).unwrap(), "hidden");
+    }
+
+    #[test]
+    fn what_an_image_is_made_from_comes_first() {
+        let service = |key: &str, bases: &[&str]| {
+            let from_services = bases.iter().map(|base| ("base".to_owned(), (*base).to_owned())).collect();
+            let build = Some(Build { from_services, ..Build::default() });
+            LocalService { key: key.into(), build, ..LocalService::default() }
+        };
+        let check = |services: &[LocalService], expect: Result<&[&str], &str>| {
+            let found = bases_first(services, "a", &mut Vec::new());
+            let found = found.map(|order| order.into_iter().map(|one| one.key.as_str()).collect::<Vec<_>>());
+            match (found, expect) {
+                (Ok(found), Ok(expect)) => assert_eq!(found, expect),
+                (Err(error), Err(expect)) => assert!(error.to_string().contains(expect), "{error}"),
+                other => panic!("{other:?}"),
+            }
+        };
+        check(&[service("a", &["b"]), service("b", &["c"]), service("c", &[])], Ok(&["c", "b", "a"]));
+        check(&[service("a", &["b"])], Err("service a: additional_contexts names service b"));
+        check(&[service("a", &["b"]), service("b", &["a"])], Err("from each other: a -> b -> a"));
+    }
+}

@@ -1,0 +1,162 @@
+//! Maps changed files to actions, by the rules of `develop.watch`. Pure.
+
+use anyhow::{Result, anyhow};
+use skep_compose::{Action, Hook, LocalService, Watch};
+use skep_model::ignore::Ignore;
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+
+/// Patterns for the scratch files of editors and version control.
+const PASSED_OVER: &str =
+    ".git\n**/.git\n**/.idea\n**/*~\n**/.#*\n**/#*#\n**/*.swp\n**/*.swx\n**/.*.sw?\n**/4913\n**/.DS_Store";
+
+/// One rule with its patterns read.
+#[derive(Debug)]
+pub(super) struct Rule {
+    pub(super) service: String,
+    pub(super) watch: Watch,
+    ignore: Ignore,
+    /// Empty where all counts.
+    include: Ignore,
+    /// The folder that the service is built from, and what of it no build sees.
+    context: (PathBuf, Ignore),
+}
+
+/// The pending actions for one service.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct Work {
+    /// Files to copy or remove, and their places in the containers.
+    pub(super) sync: BTreeMap<PathBuf, String>,
+    pub(super) exec: Vec<Hook>,
+    pub(super) restart: bool,
+    /// Replaces the containers, so that nothing else is to be done.
+    pub(super) rebuild: bool,
+}
+
+/// The rules of a service; `ignored` is the .dockerignore of its build.
+///
+/// # Errors
+/// A malformed pattern.
+pub(super) fn rules(service: &LocalService, ignored: &str) -> Result<Vec<Rule>> {
+    let context = service.build.as_ref().filter(|build| !build.is_remote).map(|build| build.context.as_str());
+    let read = |text: &str| Ignore::parse(text).map_err(|text| anyhow!("service {}: {text}", service.key));
+    let rule = |watch: &Watch| {
+        Ok(Rule {
+            service: service.key.clone(),
+            watch: watch.clone(),
+            ignore: read(&format!("{PASSED_OVER}\n{}", watch.ignore.join("\n")))?,
+            include: read(&watch.include.join("\n"))?,
+            context: (PathBuf::from(context.unwrap_or_default()), read(ignored)?),
+        })
+    };
+    service.watch.iter().map(rule).collect()
+}
+
+impl Rule {
+    /// Returns a changed file's path relative to the rule's path; `None` for one that does not count.
+    fn below(&self, path: &Path) -> Option<String> {
+        let relative = path.strip_prefix(&self.watch.path).ok()?.to_string_lossy().into_owned();
+        if relative.is_empty() {
+            return Some(relative);
+        }
+        let (folder, ignored) = &self.context;
+        let unseen = match path.strip_prefix(folder) {
+            Ok(place) if !folder.as_os_str().is_empty() => ignored.excludes(&place.to_string_lossy()),
+            _ => false,
+        };
+        let is_left_out = !self.include.is_empty() && !self.include.excludes(&relative);
+        (!unseen && !is_left_out && !self.ignore.excludes(&relative)).then_some(relative)
+    }
+}
+
+/// Returns the actions that changes of these files trigger, by service.
+pub(super) fn work(rules: &[Rule], changed: &BTreeSet<PathBuf>) -> BTreeMap<String, Work> {
+    let mut all: BTreeMap<String, Work> = BTreeMap::new();
+    for rule in rules {
+        let mut is_concerned = false;
+        for path in changed {
+            let Some(relative) = rule.below(path) else { continue };
+            is_concerned = true;
+            if matches!(rule.watch.action, Action::Sync | Action::SyncRestart | Action::SyncExec) {
+                let target = rule.watch.target.trim_end_matches('/');
+                let place = if relative.is_empty() { target.to_owned() } else { format!("{target}/{relative}") };
+                all.entry(rule.service.clone()).or_default().sync.insert(path.clone(), place);
+            }
+        }
+        if !is_concerned {
+            continue;
+        }
+        let work = all.entry(rule.service.clone()).or_default();
+        match rule.watch.action {
+            Action::Sync => {}
+            Action::Restart | Action::SyncRestart => work.restart = true,
+            Action::SyncExec => work.exec.extend(rule.watch.exec.clone()),
+            Action::Rebuild => work.rebuild = true,
+        }
+    }
+    all
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use skep_compose::Build;
+
+    fn watch(path: &str, action: Action, target: &str) -> Watch {
+        Watch {
+            path: path.into(),
+            action,
+            target: target.into(),
+            ignore: vec!["node_modules".into()],
+            include: Vec::new(),
+            exec: None,
+            initial_sync: false,
+        }
+    }
+
+    fn service(watch: Vec<Watch>) -> LocalService {
+        let build = Some(Build { context: "/src".into(), ..Build::default() });
+        LocalService { key: "web".into(), build, watch, ..LocalService::default() }
+    }
+
+    /// Places of what is copied, and what else is done.
+    fn check(watch: Vec<Watch>, changed: &[&str], expect: &str) {
+        let rules = rules(&service(watch), "secret").unwrap();
+        let found = work(&rules, &changed.iter().map(PathBuf::from).collect());
+        let mut words = Vec::new();
+        for work in found.values() {
+            words.extend(work.sync.values().cloned());
+            words.extend(work.exec.iter().map(|hook| hook.command.join(" ")));
+            words.extend(work.restart.then(|| "restart".to_owned()));
+            words.extend(work.rebuild.then(|| "rebuild".to_owned()));
+        }
+        assert_eq!(words.join(" "), expect, "{changed:?}");
+    }
+
+    #[test]
+    fn a_change_concerns_the_rules_above_it() {
+        let both = || vec![watch("/src/app", Action::Sync, "/app/"), watch("/src/lock", Action::Rebuild, "")];
+        check(both(), &["/src/app/a/b.js"], "/app/a/b.js");
+        check(both(), &["/src/lock"], "rebuild");
+        check(both(), &["/src/application", "/other"], "");
+        check(vec![watch("/src/conf", Action::SyncRestart, "/etc/conf")], &["/src/conf"], "/etc/conf restart");
+        check(vec![watch("/src", Action::Restart, "")], &["/src/x"], "restart");
+    }
+
+    #[test]
+    fn what_nobody_means_does_not_count() {
+        let all = || vec![watch("/src", Action::Sync, "/app")];
+        check(all(), &["/src/node_modules/x/y.js", "/src/.git/index", "/src/a.js~", "/src/sub/.a.js.swp"], "");
+        // What no build sees, no container has.
+        check(all(), &["/src/secret", "/src/open"], "/app/open");
+        let only = Watch { include: vec!["**/*.js".into()], ..watch("/src", Action::Sync, "/app") };
+        check(vec![only], &["/src/a/b.js", "/src/a/b.css"], "/app/a/b.js");
+    }
+
+    #[test]
+    fn a_command_runs_once_for_many_files() {
+        let exec = Some(Hook { command: vec!["reload".into()], ..Hook::default() });
+        let rule = Watch { exec, ..watch("/src", Action::SyncExec, "/app") };
+        check(vec![rule], &["/src/a", "/src/b"], "/app/a /app/b reload");
+    }
+}

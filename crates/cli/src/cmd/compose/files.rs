@@ -1,0 +1,151 @@
+//! `config`: the files as they are understood.
+
+use super::project::{self, FromFiles, Need, Reading, Settings};
+use super::{labels, order};
+use crate::cell::text;
+use crate::client::{Payload, segment};
+use crate::cmd::registry;
+use crate::flags::compose::{Config, Files};
+use crate::format::Listing;
+use crate::{Client, Outcome, raw};
+use anyhow::{Context as _, anyhow};
+use http::Method;
+use serde_json::{Value, json};
+use skep_compose::LocalService;
+use std::collections::BTreeMap;
+
+pub(super) async fn config(client: &Client, files: &Files, settings: &Settings, flags: &Config) -> Outcome {
+    let mut chosen = files.clone();
+    if flags.profiles {
+        // All of them are asked for, so all services must be there.
+        chosen.profile = vec!["*".into()];
+    }
+    let mut reading = Reading {
+        enabled: &flags.names,
+        keep_variables: flags.no_interpolate,
+        keep_paths: flags.no_path_resolution,
+        keep_env_files: flags.no_env_resolution,
+        unchecked: flags.no_consistency,
+        overlay: None,
+    };
+    let load = |reading: &Reading<'_>| {
+        let loaded = project::load(&chosen, settings, reading, Need::Files)?;
+        loaded.files.context("files were asked for")
+    };
+    let mut found = load(&reading)?;
+    let mut shown = None;
+    if flags.resolve_image_digests || flags.lock_image_digests {
+        let overlay = with_digests(client, &found.local.services).await?;
+        if flags.lock_image_digests {
+            shown = Some(overlay);
+        } else {
+            reading.overlay = Some(overlay);
+            found = load(&reading)?;
+        }
+    }
+    let shown = match shown {
+        Some(shown) => shown,
+        None => part(&found, flags)?,
+    };
+    let shown = shown.trim_end();
+    if flags.quiet {
+        return Ok(());
+    }
+    match &flags.output {
+        Some(path) => std::fs::write(path, format!("{shown}\n")).with_context(|| path.clone())?,
+        None if shown.is_empty() => {}
+        None => println!("{shown}"),
+    }
+    Ok(())
+}
+
+/// Renders the part of the configuration that the flags select, by default all of it.
+fn part(found: &FromFiles, flags: &Config) -> anyhow::Result<String> {
+    let services = &found.local.services;
+    let keys = order::select(services, &flags.names, true)?;
+    let of_each =
+        |line: fn(&LocalService) -> String| lines(services.iter().filter(|one| keys.contains(&one.key)).map(line));
+    let section = |name: &str| {
+        let all = found.project.to_local_json();
+        lines(all[name].as_object().into_iter().flatten().map(|(key, _)| key.clone()))
+    };
+    Ok(if let Some(which) = &flags.hash {
+        let wanted: Vec<&str> = which.split(',').collect();
+        let asked = services.iter().filter(|one| which == "*" || wanted.contains(&one.key.as_str()));
+        lines(asked.map(|one| format!("{} {}", one.key, labels::hash(one))))
+    } else if flags.services {
+        of_each(|one| one.key.clone())
+    } else if flags.images {
+        of_each(|one| one.image.clone())
+    } else if flags.volumes {
+        lines(found.local.volumes.iter().map(|one| one.key.clone()))
+    } else if flags.networks {
+        lines(found.local.networks.iter().map(|one| one.key.clone()))
+    } else if flags.models {
+        section("models")
+    } else if flags.profiles {
+        lines(found.project.profiles())
+    } else if flags.environment {
+        lines(found.project.environment().iter().map(|(name, value)| format!("{name}={value}")))
+    } else if flags.variables {
+        variables(found, &flags.format)?
+    } else {
+        match (flags.format.as_str(), flags.no_normalize) {
+            ("yaml", false) => found.project.to_local_yaml(),
+            ("yaml", true) => found.project.to_yaml(),
+            ("json", _) => serde_json::to_string_pretty(&found.project.to_local_json())?,
+            (other, _) => return Err(anyhow!("unsupported format \"{other}\": yaml or json")),
+        }
+    })
+}
+
+fn lines(all: impl IntoIterator<Item = String>) -> String {
+    all.into_iter().collect::<Vec<_>>().join("\n")
+}
+
+fn variables(found: &FromFiles, format: &str) -> anyhow::Result<String> {
+    let rows: Vec<Value> = found
+        .project
+        .variables()
+        .map(|one| {
+            json!({"Name": one.name, "Required": one.required.to_string(), "DefaultValue": one.default,
+                "PresenceValue": one.alternate})
+        })
+        .collect();
+    if format == "json" {
+        return Ok(serde_json::to_string_pretty(&rows)?);
+    }
+    let columns = [
+        ("Name", "NAME"),
+        ("Required", "REQUIRED"),
+        ("DefaultValue", "DEFAULT VALUE"),
+        ("PresenceValue", "ALTERNATE VALUE"),
+    ];
+    Ok(Listing { columns: &columns, rows, id: "Name", formats: raw::NONE }.table())
+}
+
+/// A file that names the services' images by the digests that their registries tell now.
+///
+/// # Errors
+/// A registry that does not know one of them.
+async fn with_digests(client: &Client, services: &[LocalService]) -> Outcome<String> {
+    let mut digests: BTreeMap<&str, String> = BTreeMap::new();
+    let mut all = json!({});
+    for service in services.iter().filter(|service| service.build.is_none()) {
+        let image = service.image.as_str();
+        let digest = match digests.get(image) {
+            _ if image.contains('@') => continue,
+            Some(known) => known.clone(),
+            None => {
+                let path = format!("/distribution/{}/json", segment(image));
+                let headers = registry::auth_header(image);
+                let answer = client.value_with(Method::GET, &path, &headers, Payload::Empty).await?;
+                text(&answer["Descriptor"]["digest"])
+            }
+        };
+        digests.insert(image, digest.clone());
+        all["services"][&service.key] = json!({ "image": format!("{image}@{digest}") });
+    }
+    // JSON is YAML, too.
+    Ok(serde_json::to_string_pretty(&all)?)
+}

@@ -1,0 +1,104 @@
+//! The `config-hash` of networks and volumes. It is docker compose's own, so that neither tool takes the
+//! other's for changed: SHA-256 of the definition as JSON, with the fields in this order and without empty
+//! ones. Pure.
+
+use crate::cell::text;
+use serde_json::Value;
+use sha2::{Digest, Sha256};
+
+/// Driver of volumes that name none.
+const VOLUME_DRIVER: &str = "local";
+
+/// Hashes a network's definition, including its name.
+pub(super) fn network(definition: &Value) -> String {
+    let ipam = &definition["ipam"];
+    let pools = ipam["config"].as_array().into_iter().flatten();
+    let pools: Vec<String> = pools
+        .map(|pool| {
+            object(&[
+                ("subnet", word(&pool["subnet"])),
+                ("gateway", word(&pool["gateway"])),
+                ("ip_range", word(&pool["ip_range"])),
+                ("aux_addresses", words(&pool["aux_addresses"])),
+            ])
+        })
+        .collect();
+    let pools = (!pools.is_empty()).then(|| format!("[{}]", pools.join(",")));
+    let said = |key: &str| definition[key].as_bool().map(|on| on.to_string());
+    of(&object(&[
+        ("name", word(&definition["name"])),
+        ("driver", word(&definition["driver"])),
+        ("driver_opts", words(&definition["driver_opts"])),
+        // The one field that is there when it is empty.
+        ("ipam", Some(object(&[("driver", word(&ipam["driver"])), ("config", pools)]))),
+        ("internal", flag(&definition["internal"])),
+        ("attachable", flag(&definition["attachable"])),
+        ("labels", words(&definition["labels"])),
+        ("enable_ipv4", said("enable_ipv4")),
+        ("enable_ipv6", said("enable_ipv6")),
+    ]))
+}
+
+/// Hashes a volume's definition, including its name.
+pub(super) fn volume(definition: &Value) -> String {
+    of(&object(&[
+        ("name", word(&definition["name"])),
+        ("driver", word(&definition["driver"]).or_else(|| Some(quoted(VOLUME_DRIVER)))),
+        ("driver_opts", words(&definition["driver_opts"])),
+        ("labels", words(&definition["labels"])),
+    ]))
+}
+
+fn of(json: &str) -> String {
+    hex::encode(Sha256::digest(json.as_bytes()))
+}
+
+/// An object of the fields that are there, in their order.
+fn object(fields: &[(&str, Option<String>)]) -> String {
+    let present = fields.iter().filter_map(|(name, value)| Some(format!("\"{name}\":{}", value.as_ref()?)));
+    format!("{{{}}}", present.collect::<Vec<_>>().join(","))
+}
+
+fn word(value: &Value) -> Option<String> {
+    Some(text(value)).filter(|word| !word.is_empty()).map(|word| quoted(&word))
+}
+
+fn flag(value: &Value) -> Option<String> {
+    (value.as_bool() == Some(true)).then(|| "true".to_owned())
+}
+
+/// A map of texts, by key.
+fn words(value: &Value) -> Option<String> {
+    let map = value.as_object().filter(|map| !map.is_empty())?;
+    let mut pairs: Vec<(&String, String)> = map.iter().map(|(key, value)| (key, quoted(&text(value)))).collect();
+    pairs.sort();
+    let pairs = pairs.iter().map(|(key, value)| format!("{}:{value}", quoted(key)));
+    Some(format!("{{{}}}", pairs.collect::<Vec<_>>().join(",")))
+}
+
+/// A text in JSON as Go writes it: these characters are escaped, lest a browser take them for HTML.
+fn quoted(word: &str) -> String {
+    let mut quoted = Value::from(word).to_string();
+    for (character, escaped) in
+        [('<', "\\u003c"), ('>', "\\u003e"), ('&', "\\u0026"), ('\u{2028}', "\\u2028"), ('\u{2029}', "\\u2029")]
+    {
+        quoted = quoted.replace(character, escaped);
+    }
+    quoted
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn fields_stand_in_their_order_and_empty_ones_are_left_out() {
+        let definition = json!({"labels": {"b": 1, "a": "<&>"}, "name": "x_front", "internal": false,
+            "enable_ipv6": false, "ipam": {"config": [{"gateway": "10.0.0.1", "subnet": "10.0.0.0/24"}]}});
+        let expect = r#"{"name":"x_front","ipam":{"config":[{"subnet":"10.0.0.0/24","gateway":"10.0.0.1"}]},"labels":{"a":"\u003c\u0026\u003e","b":"1"},"enable_ipv6":false}"#;
+        assert_eq!(network(&definition), of(expect));
+        assert_eq!(network(&json!({"name": "x_default"})), of(r#"{"name":"x_default","ipam":{}}"#));
+        assert_eq!(volume(&json!({"name": "x_data"})), of(r#"{"name":"x_data","driver":"local"}"#));
+    }
+}

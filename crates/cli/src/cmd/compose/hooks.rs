@@ -1,0 +1,108 @@
+//! Commands of `post_start` and `pre_stop`, run in containers as they start and stop.
+
+use super::seen::Seen;
+use super::{Context, progress, requests};
+use crate::cell::text;
+use crate::stream::Frames;
+use crate::{Client, Failure, Outcome};
+use anyhow::anyhow;
+use serde_json::json;
+use skep_compose::Hook;
+use std::time::Duration;
+use tokio::io::AsyncReadExt;
+
+/// How often a command is asked for its end once its output has ended.
+const POLL: Duration = Duration::from_millis(20);
+
+/// # Errors
+/// The first command that fails, or the daemon's refusal.
+pub(super) async fn after_start(context: &Context<'_>, one: &Seen) -> Outcome {
+    let Some(service) = context.service(&one.service) else { return Ok(()) };
+    for hook in &service.post_start {
+        run(context.client, &one.id, &one.name, hook).await.map_err(|failure| explained("post_start", one, failure))?;
+    }
+    Ok(())
+}
+
+fn explained(what: &str, one: &Seen, failure: Failure) -> Failure {
+    anyhow!("container {}: {what}: {failure}", one.name).into()
+}
+
+/// Stops a container of a service; what the service wants to be done before is done.
+///
+/// # Errors
+/// A command that fails, or the daemon's refusal.
+pub(super) async fn stop(context: &Context<'_>, service: &str, id: &str, name: &str, timeout: Option<i64>) -> Outcome {
+    before_stop(context, service, id, name).await?;
+    requests::stop(context.client, id, name, timeout).await
+}
+
+/// # Errors
+/// The first command that fails; a container that does not run is no failure.
+pub(super) async fn before_stop(context: &Context<'_>, service: &str, id: &str, name: &str) -> Outcome {
+    let hooks = context.service(service).map(|service| service.pre_stop.as_slice()).unwrap_or_default();
+    for hook in hooks.iter().filter(|_| !context.is_dry()) {
+        match run(context.client, id, name, hook).await {
+            Err(Failure::Api(error)) if matches!(error.status, 404 | 409) => return Ok(()),
+            Err(failure) => return Err(anyhow!("container {name}: pre_stop: {failure}").into()),
+            Ok(()) => {}
+        }
+    }
+    Ok(())
+}
+
+/// Runs one command to its end and shows what it says.
+///
+/// # Errors
+/// Its exit code, unless that is 0.
+pub(super) async fn run(client: &Client, id: &str, name: &str, hook: &Hook) -> Outcome {
+    let body = json!({
+        "Cmd": hook.command, "Env": hook.environment, "User": hook.user, "WorkingDir": hook.working_dir,
+        "Privileged": hook.privileged, "AttachStdout": true, "AttachStderr": true,
+    });
+    let created = text(&client.post(&format!("/containers/{id}/exec"), body).await?["Id"]);
+    let start = json!({"Detach": false, "Tty": false});
+    let (stream, multiplexed) = client.hijack(&format!("/exec/{created}/start"), start).await?;
+    show(stream, multiplexed, name).await?;
+    loop {
+        let seen = client.get(&format!("/exec/{created}/json")).await?;
+        match (seen["Running"] == true, seen["ExitCode"].as_i64()) {
+            // A command may close its output before it ends.
+            (true, _) => tokio::time::sleep(POLL).await,
+            (false, Some(0) | None) => return Ok(()),
+            (false, Some(code)) => {
+                // Its arguments may be secrets.
+                let program = hook.command.first().map(String::as_str).unwrap_or_default();
+                return Err(anyhow!("\"{program}\" exited with status {code}").into());
+            }
+        }
+    }
+}
+
+/// Shows whole lines behind the container's name.
+async fn show(mut stream: impl tokio::io::AsyncRead + Unpin, multiplexed: bool, name: &str) -> Outcome {
+    let mut pending = Vec::new();
+    if multiplexed {
+        let mut frames = Frames::new(stream);
+        while let Some((_, data)) = frames.next().await? {
+            pending.extend(data);
+            whole_lines(&mut pending, name);
+        }
+    } else {
+        while stream.read_buf(&mut pending).await? > 0 {
+            whole_lines(&mut pending, name);
+        }
+    }
+    if !pending.is_empty() {
+        pending.push(b'\n');
+    }
+    whole_lines(&mut pending, name);
+    Ok(())
+}
+
+fn whole_lines(pending: &mut Vec<u8>, name: &str) {
+    while let Some(end) = pending.iter().position(|byte| *byte == b'\n') {
+        let line: Vec<u8> = pending.drain(..=end).collect();
+        progress::note(&format!("{name} -> {}", String::from_utf8_lossy(&line).trim_end()));
+    }
+}

@@ -1,0 +1,277 @@
+//! Images of services: built, pulled, pushed.
+
+use super::build::Builds;
+use super::delegate::push_one;
+use super::progress::{self, note};
+use super::{Context, order};
+use crate::cell::text;
+use crate::client::segment;
+use crate::cmd::registry;
+use crate::flags::compose::{Build as BuildFlags, Making, Pull, Push};
+use crate::{Client, Failure, Outcome};
+use anyhow::anyhow;
+use chrono::{DateTime, Utc};
+use serde_json::Value;
+use skep_compose::LocalService;
+use skep_units::duration;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+const DAY: Duration = Duration::from_secs(24 * 60 * 60);
+
+/// An image that is here.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Image {
+    pub(super) id: String,
+    /// Places of its volumes, as keys.
+    pub(super) volumes: Value,
+    /// When it was pulled or built last, as the daemon knows it.
+    tagged: Option<DateTime<Utc>>,
+}
+
+/// The step that an image needs before containers are made of it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Action {
+    Nothing,
+    Build,
+    Pull,
+}
+
+/// Makes sure that the services' images are here; they by the services' keys.
+///
+/// # Errors
+/// One that is missing and may not be built or pulled, or that cannot be.
+pub(super) async fn ensure(
+    context: &Context<'_>,
+    services: &[&LocalService],
+    making: &Making,
+) -> Outcome<BTreeMap<String, Image>> {
+    let pull = making.pull.as_deref().unwrap_or_default();
+    if !matches!(pull, "" | "always" | "missing" | "never" | "build") {
+        return Err(anyhow!("invalid --pull option \"{pull}\": always, missing or never").into());
+    }
+    let mut images = BTreeMap::new();
+    // Several services may share an image, which is fetched once.
+    let mut done: BTreeMap<&str, Image> = BTreeMap::new();
+    let flags = BuildFlags { quiet: making.quiet_build, ..BuildFlags::default() };
+    let mut builds = Builds::new(context, &flags);
+    for service in services {
+        if let Some(image) = done.get(service.image.as_str()).filter(|_| service.build.is_none()) {
+            images.insert(service.key.clone(), image.clone());
+            continue;
+        }
+        let present = find(context.client, &service.image).await?;
+        match (action(service, pull, making, present.as_ref(), Utc::now()), context.is_dry()) {
+            (Action::Nothing, _) => {}
+            (Action::Build, true) => progress::say("Image", &service.image, "Build"),
+            (Action::Pull, true) => progress::say("Image", &service.image, "Pull"),
+            (Action::Build, false) => builds.build(service).await?,
+            (Action::Pull, false) => match pull_one(context.client, service, making.quiet_pull).await {
+                // An older one is better than none.
+                Err(failure) if present.is_some() && age_limit(&service.pull_policy).is_some() => {
+                    note(&format!("WARNING: image {} is not refreshed: {failure}", service.image));
+                }
+                other => other?,
+            },
+        }
+        let image = match find(context.client, &service.image).await? {
+            Some(image) => image,
+            None if context.is_dry() => continue,
+            None => return Err(anyhow!("No such image: {}", registry::with_tag(&service.image)).into()),
+        };
+        done.insert(&service.image, image.clone());
+        images.insert(service.key.clone(), image);
+    }
+    Ok(images)
+}
+
+/// Pure: what `up` does about an image.
+fn action(service: &LocalService, pull: &str, making: &Making, present: Option<&Image>, now: DateTime<Utc>) -> Action {
+    let policy = if pull.is_empty() { service.pull_policy.as_str() } else { pull };
+    let may_build = service.build.is_some() && !making.no_build;
+    let is_old = |image: &Image, limit: Duration| {
+        image.tagged.is_none_or(|at| (now - at).to_std().is_ok_and(|age| age >= limit))
+    };
+    match policy {
+        _ if may_build && (making.build || policy == "build") => Action::Build,
+        "always" if service.build.is_none() => Action::Pull,
+        _ => match (present, age_limit(policy)) {
+            (Some(image), Some(limit)) if service.build.is_none() && is_old(image, limit) => Action::Pull,
+            (Some(_), _) => Action::Nothing,
+            // What only a build can make is not looked for in a registry.
+            (None, _) if may_build => Action::Build,
+            (None, _) if policy == "never" || service.build.is_some() => Action::Nothing,
+            (None, _) => Action::Pull,
+        },
+    }
+}
+
+/// How old an image may become by a policy such as `daily` or `every_1d12h`.
+fn age_limit(policy: &str) -> Option<Duration> {
+    match policy {
+        "daily" => Some(DAY),
+        "weekly" => Some(7 * DAY),
+        policy => span(policy.strip_prefix("every_")?),
+    }
+}
+
+/// `1w2d`, `12h`
+fn span(text: &str) -> Option<Duration> {
+    let nanoseconds = duration::parse_ns_with_days(text).filter(|nanoseconds| *nanoseconds > 0)?;
+    Some(Duration::from_nanos(nanoseconds.unsigned_abs()))
+}
+
+/// An image, if it is here.
+async fn find(client: &Client, image: &str) -> Outcome<Option<Image>> {
+    match client.get(&format!("/images/{}/json", segment(image))).await {
+        Ok(found) => Ok(Some(Image {
+            id: text(&found["Id"]),
+            volumes: found["Config"]["Volumes"].clone(),
+            tagged: tagged(&text(&found["Metadata"]["LastTagTime"])),
+        })),
+        Err(Failure::Api(error)) if error.status == 404 => Ok(None),
+        Err(failure) => Err(failure),
+    }
+}
+
+/// `None` for the year 1, by which a daemon says that it does not know.
+fn tagged(time: &str) -> Option<DateTime<Utc>> {
+    let at = DateTime::parse_from_rfc3339(time).ok()?.with_timezone(&Utc);
+    (at.timestamp() > 0).then_some(at)
+}
+
+pub(super) async fn pull(context: &Context<'_>, flags: &Pull) -> Outcome {
+    if !matches!(flags.policy.as_str(), "always" | "missing") {
+        return Err(anyhow!("invalid --policy \"{}\": missing or always", flags.policy).into());
+    }
+    let files = context.files()?;
+    let chosen = order::select(&files.local.services, &flags.services, flags.include_deps)?;
+    let mut failed = false;
+    let mut done = Vec::new();
+    for service in context.services().iter().filter(|service| chosen.contains(&service.key)) {
+        if done.contains(&&service.image) {
+            continue;
+        }
+        done.push(&service.image);
+        let built = service.build.is_some();
+        if built && (flags.ignore_buildable || context.names_image_of(service)) {
+            progress::say("Service", &service.key, "Skipped - No image to be pulled");
+            continue;
+        }
+        if flags.policy == "missing" && find(context.client, &service.image).await?.is_some() {
+            progress::say("Service", &service.key, "Skipped - Image is already present locally");
+            continue;
+        }
+        if context.is_dry() {
+            progress::say("Image", &service.image, "Pull");
+            continue;
+        }
+        match pull_one(context.client, service, flags.quiet).await {
+            Ok(()) => {}
+            Err(failure) if built => {
+                progress::say("Service", &service.key, "Warning - some service image(s) must be built from source");
+                note(&format!("WARNING: {failure}"));
+            }
+            Err(failure) if flags.ignore_pull_failures => note(&format!("WARNING: {failure}")),
+            Err(failure) => {
+                note(&failure.to_string());
+                failed = true;
+            }
+        }
+    }
+    if failed { Err(Failure::Code(1)) } else { Ok(()) }
+}
+
+async fn pull_one(client: &Client, service: &LocalService, quiet: bool) -> Outcome {
+    let quiet = quiet || !crate::terminal::output_is_terminal();
+    if quiet {
+        progress::say("Image", &service.image, "Pulling");
+    } else {
+        progress::lead_in("Image", &service.image, "Pulling");
+    }
+    registry::pull_to_stderr(client, &service.image, &service.platform, quiet).await?;
+    progress::say("Image", &service.image, "Pulled");
+    Ok(())
+}
+
+pub(super) async fn push(context: &Context<'_>, flags: &Push) -> Outcome {
+    let files = context.files()?;
+    let chosen = order::select(&files.local.services, &flags.services, flags.include_deps)?;
+    for service in context.services().iter().filter(|service| chosen.contains(&service.key)) {
+        // Images of others are not ours to push.
+        if service.build.is_none() {
+            continue;
+        }
+        if context.is_dry() {
+            progress::say("Image", &service.image, "Push");
+            continue;
+        }
+        match push_one(context.client, service, flags.quiet).await {
+            Err(failure) if flags.ignore_push_failures => note(&format!("WARNING: {failure}")),
+            other => other?,
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use skep_compose::Build;
+
+    fn service(built: bool, pull_policy: &str) -> LocalService {
+        LocalService {
+            key: "web".into(),
+            image: "web".into(),
+            build: built.then(Build::default),
+            pull_policy: pull_policy.into(),
+            ..LocalService::default()
+        }
+    }
+
+    #[test]
+    fn what_can_be_built_is_built_and_the_rest_pulled() {
+        let check = |built: bool, policy: &str, pull: &str, build: bool, present: bool, expect: Action| {
+            let making = Making { build, ..Making::default() };
+            let image = present.then(Image::default);
+            assert_eq!(
+                action(&service(built, policy), pull, &making, image.as_ref(), Utc::now()),
+                expect,
+                "{built} {policy} {pull} {build} {present}"
+            );
+        };
+        check(true, "", "", false, false, Action::Build);
+        check(true, "", "", false, true, Action::Nothing);
+        check(true, "", "", true, true, Action::Build);
+        check(true, "build", "", false, true, Action::Build);
+        check(true, "", "always", false, true, Action::Nothing);
+        check(false, "", "", false, false, Action::Pull);
+        check(false, "", "", false, true, Action::Nothing);
+        check(false, "always", "", false, true, Action::Pull);
+        check(false, "", "always", true, true, Action::Pull);
+        check(false, "never", "", false, false, Action::Nothing);
+        check(false, "always", "never", false, true, Action::Nothing);
+    }
+
+    #[test]
+    fn an_image_that_became_too_old_is_pulled_again() {
+        let check = |policy: &str, hours: i64, expect: Action| {
+            let now = Utc::now();
+            let image = Image { tagged: Some(now - chrono::Duration::hours(hours)), ..Image::default() };
+            let found = action(&service(false, policy), "", &Making::default(), Some(&image), now);
+            assert_eq!(found, expect, "{policy} after {hours} hours");
+        };
+        check("daily", 23, Action::Nothing);
+        check("daily", 25, Action::Pull);
+        check("weekly", 25, Action::Nothing);
+        check("weekly", 7 * 24 + 1, Action::Pull);
+        check("every_12h", 11, Action::Nothing);
+        check("every_12h", 12, Action::Pull);
+        check("every_1d12h", 25, Action::Nothing);
+        check("refresh", 1000, Action::Nothing);
+        // It was made here in the future, by a clock that was wrong.
+        check("daily", -5, Action::Nothing);
+        assert_eq!(tagged("0001-01-01T00:00:00Z"), None);
+        assert_eq!((span("12"), span("h"), span("0s")), (None, None, None));
+    }
+}

@@ -1,0 +1,110 @@
+//! The labels of docker compose, by which either tool knows a project's objects.
+
+use serde_json::Value;
+use sha2::{Digest, Sha256};
+use skep_compose::{Condition, LocalService};
+
+pub(super) const PROJECT: &str = "com.docker.compose.project";
+pub(super) const SERVICE: &str = "com.docker.compose.service";
+pub(super) const NUMBER: &str = "com.docker.compose.container-number";
+pub(super) const ONE_OFF: &str = "com.docker.compose.oneoff";
+pub(super) const SLUG: &str = "com.docker.compose.slug";
+pub(super) const HASH: &str = "com.docker.compose.config-hash";
+pub(super) const NETWORK: &str = "com.docker.compose.network";
+pub(super) const VOLUME: &str = "com.docker.compose.volume";
+pub(super) const VERSION: &str = "com.docker.compose.version";
+pub(super) const CONFIG_FILES: &str = "com.docker.compose.project.config_files";
+pub(super) const WORKING_FOLDER: &str = "com.docker.compose.project.working_dir";
+pub(super) const VARIABLES: &str = "com.docker.compose.project.environment_file";
+pub(super) const DEPENDS_ON: &str = "com.docker.compose.depends_on";
+pub(super) const IMAGE: &str = "com.docker.compose.image";
+
+/// Hashes a service's definition and the files that are copied into its containers.
+pub(super) fn hash(service: &LocalService) -> String {
+    hash_of(&service.definition, service)
+}
+
+/// Returns the hash that containers of the first releases carry for the same service.
+pub(super) fn former_hash(service: &LocalService) -> String {
+    hash_of(&service.written_definition, service)
+}
+
+fn hash_of(definition: &str, service: &LocalService) -> String {
+    let mut hasher = Sha256::new();
+    hasher.update(definition.as_bytes());
+    for file in &service.files {
+        hasher.update(format!("\0{} {} {} {:o}\0", file.path, file.user, file.group, file.mode).as_bytes());
+        hasher.update(&file.content);
+    }
+    hex::encode(hasher.finalize())
+}
+
+/// `db:service_healthy:false,cache:service_started:true`
+pub(super) fn depends_on(service: &LocalService) -> String {
+    let word = |condition| match condition {
+        Condition::Started => "service_started",
+        Condition::Healthy => "service_healthy",
+        Condition::Completed => "service_completed_successfully",
+    };
+    let one = |wish: &skep_compose::Dependency| format!("{}:{}:{}", wish.service, word(wish.condition), wish.restart);
+    service.depends_on.iter().map(one).collect::<Vec<_>>().join(",")
+}
+
+/// The keys of what a container made by either tool depends on.
+pub(super) fn needed(label: &str) -> Vec<String> {
+    let key = |part: &str| part.split(':').next().unwrap_or_default().to_owned();
+    label.split(',').map(key).filter(|key| !key.is_empty()).collect()
+}
+
+/// Puts labels beside those that a body has.
+pub(super) fn add(body: &mut Value, labels: &[(&str, String)]) {
+    if !body["Labels"].is_object() {
+        body["Labels"] = serde_json::json!({});
+    }
+    for (name, value) in labels {
+        body["Labels"][*name] = value.clone().into();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cmd::stack::files::Disk;
+    use skep_compose::{Input, LocalRequest, Request};
+    use std::collections::BTreeMap;
+
+    #[test]
+    fn containers_of_the_first_releases_are_known() {
+        let text = r#"
+services:
+  web:
+    image: nginx
+    ports: ["8080:80", "127.0.0.1:53:53/udp"]
+    volumes: ["data:/data"]
+    mem_limit: 64m
+    stop_grace_period: 90s
+    environment: {SIZE: 5, DEBUG: "on"}
+    healthcheck: {test: "true", interval: 1m}
+    deploy: {resources: {limits: {cpus: "0.5"}}}
+volumes: {data: {}}
+"#;
+        let request = Request {
+            inputs: vec![Input { path: "/x/compose.yaml".into(), text: Some(text.into()) }],
+            folder: "/x".into(),
+            environment: BTreeMap::new(),
+            profiles: Vec::new(),
+            interpolate: true,
+            local: Some(LocalRequest::default()),
+        };
+        let local = skep_compose::load(&request, &Disk).unwrap().to_local(&Disk).unwrap();
+        // What `config --hash web` printed then.
+        let released = "98f92fa69b917f9db1c28496e59c99da59494d74c2c55f8da3733974837cad2b";
+        assert_eq!(former_hash(&local.services[0]), released);
+    }
+
+    #[test]
+    fn needs_are_read_back() {
+        assert_eq!(needed("db:service_healthy:false,cache:service_started:true"), ["db", "cache"]);
+        assert_eq!(needed(""), [""; 0]);
+    }
+}

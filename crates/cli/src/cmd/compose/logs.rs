@@ -1,0 +1,240 @@
+//! Output of several containers at once, each line behind its container's name.
+
+use super::seen::Seen;
+use super::{Context, progress};
+use crate::cell::text;
+use crate::client::query;
+use crate::cmd::system::point_in_time;
+use crate::flags::compose::Logs;
+use crate::stream::{self, Frames};
+use crate::{Client, Failure, Outcome, output};
+use chrono::Utc;
+use futures_util::future::join_all;
+use serde_json::Value;
+use std::time::Duration;
+use tokio::io::AsyncReadExt;
+
+/// How often it is asked whether a container that stopped starts again.
+const POLL: Duration = Duration::from_millis(100);
+const CHUNK_BYTES: usize = 32 * 1024;
+/// Longer lines are shown in parts.
+const LINE_BYTES_MAX: usize = 1 << 20;
+/// Colours of the names, one container after the other.
+const COLORS: [u8; 6] = [36, 33, 32, 35, 34, 31];
+pub(super) async fn logs(context: &Context<'_>, flags: &Logs) -> Outcome {
+    let mut containers = context.chosen(&flags.services).await?;
+    if flags.index > 0 {
+        containers.retain(|one| one.number == flags.index);
+    }
+    let now = Utc::now();
+    let options = Options {
+        since: point_in_time(&flags.since, now)?,
+        until: point_in_time(&flags.until, now)?,
+        tail: flags.tail.clone(),
+        timestamps: flags.timestamps,
+        follow: flags.follow,
+    };
+    let has_colors = !flags.no_color && progress::has_colors();
+    let prefixes = Prefixes::new(context.name(), &containers, !flags.no_log_prefix, has_colors);
+    if !flags.follow {
+        for one in &containers {
+            output(context.client, one, &prefixes.of(one), &options).await?;
+        }
+        return Ok(());
+    }
+    let all = containers.iter().map(|one| follow(context.client, one, prefixes.of(one), &options));
+    for result in join_all(all).await {
+        result?;
+    }
+    Ok(())
+}
+
+/// `web-1`
+pub(super) fn short(project: &str, one: &Seen) -> String {
+    let rest = one.name.strip_prefix(project).and_then(|rest| rest.strip_prefix(['-', '_']));
+    rest.unwrap_or(&one.name).to_owned()
+}
+
+/// Prefixes of log lines: containers' names, padded, each service in its colour.
+pub(super) struct Prefixes {
+    project: String,
+    width: usize,
+    /// Services in the order of their colours; `None` for no colours.
+    services: Option<Vec<String>>,
+    is_wanted: bool,
+}
+
+impl Prefixes {
+    pub(super) fn new(project: &str, containers: &[Seen], is_wanted: bool, has_colors: bool) -> Self {
+        let widths = containers.iter().map(|one| short(project, one).chars().count());
+        let mut services: Vec<String> = containers.iter().map(|one| one.service.clone()).collect();
+        services.sort();
+        services.dedup();
+        let width = widths.max().unwrap_or(0);
+        Self { project: project.to_owned(), width, services: has_colors.then_some(services), is_wanted }
+    }
+
+    pub(super) fn of(&self, one: &Seen) -> String {
+        let (name, width) = (short(&self.project, one), self.width);
+        match &self.services {
+            _ if !self.is_wanted => String::new(),
+            None => format!("{name:width$}  | "),
+            Some(services) => {
+                // One that came later has the place it would have.
+                let place = services.partition_point(|service| *service < one.service);
+                format!("\u{1b}[{}m{name:width$}  | \u{1b}[0m", COLORS[place % COLORS.len()])
+            }
+        }
+    }
+}
+
+/// The selection of log lines.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Options {
+    pub(super) since: String,
+    pub(super) until: String,
+    pub(super) tail: String,
+    pub(super) timestamps: bool,
+    pub(super) follow: bool,
+}
+
+/// Follows a container through its restarts; its exit code.
+pub(super) async fn follow(client: &Client, one: &Seen, prefix: String, options: &Options) -> Outcome<i64> {
+    output(client, one, &prefix, options).await?;
+    loop {
+        let Some(state) = state(client, one).await? else { return Ok(0) };
+        match (state["Restarting"] == true, state["Running"] == true) {
+            (true, _) => tokio::time::sleep(POLL).await,
+            (false, true) => {
+                let again = Options {
+                    since: point_in_time(&text(&state["StartedAt"]), Utc::now())?,
+                    until: String::new(),
+                    tail: "all".into(),
+                    timestamps: options.timestamps,
+                    follow: true,
+                };
+                output(client, one, &prefix, &again).await?;
+            }
+            (false, false) => return Ok(state["ExitCode"].as_i64().unwrap_or(0)),
+        }
+    }
+}
+
+/// Waits until a container has stopped for good; its exit code.
+pub(super) async fn end(client: &Client, one: &Seen) -> Outcome<i64> {
+    loop {
+        let Some(state) = state(client, one).await? else { return Ok(0) };
+        if state["Restarting"] != true && state["Running"] != true {
+            return Ok(state["ExitCode"].as_i64().unwrap_or(0));
+        }
+        if state["Restarting"] == true {
+            tokio::time::sleep(POLL).await;
+        } else {
+            client.post(&format!("/containers/{}/wait", one.id), Value::Null).await?;
+        }
+    }
+}
+
+/// `None` when it was removed meanwhile.
+async fn state(client: &Client, one: &Seen) -> Outcome<Option<Value>> {
+    match client.get(&format!("/containers/{}/json", one.id)).await {
+        Ok(seen) => Ok(Some(seen["State"].clone())),
+        Err(Failure::Api(error)) if error.status == 404 => Ok(None),
+        Err(failure) => Err(failure),
+    }
+}
+
+async fn output(client: &Client, one: &Seen, prefix: &str, options: &Options) -> Outcome {
+    let seen = client.get(&format!("/containers/{}/json", one.id)).await?;
+    let flag = |on: bool| if on { "1" } else { "" };
+    let path = query(&[
+        ("stdout", "1"),
+        ("stderr", "1"),
+        ("follow", flag(options.follow)),
+        ("timestamps", flag(options.timestamps)),
+        ("tail", &options.tail),
+        ("since", &options.since),
+        ("until", &options.until),
+    ]);
+    let answer = match stream::get_stream(client, &format!("/containers/{}/logs{path}", one.id)).await {
+        // A driver that keeps nothing is no reason to hide what the others wrote.
+        Err(Failure::Api(error)) if error.message.contains("does not support reading") => {
+            progress::note(&format!("WARNING: {}: {}", one.name, error.message));
+            return Ok(());
+        }
+        other => other?,
+    };
+    let mut reader = stream::body_reader(answer);
+    let mut lines = Lines { prefix, pending: [Vec::new(), Vec::new()] };
+    if seen["Config"]["Tty"] == true {
+        let mut buffer = vec![0; CHUNK_BYTES];
+        while let Ok(count @ 1..) = reader.read(&mut buffer).await {
+            lines.add(1, &buffer[..count])?;
+        }
+    } else {
+        let mut frames = Frames::new(reader);
+        while let Some((number, data)) = frames.next().await? {
+            lines.add(number, &data)?;
+        }
+    }
+    lines.end()
+}
+
+/// Whole lines of two streams. Both go to standard output, where programs look for all that a project says.
+struct Lines<'a> {
+    prefix: &'a str,
+    pending: [Vec<u8>; 2],
+}
+
+impl Lines<'_> {
+    fn add(&mut self, number: u8, data: &[u8]) -> Outcome {
+        let pending = &mut self.pending[usize::from(number == 2)];
+        pending.extend_from_slice(data);
+        while let Some(end) = pending.iter().position(|byte| *byte == b'\n') {
+            let line: Vec<u8> = pending.drain(..=end).collect();
+            output::emit(1, &[self.prefix.as_bytes(), &line].concat())?;
+        }
+        if pending.len() > LINE_BYTES_MAX {
+            let part = std::mem::take(pending);
+            output::emit(1, &[self.prefix.as_bytes(), &part, b"\n"].concat())?;
+        }
+        Ok(())
+    }
+
+    fn end(self) -> Outcome {
+        for rest in self.pending {
+            if !rest.is_empty() {
+                output::emit(1, &[self.prefix.as_bytes(), &rest, b"\n"].concat())?;
+            }
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_lose_the_project_and_are_padded() {
+        let one = |name: &str, service: &str| Seen { name: name.into(), service: service.into(), ..Seen::default() };
+        let all = [one("shop-web-1", "web"), one("shop_database_1", "database"), one("front", "front")];
+        let lines = |is_wanted, has_colors| {
+            let prefixes = Prefixes::new("shop", &all, is_wanted, has_colors);
+            all.iter().map(|one| prefixes.of(one)).collect::<Vec<_>>()
+        };
+        assert_eq!(lines(true, false), ["web-1       | ", "database_1  | ", "front       | "]);
+        assert_eq!(lines(false, true), ["", "", ""]);
+        assert!(lines(true, true)[1].starts_with(&format!("\u{1b}[{}mdatabase_1", COLORS[0])));
+    }
+
+    #[test]
+    fn containers_of_a_service_have_its_colour() {
+        let one = |name: &str, service: &str| Seen { name: name.into(), service: service.into(), ..Seen::default() };
+        let all = [one("shop-a-1", "a"), one("shop-b-1", "b"), one("shop-b-2", "b")];
+        let prefixes = Prefixes::new("shop", &all, true, true);
+        let color = |one: &Seen| prefixes.of(one).split('m').next().unwrap().to_owned();
+        assert_eq!(color(&all[1]), color(&all[2]));
+        assert_ne!(color(&all[0]), color(&all[1]));
+    }
+}

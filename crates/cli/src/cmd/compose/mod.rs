@@ -1,0 +1,322 @@
+//! `skep compose`: the containers, networks and volumes of compose files on one machine, named
+//! and labelled as docker compose does, so that either tool can take over the other's project.
+//!
+//! ```text
+//! files ─ skep_compose ─► Local ──────────────┐
+//! daemon ─ seen, objects ─► what is there ────┴─ plan, order, body (pure) ─► steps ─ renew, make ─► daemon
+//! ```
+
+mod attached;
+mod bake;
+mod body;
+mod build;
+mod changes;
+mod converge;
+mod delegate;
+mod down;
+mod files;
+mod hashes;
+mod hooks;
+mod images;
+mod labels;
+mod logs;
+mod look;
+mod make;
+mod objects;
+mod order;
+mod plan;
+mod progress;
+mod project;
+mod ps;
+mod renew;
+mod requests;
+mod run;
+mod seen;
+mod sharing;
+mod starting;
+mod states;
+mod stopping;
+mod up;
+mod waiting;
+mod watch;
+
+use crate::flags::compose::{Compose, Verb};
+use crate::{Client, Outcome};
+use anyhow::anyhow;
+use project::{FromFiles, Loaded, Need, Reading, Settings};
+use seen::Seen;
+use skep_compose::LocalService;
+
+pub(crate) async fn dispatch(client: &Client, flags: Compose) -> Outcome {
+    let settings = project::settings(&flags.files)?;
+    let (word, dry_run) = (word(&flags.verb), flags.manner.dry_run);
+    progress::begin(&flags.manner, word, &settings.0)?;
+    if dry_run && !can_be_foreseen(&flags.verb) {
+        return Err(anyhow!("--dry-run: what {word} does depends on what runs in the containers; leave it out").into());
+    }
+    if flags.manner.all_resources {
+        progress::note(
+            "WARNING: --all-resources is not supported: networks and volumes that no service uses are passed over",
+        );
+    }
+    let client = &if dry_run { client.without_changes() } else { client.clone() };
+    let ended = obey(client, flags, settings).await;
+    progress::pause();
+    ended
+}
+
+async fn obey(client: &Client, flags: Compose, settings: Settings) -> Outcome {
+    match &flags.verb {
+        Verb::Ls(ls) => return ps::projects(client, ls).await,
+        Verb::Config(config) => return files::config(client, &flags.files, &settings, config).await,
+        Verb::Version(version) => return look::version(version),
+        Verb::Publish(_) => {
+            let why = "files are not published to registries: keep them in a repository, and the images with 'skep compose push'";
+            return Err(anyhow!("{why}").into());
+        }
+        Verb::Bridge(_) => {
+            let why = "projects are not turned into files of other orchestrators: 'skep stack deploy' runs them on many machines as they are";
+            return Err(anyhow!("{why}").into());
+        }
+        _ => {}
+    }
+    let (enabled, need) = asked(&flags.verb);
+    let reading = Reading { enabled: &enabled, ..Reading::default() };
+    let mut loaded = project::load(&flags.files, &settings, &reading, need)?;
+    let has_underscores = flags.manner.compatibility || settings.is_on("COMPOSE_COMPATIBILITY");
+    if has_underscores && let Some(files) = &mut loaded.files {
+        files.local.services.iter_mut().for_each(|service| rename_image(&loaded.name, service));
+    }
+    let context = &Context { client, loaded, is_dry: flags.manner.dry_run, has_underscores };
+    match flags.verb {
+        Verb::Attach(flags) => run::attach(context, flags).await,
+        Verb::Build(flags) => build::build(context, &flags).await,
+        // They need no project.
+        Verb::Bridge(_) | Verb::Config(_) | Verb::Ls(_) | Verb::Publish(_) | Verb::Version(_) => Ok(()),
+        Verb::Commit(flags) => look::commit(context, flags).await,
+        Verb::Cp(flags) => look::copy(context, flags).await,
+        Verb::Create(flags) => up::create(context, flags).await,
+        Verb::Down(flags) => down::down(context, &flags).await,
+        Verb::Events(flags) => look::events(context, flags).await,
+        Verb::Exec(flags) => run::exec(context, flags).await,
+        Verb::Export(flags) => look::export(context, flags).await,
+        Verb::Images(flags) => look::images(context, &flags).await,
+        Verb::Kill(flags) => states::kill(context, &flags).await,
+        Verb::Logs(flags) => logs::logs(context, &flags).await,
+        Verb::Pause(flags) => states::each(context, &flags.services, "pause", ["Pausing", "Paused"]).await,
+        Verb::Port(flags) => look::port(context, &flags).await,
+        Verb::Ps(flags) => ps::ps(context, &flags).await,
+        Verb::Pull(flags) => images::pull(context, &flags).await,
+        Verb::Push(flags) => images::push(context, &flags).await,
+        Verb::Restart(flags) => states::restart(context, &flags).await,
+        Verb::Rm(flags) => states::remove(context, &flags).await,
+        Verb::Run(flags) => run::run(context, *flags).await,
+        Verb::Scale(flags) => up::scale(context, flags).await,
+        Verb::Start(flags) => up::start(context, &flags).await,
+        Verb::Stats(flags) => look::stats(context, flags).await,
+        Verb::Stop(flags) => states::stop(context, &flags).await,
+        Verb::Top(flags) => look::top(context, &flags.services).await,
+        Verb::Unpause(flags) => states::each(context, &flags.services, "unpause", ["Unpausing", "Unpaused"]).await,
+        Verb::Up(flags) => up::up(context, *flags).await,
+        Verb::Volumes(flags) => look::volumes(context, &flags).await,
+        Verb::Wait(flags) => states::wait(context, &flags).await,
+        Verb::Watch(flags) => watch::watch(context, &flags).await,
+    }
+}
+
+/// Gives an image that the files do not name the name that docker-compose 1 gave it.
+fn rename_image(project: &str, service: &mut LocalService) {
+    if service.image != format!("{project}-{}", service.key) {
+        return;
+    }
+    let name = format!("{project}_{}", service.key);
+    for tag in service.build.iter_mut().flat_map(|build| &mut build.tags).filter(|tag| **tag == service.image) {
+        tag.clone_from(&name);
+    }
+    if !service.body.is_null() {
+        service.body["Image"] = name.clone().into();
+    }
+    service.image = name;
+}
+
+/// The verb as it is typed, for the head of its progress.
+fn word(verb: &Verb) -> &'static str {
+    match verb {
+        Verb::Attach(_) => "attach",
+        Verb::Bridge(_) => "bridge",
+        Verb::Build(_) => "build",
+        Verb::Commit(_) => "commit",
+        Verb::Config(_) => "config",
+        Verb::Cp(_) => "cp",
+        Verb::Create(_) => "create",
+        Verb::Down(_) => "down",
+        Verb::Events(_) => "events",
+        Verb::Exec(_) => "exec",
+        Verb::Export(_) => "export",
+        Verb::Images(_) => "images",
+        Verb::Kill(_) => "kill",
+        Verb::Logs(_) => "logs",
+        Verb::Ls(_) => "ls",
+        Verb::Pause(_) => "pause",
+        Verb::Port(_) => "port",
+        Verb::Ps(_) => "ps",
+        Verb::Publish(_) => "publish",
+        Verb::Pull(_) => "pull",
+        Verb::Push(_) => "push",
+        Verb::Restart(_) => "restart",
+        Verb::Rm(_) => "rm",
+        Verb::Run(_) => "run",
+        Verb::Scale(_) => "scale",
+        Verb::Start(_) => "start",
+        Verb::Stats(_) => "stats",
+        Verb::Stop(_) => "stop",
+        Verb::Top(_) => "top",
+        Verb::Unpause(_) => "unpause",
+        Verb::Up(_) => "up",
+        Verb::Version(_) => "version",
+        Verb::Volumes(_) => "volumes",
+        Verb::Wait(_) => "wait",
+        Verb::Watch(_) => "watch",
+    }
+}
+
+/// Whether it can be said what a verb would do.
+fn can_be_foreseen(verb: &Verb) -> bool {
+    !matches!(
+        verb,
+        Verb::Attach(_) | Verb::Commit(_) | Verb::Cp(_) | Verb::Exec(_) | Verb::Run(_) | Verb::Wait(_) | Verb::Watch(_)
+    )
+}
+
+/// Services that a verb names, which are wanted whatever their profiles say, and whether it
+/// can do without files.
+fn asked(verb: &Verb) -> (Vec<String>, Need) {
+    let scaled = |numbers: &[String]| numbers.iter().filter_map(|n| Some(n.split_once('=')?.0.to_owned())).collect();
+    let first = |words: &[String]| words.first().cloned().into_iter().collect();
+    match verb {
+        Verb::Build(flags) => (flags.services.clone(), Need::Files),
+        Verb::Create(flags) => (flags.services.clone(), Need::Files),
+        Verb::Pull(flags) => (flags.services.clone(), Need::Files),
+        Verb::Push(flags) => (flags.services.clone(), Need::Files),
+        Verb::Run(flags) => (first(&flags.words), Need::Files),
+        Verb::Scale(flags) => (scaled(&flags.numbers), Need::Files),
+        Verb::Up(flags) => (flags.services.clone(), Need::Files),
+        Verb::Watch(flags) => (flags.services.clone(), Need::Files),
+        Verb::Start(flags) => (flags.services.clone(), Need::Name),
+        Verb::Stop(flags) => (flags.services.clone(), Need::Name),
+        Verb::Restart(flags) => (flags.services.clone(), Need::Name),
+        Verb::Rm(flags) => (flags.services.clone(), Need::Name),
+        Verb::Down(flags) => (flags.services.clone(), Need::Name),
+        _ => (Vec::new(), Need::Name),
+    }
+}
+
+/// A project and the daemon it is on.
+struct Context<'a> {
+    client: &'a Client,
+    loaded: Loaded,
+    is_dry: bool,
+    has_underscores: bool,
+}
+
+impl Context<'_> {
+    fn name(&self) -> &str {
+        &self.loaded.name
+    }
+
+    /// Whether nothing is to be changed.
+    fn is_dry(&self) -> bool {
+        self.is_dry
+    }
+
+    /// Returns the separator between the parts of a container's name.
+    fn separator(&self) -> char {
+        if self.has_underscores { '_' } else { '-' }
+    }
+
+    /// Whether the files leave the name of a service's image to us.
+    fn names_image_of(&self, service: &LocalService) -> bool {
+        service.image == format!("{}{}{}", self.name(), self.separator(), service.key)
+    }
+
+    fn files(&self) -> anyhow::Result<&FromFiles> {
+        self.loaded.files.as_ref().ok_or_else(|| anyhow!("this needs the project's files: -f FILE"))
+    }
+
+    /// Services in start order; none where only the project's name is known.
+    fn services(&self) -> &[LocalService] {
+        self.loaded.files.as_ref().map(|files| files.local.services.as_slice()).unwrap_or_default()
+    }
+
+    fn service(&self, key: &str) -> Option<&LocalService> {
+        self.services().iter().find(|service| service.key == key)
+    }
+
+    async fn seen(&self) -> Outcome<Vec<Seen>> {
+        seen::containers(self.client, self.name()).await
+    }
+
+    /// Containers of the named services; of all whose profiles are on when none is named. One-off runs
+    /// excepted.
+    async fn chosen(&self, named: &[String]) -> Outcome<Vec<Seen>> {
+        let seen = self.seen().await?;
+        let known = self.known();
+        for name in named {
+            if !known.contains(name) && !seen.iter().any(|one| one.service == *name) {
+                return Err(anyhow!("no such service: {name}").into());
+            }
+        }
+        // Services that the files do not name any more are another verb's business.
+        let ours = |one: &Seen| match named {
+            [] => self.loaded.files.is_none() || self.service(&one.service).is_some(),
+            named => named.contains(&one.service),
+        };
+        Ok(seen.into_iter().filter(|one| !one.one_off && ours(one)).collect())
+    }
+
+    /// Keys of all services the files have, left out ones too.
+    fn known(&self) -> Vec<String> {
+        let Some(files) = &self.loaded.files else { return Vec::new() };
+        let present = files.local.services.iter().map(|service| service.key.clone());
+        present.chain(files.project.left_out().map(str::to_owned)).collect()
+    }
+
+    /// One container of a service: the one with that number, or the first that runs.
+    async fn one(&self, service: &str, index: u64) -> Outcome<Seen> {
+        let all = self.chosen(&[service.to_owned()]).await?;
+        let found = match index {
+            0 => all.iter().find(|one| one.runs()).or_else(|| all.first()),
+            index => all.iter().find(|one| one.number == index),
+        };
+        match found {
+            Some(one) => Ok(one.clone()),
+            None if index > 0 => Err(anyhow!("service \"{service}\" has no container #{index}").into()),
+            None => Err(anyhow!("service \"{service}\" is not running").into()),
+        }
+    }
+}
+
+/// `t=10`, if a time was given.
+fn stop_query(timeout: Option<i64>) -> String {
+    crate::client::query(&[("t", &timeout.map(|t| t.to_string()).unwrap_or_default())])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use skep_compose::Build;
+
+    #[test]
+    fn only_images_without_a_name_of_their_own_are_renamed() {
+        let renamed = |image: &str| {
+            let build = Some(Build { tags: vec![image.to_owned(), "more".into()], ..Build::default() });
+            let body = serde_json::json!({ "Image": image });
+            let mut service =
+                LocalService { key: "web".into(), image: image.into(), build, body, ..LocalService::default() };
+            rename_image("shop", &mut service);
+            (service.build.map(|build| build.tags.join(" ")).unwrap_or_default(), service.body["Image"].to_string())
+        };
+        assert_eq!(renamed("shop-web"), ("shop_web more".into(), "\"shop_web\"".into()));
+        assert_eq!(renamed("own"), ("own more".into(), "\"own\"".into()));
+    }
+}

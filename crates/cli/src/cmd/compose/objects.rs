@@ -1,0 +1,138 @@
+//! Which networks and volumes are made, made anew, or left as they are. Pure.
+
+use super::{hashes, labels};
+use crate::cell::text;
+use anyhow::{Result, anyhow};
+use serde_json::Value;
+use skep_compose::{LocalNetwork, LocalVolume};
+
+/// The planned treatment of a network or volume.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Fate {
+    /// It is as it should be, or not ours to change.
+    Stays,
+    Made,
+    /// It is there and not as the files say.
+    Changed,
+}
+
+/// Networks that are there without being anybody's.
+const OF_THE_DAEMON: [&str; 3] = ["host", "none", "bridge"];
+
+/// `definition` is what the files say of it, `found` what the daemon shows of one with its name.
+///
+/// # Errors
+/// An external one is missing.
+pub(super) fn network(wish: &LocalNetwork, definition: &Value, found: Option<&Value>) -> Result<Fate> {
+    let Some(body) = &wish.body else {
+        return match found {
+            None if !OF_THE_DAEMON.contains(&wish.name.as_str()) => {
+                Err(anyhow!("network {} declared as external, but could not be found", wish.name))
+            }
+            _ => Ok(Fate::Stays),
+        };
+    };
+    let Some(found) = found else { return Ok(Fate::Made) };
+    let hash = text(&found["Labels"][labels::HASH]);
+    let same = match hash.as_str() {
+        // Of one that bears no hash only what cannot come from the daemon's defaults counts.
+        "" => {
+            let subnets = |config: &Value| {
+                config.as_array().into_iter().flatten().map(|pool| text(&pool["Subnet"])).collect::<Vec<_>>()
+            };
+            let present = subnets(&found["IPAM"]["Config"]);
+            text(&body["Driver"]) == text(&found["Driver"])
+                && flag(&body["Internal"]) == flag(&found["Internal"])
+                && holds(&found["Options"], &body["Options"])
+                && holds(&found["Labels"], &body["Labels"])
+                && subnets(&body["IPAM"]["Config"]).iter().all(|wanted| wanted.is_empty() || present.contains(wanted))
+        }
+        hash => hash == hashes::network(definition),
+    };
+    Ok(if same { Fate::Stays } else { Fate::Changed })
+}
+
+/// The same for a volume. All that a file can say of one is seen in it, so that a hash alone never takes
+/// anybody's data away.
+///
+/// # Errors
+/// An external one is missing.
+pub(super) fn volume(wish: &LocalVolume, definition: &Value, found: Option<&Value>) -> Result<Fate> {
+    let (body, found) = match (&wish.body, found) {
+        (None, None) => return Err(anyhow!("external volume \"{}\" not found", wish.name)),
+        (None, Some(_)) => return Ok(Fate::Stays),
+        (Some(_), None) => return Ok(Fate::Made),
+        (Some(body), Some(found)) => (body, found),
+    };
+    let hash = text(&found["Labels"][labels::HASH]);
+    let same = hash == hashes::volume(definition)
+        || text(&body["Driver"]) == text(&found["Driver"])
+            && holds(&found["Options"], &body["DriverOpts"])
+            && holds(&body["DriverOpts"], &found["Options"])
+            // Labels are no reason to ask for data where nobody noted down what they were.
+            && (hash.is_empty() || holds(&found["Labels"], &body["Labels"]));
+    Ok(if same { Fate::Stays } else { Fate::Changed })
+}
+
+fn flag(value: &Value) -> bool {
+    value == true
+}
+
+/// Whether a map has all pairs of another.
+fn holds(map: &Value, pairs: &Value) -> bool {
+    pairs.as_object().into_iter().flatten().all(|(key, value)| map.get(key).is_some_and(|own| text(own) == text(value)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    fn check_network(definition: Value, labels: Value, expect: Fate) {
+        let body = json!({"Driver": "bridge", "Labels": {"a": "1"}, "Options": {}, "Internal": false,
+            "IPAM": {"Config": [{"Subnet": "10.0.0.0/24"}]}});
+        let wish = LocalNetwork { key: "n".into(), name: "x_n".into(), body: Some(body) };
+        let found = json!({"Driver": "bridge", "Labels": labels, "Options": {"more": "there"}, "Internal": false,
+            "IPAM": {"Config": [{"Subnet": "10.0.0.0/24", "Gateway": "10.0.0.1"}]}});
+        assert_eq!(network(&wish, &definition, Some(&found)).unwrap(), expect, "{definition} {found}");
+    }
+
+    #[test]
+    fn a_network_is_what_its_hash_says_and_without_one_what_is_seen() {
+        let definition = json!({"name": "x_n", "labels": {"a": "1"}});
+        let hash = hashes::network(&definition);
+        check_network(definition.clone(), json!({labels::HASH: hash}), Fate::Stays);
+        check_network(json!({"name": "x_n"}), json!({labels::HASH: hash, "a": "1"}), Fate::Changed);
+        check_network(definition.clone(), json!({"a": "1", "com.docker.compose.project": "x"}), Fate::Stays);
+        check_network(definition, json!({"a": "2"}), Fate::Changed);
+    }
+
+    #[test]
+    fn external_ones_must_be_there_and_are_never_changed() {
+        let external = |name: &str| LocalNetwork { key: "n".into(), name: name.into(), body: None };
+        assert_eq!(network(&external("host"), &json!({}), None).unwrap(), Fate::Stays);
+        assert_eq!(network(&external("x"), &json!({}), Some(&json!({"Driver": "other"}))).unwrap(), Fate::Stays);
+        assert!(network(&external("x"), &json!({}), None).unwrap_err().to_string().contains("could not be found"));
+        let volume_wish = LocalVolume { key: "v".into(), name: "v".into(), body: None };
+        assert!(volume(&volume_wish, &json!({}), None).is_err());
+    }
+
+    fn check_volume(found_labels: Value, options: Value, expect: Fate) {
+        let body = json!({"Driver": "local", "DriverOpts": {"o": "size=1m"}, "Labels": {"a": "1"}});
+        let wish = LocalVolume { key: "v".into(), name: "x_v".into(), body: Some(body) };
+        let definition = json!({"name": "x_v", "driver_opts": {"o": "size=1m"}, "labels": {"a": "1"}});
+        let found = json!({"Driver": "local", "Labels": found_labels, "Options": options});
+        assert_eq!(volume(&wish, &definition, Some(&found)).unwrap(), expect, "{found}");
+    }
+
+    #[test]
+    fn a_volume_changed_only_where_it_can_be_seen() {
+        let same = json!({"o": "size=1m"});
+        check_volume(Value::Null, same.clone(), Fate::Stays);
+        check_volume(Value::Null, json!({"o": "size=2m"}), Fate::Changed);
+        check_volume(Value::Null, json!({"o": "size=1m", "type": "tmpfs"}), Fate::Changed);
+        // A hash of another making.
+        check_volume(json!({labels::HASH: "77", "a": "1"}), same.clone(), Fate::Stays);
+        check_volume(json!({labels::HASH: "77", "a": "2"}), same, Fate::Changed);
+    }
+}

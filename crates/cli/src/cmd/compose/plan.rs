@@ -1,0 +1,312 @@
+//! Plans the containers to make, replace, restart and remove so that a project matches its files. Pure.
+
+use super::seen::Seen;
+use anyhow::{Result, anyhow};
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+
+/// Letters of an id before the name of a container that is on its way to another's name.
+pub(super) const TEMPORARY_ID_LETTERS: usize = 12;
+
+/// When a container is replaced.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Recreate {
+    /// When it is not as the files say.
+    Changed,
+    Always,
+    Never,
+}
+
+/// A network as containers should be connected to it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Net {
+    /// It is there, with this id.
+    Present(String),
+    /// It is still to be made: what is connected to one of its name is connected to nothing.
+    Missing,
+    /// It is made anew, and containers that were connected to it are connected again.
+    Renewed,
+    /// It is to be made in the place of one with this name, whose containers move to it.
+    Renamed(String),
+}
+
+/// A service's desired state.
+#[derive(Debug, Clone)]
+pub(super) struct Wish {
+    pub(super) project: String,
+    pub(super) service: String,
+    /// Stands between the parts of a container's name.
+    pub(super) separator: char,
+    pub(super) container_name: Option<String>,
+    /// Either says that a container is as the files say.
+    pub(super) hashes: [String; 2],
+    /// Id of its image; empty where that is not known, which replaces nothing.
+    pub(super) image_id: String,
+    pub(super) scale: u64,
+    pub(super) recreate: Recreate,
+    /// By name.
+    pub(super) networks: BTreeMap<String, Net>,
+    /// Names of volumes, and where they are mounted.
+    pub(super) volumes: Vec<(String, String)>,
+    /// The volumes that are recreated, losing their data.
+    pub(super) renewed_volumes: BTreeSet<String>,
+    /// Services whose namespaces or volumes its containers use.
+    pub(super) shares: BTreeSet<String>,
+    /// Services with which it restarts.
+    pub(super) follows: BTreeSet<String>,
+}
+
+/// Why a container is replaced or restarted.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Why {
+    Asked,
+    Definition,
+    Image,
+    Network(String),
+    Volume(String),
+    /// The service whose namespaces or volumes it uses.
+    Shared(String),
+    /// A container whose namespaces or volumes it uses is gone.
+    Gone,
+    /// A service that it follows gets other containers.
+    Follows(String),
+    /// The service whose namespaces it uses, and which is only restarted.
+    SharedRestart(String),
+    /// A network that is made anew.
+    Connected(String),
+}
+
+impl fmt::Display for Why {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Asked => f.write_str("that was asked for"),
+            Self::Definition => f.write_str("its definition changed"),
+            Self::Image => f.write_str("its image changed"),
+            Self::Network(name) => write!(f, "it is not attached to network {name}"),
+            Self::Volume(name) => write!(f, "volume {name} is another one"),
+            Self::Shared(service) => write!(f, "it shares namespaces or volumes of {service}, which is replaced"),
+            Self::Follows(service) => write!(f, "{service} is replaced"),
+            Self::SharedRestart(service) => write!(f, "it shares namespaces of {service}, which is restarted"),
+            Self::Connected(name) => write!(f, "network {name} is made anew"),
+            Self::Gone => f.write_str("the container whose namespaces or volumes it shares is gone"),
+        }
+    }
+}
+
+/// One thing to do. Steps of one service may go on at the same time, but for `Rename`, which
+/// comes first.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Step {
+    Create {
+        number: u64,
+        name: String,
+    },
+    /// Another container in its place; the old one's anonymous volumes stay.
+    Replace {
+        number: u64,
+        name: String,
+        old: String,
+        old_name: String,
+        why: Why,
+    },
+    /// The end of a replacement that was cut short.
+    Rename {
+        id: String,
+        from: String,
+        to: String,
+    },
+    /// Stopped before the service that it follows is replaced, and started with everything else.
+    Restart {
+        id: String,
+        name: String,
+        why: Why,
+    },
+    Remove {
+        id: String,
+        name: String,
+        runs: bool,
+    },
+}
+
+impl Step {
+    /// Whether it is about a container that is there.
+    pub(super) fn concerns(&self, container: &str) -> bool {
+        match self {
+            Self::Create { .. } => false,
+            Self::Replace { old: id, .. }
+            | Self::Rename { id, .. }
+            | Self::Restart { id, .. }
+            | Self::Remove { id, .. } => id == container,
+        }
+    }
+}
+
+/// The steps for one service.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Work {
+    pub(super) service: String,
+    pub(super) steps: Vec<Step>,
+}
+
+/// The effects of the plan so far on other services.
+#[derive(Debug, Default)]
+struct Fallout {
+    /// Ids of containers that go.
+    gone: BTreeMap<String, String>,
+    /// Services that get other containers than they had.
+    renewed: BTreeSet<String>,
+    /// Services whose containers are stopped and started again.
+    restarted: BTreeSet<String>,
+}
+
+impl Wish {
+    /// The name of a container.
+    pub(super) fn name(&self, number: u64) -> String {
+        match (&self.container_name, self.separator) {
+            (Some(name), _) => name.clone(),
+            (None, between) => format!("{}{between}{}{between}{number}", self.project, self.service),
+        }
+    }
+
+    fn changed(&self, one: &Seen, fallout: &Fallout) -> Option<Why> {
+        // Such a volume can only be made anew when its containers are gone.
+        if let Some((name, _)) = one.volumes.iter().find(|(name, _)| self.renewed_volumes.contains(name)) {
+            return Some(Why::Volume(name.clone()));
+        }
+        match self.recreate {
+            Recreate::Always => return Some(Why::Asked),
+            Recreate::Never => return None,
+            Recreate::Changed => {}
+        }
+        if !self.hashes.contains(&one.hash) {
+            return Some(Why::Definition);
+        }
+        if !self.image_id.is_empty() && !one.image_id.is_empty() && one.image_id != self.image_id {
+            return Some(Why::Image);
+        }
+        let shared = one.shares.iter().find_map(|id| fallout.gone.get(id));
+        if let Some(service) = shared.or_else(|| self.shares.intersection(&fallout.renewed).next()) {
+            return Some(Why::Shared(service.clone()));
+        }
+        if one.shares_what_is_gone {
+            return Some(Why::Gone);
+        }
+        let lacks = |(name, wanted): &(&String, &Net)| match (one.networks.get(*name), wanted) {
+            (None, Net::Renamed(former)) => !one.networks.contains_key(former),
+            (None, _) | (Some(_), Net::Missing | Net::Renamed(_)) => true,
+            (Some(id), Net::Present(wanted)) => !id.is_empty() && id != wanted,
+            (Some(_), Net::Renewed) => false,
+        };
+        if let Some((name, _)) = self.networks.iter().find(lacks) {
+            return Some(Why::Network(name.clone()));
+        }
+        let other = self.volumes.iter().find(|wanted| !one.volumes.contains(wanted));
+        other.map(|(name, _)| Why::Volume(name.clone()))
+    }
+
+    /// Why a container that stays must be down for a moment.
+    fn interrupted(&self, one: &Seen, fallout: &Fallout) -> Option<Why> {
+        let anew = self.networks.iter().find(|(_, net)| matches!(net, Net::Renewed | Net::Renamed(_)));
+        if let Some((name, _)) = anew {
+            return Some(Why::Connected(name.clone()));
+        }
+        if !one.runs() {
+            return None;
+        }
+        if let Some(service) = self.follows.intersection(&fallout.renewed).next() {
+            return Some(Why::Follows(service.clone()));
+        }
+        self.shares.intersection(&fallout.restarted).next().map(|service| Why::SharedRestart(service.clone()))
+    }
+}
+
+/// Plans the steps for each service; `wishes` are in the order in which services start, `seen` holds the containers
+/// of their project.
+pub(super) fn project(wishes: &[Wish], seen: &[Seen]) -> Vec<Work> {
+    let mut fallout = Fallout::default();
+    let mut all = Vec::new();
+    for wish in wishes {
+        let steps = service(wish, seen, &fallout);
+        for step in &steps {
+            if let Step::Replace { old: id, .. } | Step::Remove { id, .. } = step {
+                fallout.gone.insert(id.clone(), wish.service.clone());
+            }
+        }
+        if steps.iter().any(|step| matches!(step, Step::Restart { .. })) {
+            fallout.restarted.insert(wish.service.clone());
+        }
+        let is_renewed = steps.iter().any(|step| matches!(step, Step::Replace { .. }));
+        let had_any = seen.iter().any(|one| one.service == wish.service && !one.one_off);
+        if is_renewed || !had_any && !steps.is_empty() {
+            fallout.renewed.insert(wish.service.clone());
+        }
+        all.push(Work { service: wish.service.clone(), steps });
+    }
+    all
+}
+
+/// Steps for one service.
+fn service(wish: &Wish, seen: &[Seen], fallout: &Fallout) -> Vec<Step> {
+    let ours = seen.iter().filter(|one| one.service == wish.service && !one.one_off);
+    let (temporary, mut present): (Vec<Seen>, Vec<Seen>) = ours.cloned().partition(|one| is_temporary(&one.name));
+    let mut steps = Vec::new();
+    for mut one in temporary {
+        let to = wish.name(one.number);
+        if present.iter().any(|other| other.number == one.number || other.name == to) {
+            steps.push(Step::Remove { runs: one.runs(), id: one.id, name: one.name });
+        } else {
+            steps.push(Step::Rename { id: one.id.clone(), from: one.name, to: to.clone() });
+            one.name = to;
+            present.push(one);
+        }
+    }
+    // What is as it should be stays when there are too many, and so do low numbers.
+    present.sort_by_key(|one| (wish.changed(one, fallout).is_some(), one.number));
+    let keep = usize::try_from(wish.scale).unwrap_or(usize::MAX).min(present.len());
+    let last = present.iter().map(|one| one.number).max().unwrap_or(0);
+    for one in present.drain(keep..) {
+        steps.push(Step::Remove { runs: one.runs(), id: one.id, name: one.name });
+    }
+    for one in &present {
+        let (id, old_name) = (one.id.clone(), one.name.clone());
+        if let Some(why) = wish.changed(one, fallout) {
+            let number = one.number.max(1);
+            steps.push(Step::Replace { number, name: wish.name(number), old: id, old_name, why });
+        } else if let Some(why) = wish.interrupted(one, fallout) {
+            steps.push(Step::Restart { id, name: old_name, why });
+        }
+    }
+    let missing = wish.scale - u64::try_from(keep).unwrap_or(wish.scale);
+    for number in last + 1..=last + missing {
+        steps.push(Step::Create { number, name: wish.name(number) });
+    }
+    steps
+}
+
+/// `0123456789ab_shop-web-1`
+fn is_temporary(name: &str) -> bool {
+    let id = name.split_once('_').map(|(id, _)| id).unwrap_or_default();
+    id.len() == TEMPORARY_ID_LETTERS && id.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
+}
+
+/// Containers of services that the files do not have, left out ones excepted.
+pub(super) fn orphans(known: &[String], seen: &[Seen]) -> Vec<Seen> {
+    seen.iter().filter(|one| !one.one_off && !known.contains(&one.service)).cloned().collect()
+}
+
+/// `web=3` flags.
+///
+/// # Errors
+/// Not a service and a number.
+pub(super) fn scales(given: &[String]) -> Result<BTreeMap<String, u64>> {
+    let one = |text: &String| {
+        let (service, number) = text.split_once('=').ok_or_else(|| anyhow!("invalid scale specifier: {text}"))?;
+        let number = number.parse().map_err(|_| anyhow!("invalid scale specifier: {text}: not a number"))?;
+        Ok((service.to_owned(), number))
+    };
+    given.iter().map(one).collect()
+}
+
+#[cfg(test)]
+#[path = "plan_tests.rs"]
+mod tests;

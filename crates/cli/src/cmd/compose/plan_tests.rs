@@ -1,0 +1,213 @@
+use super::*;
+
+fn seen(name: &str, number: u64, hash: &str) -> Seen {
+    Seen {
+        id: format!("id-{name}"),
+        name: name.into(),
+        service: "web".into(),
+        number,
+        hash: hash.into(),
+        image_id: "sha256:1".into(),
+        state: "running".into(),
+        ..Seen::default()
+    }
+}
+
+fn wish(scale: u64, recreate: Recreate) -> Wish {
+    Wish {
+        project: "shop".into(),
+        service: "web".into(),
+        separator: '-',
+        container_name: None,
+        hashes: ["new".into(), "former".into()],
+        image_id: "sha256:1".into(),
+        scale,
+        recreate,
+        networks: BTreeMap::new(),
+        volumes: Vec::new(),
+        renewed_volumes: BTreeSet::new(),
+        shares: BTreeSet::new(),
+        follows: BTreeSet::new(),
+    }
+}
+
+fn line(step: &Step) -> String {
+    match step {
+        Step::Create { name, .. } => format!("+{name}"),
+        Step::Replace { name, old_name, .. } => format!("{old_name}>{name}"),
+        Step::Rename { from, to, .. } => format!("{from}={to}"),
+        Step::Restart { name, .. } => format!("~{name}"),
+        Step::Remove { name, .. } => format!("-{name}"),
+    }
+}
+
+/// Steps as one line.
+fn check(wish: &Wish, present: &[Seen], expect: &str) {
+    check_all(std::slice::from_ref(wish), present, expect);
+}
+
+fn check_all(wishes: &[Wish], present: &[Seen], expect: &str) {
+    let found: Vec<String> = project(wishes, present).iter().flat_map(|work| &work.steps).map(line).collect();
+    assert_eq!(found.join(" "), expect);
+}
+
+#[test]
+fn what_is_missing_is_made_and_what_is_there_stays() {
+    check(&wish(2, Recreate::Changed), &[], "+shop-web-1 +shop-web-2");
+    check(&wish(1, Recreate::Changed), &[seen("shop-web-1", 1, "new")], "");
+    check(&wish(1, Recreate::Changed), &[seen("shop-web-1", 1, "former")], "");
+    check(&wish(3, Recreate::Changed), &[seen("shop-web-2", 2, "new")], "+shop-web-3 +shop-web-4");
+}
+
+#[test]
+fn what_changed_is_replaced_unless_told_otherwise() {
+    let old = [seen("shop_web_1", 1, "old")];
+    check(&wish(1, Recreate::Changed), &old, "shop_web_1>shop-web-1");
+    check(&wish(1, Recreate::Never), &old, "");
+    check(&wish(1, Recreate::Always), &[seen("shop-web-1", 1, "new")], "shop-web-1>shop-web-1");
+    let other_image = Wish { image_id: "sha256:2".into(), ..wish(1, Recreate::Changed) };
+    check(&other_image, &[seen("shop-web-1", 1, "new")], "shop-web-1>shop-web-1");
+    let unknown = Wish { image_id: String::new(), ..wish(1, Recreate::Changed) };
+    check(&unknown, &[seen("shop-web-1", 1, "new")], "");
+}
+
+#[test]
+fn of_too_many_the_outdated_and_the_high_go() {
+    let three = [seen("shop-web-1", 1, "old"), seen("shop-web-2", 2, "new"), seen("shop-web-3", 3, "new")];
+    check(&wish(1, Recreate::Changed), &three, "-shop-web-3 -shop-web-1");
+    check(&wish(0, Recreate::Changed), &three, "-shop-web-2 -shop-web-3 -shop-web-1");
+}
+
+#[test]
+fn replacements_that_were_cut_short_are_finished() {
+    let new = seen("0123456789ab_shop-web-1", 1, "new");
+    check(&wish(1, Recreate::Changed), std::slice::from_ref(&new), "0123456789ab_shop-web-1=shop-web-1");
+    let both = [seen("shop-web-1", 1, "old"), new];
+    check(&wish(1, Recreate::Changed), &both, "-0123456789ab_shop-web-1 shop-web-1>shop-web-1");
+    assert!(!is_temporary("some_name") && !is_temporary("0123456789abc_x"));
+}
+
+#[test]
+fn a_name_of_its_own_and_one_off_runs() {
+    let named = Wish { container_name: Some("front".into()), ..wish(1, Recreate::Changed) };
+    let run = Seen { one_off: true, ..seen("shop-web-run-1", 1, "old") };
+    check(&named, std::slice::from_ref(&run), "+front");
+    assert!(orphans(&["web".into()], std::slice::from_ref(&run)).is_empty());
+    assert_eq!(orphans(&["db".into()], &[seen("shop-web-1", 1, "x"), run]).len(), 1);
+}
+
+#[test]
+fn scales_are_read() {
+    assert_eq!(scales(&["web=3".into()]).unwrap(), BTreeMap::from([("web".to_owned(), 3)]));
+    assert!(scales(&["web".into()]).is_err() && scales(&["web=-1".into()]).is_err());
+}
+
+/// A gateway, one in its network, one behind that one, one linked to it, and one alone.
+fn gateway(hash: &str) -> Vec<Wish> {
+    let one = |service: &str, shares: &[&str], follows: &[&str]| {
+        let set = |keys: &[&str]| keys.iter().map(|key| (*key).to_owned()).collect();
+        let hashes = [if service == "gw" { hash.into() } else { "new".into() }, "former".into()];
+        Wish {
+            service: service.into(),
+            hashes,
+            shares: set(shares),
+            follows: set(follows),
+            ..wish(1, Recreate::Changed)
+        }
+    };
+    vec![
+        one("gw", &[], &[]),
+        one("net", &["gw"], &[]),
+        one("more", &["net"], &[]),
+        one("link", &[], &["gw"]),
+        one("alone", &[], &[]),
+    ]
+}
+
+fn behind_gateway() -> Vec<Seen> {
+    let one = |service: &str, shares: &[&str]| Seen {
+        service: service.into(),
+        shares: shares.iter().map(|id| (*id).to_owned()).collect(),
+        ..seen(&format!("shop-{service}-1"), 1, "new")
+    };
+    vec![
+        one("gw", &[]),
+        one("net", &["id-shop-gw-1"]),
+        one("more", &["id-shop-net-1"]),
+        one("link", &[]),
+        one("alone", &[]),
+    ]
+}
+
+#[test]
+fn what_stands_on_a_replaced_container_is_replaced_or_restarted() {
+    check_all(&gateway("new"), &behind_gateway(), "");
+    let expect = "shop-gw-1>shop-gw-1 shop-net-1>shop-net-1 shop-more-1>shop-more-1 ~shop-link-1";
+    check_all(&gateway("other"), &behind_gateway(), expect);
+    let work = project(&gateway("other"), &behind_gateway());
+    let Step::Replace { why, .. } = &work[2].steps[0] else { panic!("{work:?}") };
+    assert_eq!(why.to_string(), "it shares namespaces or volumes of net, which is replaced");
+}
+
+#[test]
+fn what_stood_on_a_removed_container_follows_the_new_one() {
+    let mut seen = behind_gateway();
+    seen.remove(0);
+    seen[0].shares = BTreeSet::new();
+    seen[0].shares_what_is_gone = true;
+    let expect = "+shop-gw-1 shop-net-1>shop-net-1 shop-more-1>shop-more-1 ~shop-link-1";
+    check_all(&gateway("new"), &seen, expect);
+    // Only some services are wanted, and the gateway is another's business.
+    check_all(&gateway("new")[1..2], &seen, "shop-net-1>shop-net-1");
+}
+
+#[test]
+fn more_containers_of_a_service_restart_nobody() {
+    let mut wishes = gateway("new");
+    wishes[0].scale = 2;
+    check_all(&wishes, &behind_gateway(), "+shop-gw-2");
+}
+
+fn check_network(connected: &[(&str, &str)], wanted: Net, expect: &str) {
+    let networks = connected.iter().map(|(name, id)| ((*name).to_owned(), (*id).to_owned())).collect();
+    let one = Seen { networks, ..seen("shop-web-1", 1, "new") };
+    let wish = Wish { networks: BTreeMap::from([("front".to_owned(), wanted)]), ..wish(1, Recreate::Changed) };
+    check(&wish, &[one], expect);
+}
+
+#[test]
+fn containers_are_connected_to_the_networks_of_now() {
+    let replaced = "shop-web-1>shop-web-1";
+    check_network(&[("front", "1")], Net::Present("1".into()), "");
+    // A container that never ran may not know the id yet.
+    check_network(&[("front", "")], Net::Present("1".into()), "");
+    check_network(&[("front", "1")], Net::Present("2".into()), replaced);
+    check_network(&[("old", "1")], Net::Present("2".into()), replaced);
+    check_network(&[("front", "1")], Net::Missing, replaced);
+    check_network(&[("front", "1")], Net::Renewed, "~shop-web-1");
+    check_network(&[("old", "1")], Net::Renamed("old".into()), "~shop-web-1");
+    check_network(&[("other", "1")], Net::Renamed("old".into()), replaced);
+}
+
+#[test]
+fn what_shares_namespaces_of_a_restarted_container_restarts() {
+    let mut wishes = gateway("new");
+    wishes[0].networks = BTreeMap::from([("front".to_owned(), Net::Renewed)]);
+    let mut seen = behind_gateway();
+    seen[0].networks = BTreeMap::from([("front".to_owned(), "1".to_owned())]);
+    check_all(&wishes, &seen, "~shop-gw-1 ~shop-net-1 ~shop-more-1");
+}
+
+#[test]
+fn containers_mount_the_volumes_of_now() {
+    let at = |name: &str| vec![(name.to_owned(), "/data".to_owned())];
+    let one = Seen { volumes: at("one"), ..seen("shop-web-1", 1, "new") };
+    let check_volume = |wish: &Wish, expect: &str| check(wish, std::slice::from_ref(&one), expect);
+    check_volume(&Wish { volumes: at("one"), ..wish(1, Recreate::Changed) }, "");
+    check_volume(&Wish { volumes: at("two"), ..wish(1, Recreate::Changed) }, "shop-web-1>shop-web-1");
+    let renewed_volumes = BTreeSet::from(["one".to_owned()]);
+    let renewed = Wish { volumes: at("one"), renewed_volumes, ..wish(1, Recreate::Changed) };
+    check_volume(&renewed, "shop-web-1>shop-web-1");
+    // It must go even where nothing is to be replaced, or the volume could not.
+    check_volume(&Wish { recreate: Recreate::Never, ..renewed }, "shop-web-1>shop-web-1");
+}

@@ -1,0 +1,244 @@
+//! Identifies the project: its files found and loaded, or its name alone.
+
+use super::progress::note;
+use crate::cmd::stack::files::{Disk, standard_input};
+use crate::flags::compose::Files;
+use anyhow::{Context, Result, anyhow};
+use skep_compose::{Files as _, Input, Local, LocalRequest, Project, Request};
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+/// Names of a compose file, the first that is there counts.
+const NAMES: [&str; 4] = ["compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml"];
+/// Names of the file that is laid over it.
+const OVERRIDES: [&str; 4] =
+    ["compose.override.yaml", "compose.override.yml", "docker-compose.override.yml", "docker-compose.override.yaml"];
+
+/// Bytes of a file of variables.
+const VARIABLES_BYTES_MAX: usize = 1 << 20;
+
+/// A project that a command works on.
+pub(super) struct Loaded {
+    pub(super) name: String,
+    /// The content of its files; `None` where only the name is known.
+    pub(super) files: Option<FromFiles>,
+    pub(super) settings: Settings,
+}
+
+/// Settings of the command itself, from the environment and from env files.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Settings(pub(super) BTreeMap<String, String>);
+
+impl Settings {
+    /// Whether a variable says yes.
+    pub(super) fn is_on(&self, name: &str) -> bool {
+        self.0.get(name).is_some_and(|value| crate::parse::boolean(value).unwrap_or(false))
+    }
+}
+
+/// A command's options for loading the files.
+#[derive(Default)]
+pub(super) struct Reading<'a> {
+    /// Services that are wanted whatever their profiles say.
+    pub(super) enabled: &'a [String],
+    pub(super) keep_variables: bool,
+    pub(super) keep_paths: bool,
+    pub(super) keep_env_files: bool,
+    pub(super) unchecked: bool,
+    /// The text of one more file, over all others.
+    pub(super) overlay: Option<String>,
+}
+
+pub(super) struct FromFiles {
+    pub(super) project: Project,
+    pub(super) local: Local,
+    pub(super) folder: PathBuf,
+    pub(super) paths: Vec<String>,
+    pub(super) variables: Vec<String>,
+}
+
+/// How much must be known.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Need {
+    Files,
+    /// A name is enough, as for what is running already.
+    Name,
+}
+
+/// Finds, reads and checks; says on standard error what will not be honoured.
+///
+/// # Errors
+/// No file, or what is wrong with it.
+pub(super) fn load(flags: &Files, settings: &Settings, reading: &Reading<'_>, need: Need) -> Result<Loaded> {
+    let here = here()?;
+    let (paths, found_in) = paths(flags, &settings.0, &here);
+    let named = flags.project_name.clone().or_else(|| settings.0.get("COMPOSE_PROJECT_NAME").cloned());
+    if paths.is_empty() {
+        return match (named.filter(|name| !name.is_empty()), need) {
+            (Some(name), Need::Name) => Ok(Loaded { name, files: None, settings: settings.clone() }),
+            _ => Err(anyhow!("no configuration file provided: not found (compose.yaml here or above, or -f FILE)")),
+        };
+    }
+    let folder = match &flags.project_directory {
+        Some(folder) => here.join(folder),
+        None => found_in,
+    };
+    let folder = folder.canonicalize().with_context(|| folder.display().to_string())?;
+    let named = variable_files(flags, &settings.0);
+    // Without files of its own the reader takes .env; one that is empty stands for none.
+    let none = if named.is_empty() && settings.is_on("COMPOSE_DISABLE_ENV_FILE") {
+        Some(tempfile::NamedTempFile::new().context("an empty file in the place of .env")?)
+    } else {
+        None
+    };
+    let variables = match &none {
+        Some(empty) => vec![empty.path().to_owned()],
+        None => named.iter().map(|path| here.join(path)).collect(),
+    };
+    let request = Request {
+        inputs: inputs(&paths, &here, reading)?,
+        folder: folder.clone(),
+        profiles: profiles(flags, &settings.0),
+        environment: environment(),
+        interpolate: !reading.keep_variables,
+        local: Some(LocalRequest {
+            name: flags.project_name.clone(),
+            variables,
+            enabled: reading.enabled.to_vec(),
+            keep_paths: reading.keep_paths,
+            keep_env_files: reading.keep_env_files,
+            unchecked: reading.unchecked,
+        }),
+    };
+    let project = skep_compose::load(&request, &Disk)?;
+    warn(&project);
+    let local = project.to_local(&Disk)?;
+    let absolute = |path: &String| {
+        if path == "-" { path.clone() } else { here.join(path).to_string_lossy().into_owned() }
+    };
+    Ok(Loaded {
+        name: project.name().to_owned(),
+        files: Some(FromFiles {
+            project,
+            local,
+            folder,
+            paths: paths.iter().map(absolute).collect(),
+            variables: named.iter().map(absolute).collect(),
+        }),
+        settings: settings.clone(),
+    })
+}
+
+fn inputs(paths: &[String], here: &Path, reading: &Reading<'_>) -> Result<Vec<Input>> {
+    let overlay = reading.overlay.iter().map(|text| Ok(Input { path: here.join("digests"), text: Some(text.clone()) }));
+    let given = paths.iter().map(|path| {
+        let text = if path == "-" { Some(standard_input()?) } else { None };
+        Ok(Input { path: here.join(path), text })
+    });
+    given.chain(overlay).collect()
+}
+
+fn here() -> Result<PathBuf> {
+    std::env::current_dir().context("the working directory is gone")
+}
+
+fn environment() -> BTreeMap<String, String> {
+    let all = std::env::vars_os();
+    all.filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?))).collect()
+}
+
+/// Files of variables that were named, by flags or else by the environment.
+fn variable_files(flags: &Files, environment: &BTreeMap<String, String>) -> Vec<String> {
+    if !flags.env_file.is_empty() {
+        return flags.env_file.clone();
+    }
+    let listed = environment.get("COMPOSE_ENV_FILES").map(String::as_str).unwrap_or_default();
+    listed.split(',').map(str::trim).filter(|path| !path.is_empty()).map(str::to_owned).collect()
+}
+
+/// The environment, and what files of variables say of the command. What is wrong with them is said when they
+/// are read in full.
+///
+/// # Errors
+/// This folder is gone.
+pub(super) fn settings(flags: &Files) -> Result<Settings> {
+    let (environment, here) = (environment(), here()?);
+    let folder = flags.project_directory.as_ref().map_or_else(|| here.clone(), |folder| here.join(folder));
+    let mut paths: Vec<PathBuf> = variable_files(flags, &environment).iter().map(|path| here.join(path)).collect();
+    if paths.is_empty() && !Settings(environment.clone()).is_on("COMPOSE_DISABLE_ENV_FILE") {
+        paths.push(folder.join(".env"));
+    }
+    let mut found = BTreeMap::new();
+    for path in paths {
+        let text = Disk.read(&path, VARIABLES_BYTES_MAX).ok().and_then(|bytes| String::from_utf8(bytes).ok());
+        let more = text.and_then(|text| skep_compose::variables(&text, &environment).ok()).unwrap_or_default();
+        found.extend(more.into_iter().filter(|(name, _)| name.starts_with("COMPOSE_")));
+    }
+    found.extend(environment);
+    Ok(Settings(found))
+}
+
+/// The files, and the folder of the first.
+fn paths(flags: &Files, environment: &BTreeMap<String, String>, here: &Path) -> (Vec<String>, PathBuf) {
+    let mut given = flags.file.clone();
+    if given.is_empty() {
+        let separator = environment.get("COMPOSE_PATH_SEPARATOR").map_or(":", String::as_str);
+        let listed = environment.get("COMPOSE_FILE").map(String::as_str).unwrap_or_default();
+        given.extend(listed.split(separator).filter(|path| !path.is_empty()).map(str::to_owned));
+    }
+    if let Some(first) = given.first() {
+        let first = here.join(first);
+        let folder = if given[0] == "-" { None } else { first.parent() };
+        return (given.clone(), folder.unwrap_or(here).to_owned());
+    }
+    let begin = flags.project_directory.as_ref().map_or_else(|| here.to_owned(), |folder| here.join(folder));
+    for folder in begin.ancestors() {
+        let there = |names: &[&str]| names.iter().map(|name| folder.join(name)).find(|path| path.is_file());
+        if let Some(file) = there(&NAMES) {
+            let found = std::iter::once(file).chain(there(&OVERRIDES));
+            return (found.map(|path| path.to_string_lossy().into_owned()).collect(), folder.to_owned());
+        }
+    }
+    (Vec::new(), here.to_owned())
+}
+
+fn profiles(flags: &Files, environment: &BTreeMap<String, String>) -> Vec<String> {
+    let listed = environment.get("COMPOSE_PROFILES").map(String::as_str).unwrap_or_default();
+    let listed = listed.split(',').map(str::trim).filter(|name| !name.is_empty()).map(str::to_owned);
+    flags.profile.iter().cloned().chain(listed).collect()
+}
+
+fn warn(project: &Project) {
+    for key in project.ignored() {
+        note(&format!("WARNING: {key} is not supported and will be ignored"));
+    }
+    for name in project.unset() {
+        note(&format!("WARNING: The \"{name}\" variable is not set. Defaulting to a blank string."));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn files_of_variables_come_from_flags_or_the_environment() {
+        let environment = BTreeMap::from([("COMPOSE_ENV_FILES".to_owned(), "one.env, two.env,".to_owned())]);
+        let files = |flags: &[&str]| {
+            let env_file = flags.iter().map(|path| (*path).to_owned()).collect();
+            variable_files(&Files { env_file, ..Files::default() }, &environment)
+        };
+        assert_eq!(files(&[]), ["one.env", "two.env"]);
+        assert_eq!(files(&["three.env"]), ["three.env"]);
+        assert!(variable_files(&Files::default(), &BTreeMap::new()).is_empty());
+    }
+
+    #[test]
+    fn a_setting_is_on_when_it_says_so() {
+        let settings =
+            |value: &str| Settings(BTreeMap::from([("COMPOSE_REMOVE_ORPHANS".to_owned(), value.to_owned())]));
+        let on = |value: &str| settings(value).is_on("COMPOSE_REMOVE_ORPHANS");
+        assert_eq!([on("1"), on("true"), on("0"), on(""), on("maybe")], [true, true, false, false, false]);
+        assert!(!Settings::default().is_on("COMPOSE_REMOVE_ORPHANS"));
+    }
+}

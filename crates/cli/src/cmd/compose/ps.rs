@@ -1,0 +1,167 @@
+//! `ps` and `ls`: containers of a project, and projects.
+
+use super::Context;
+use super::labels;
+use super::seen::Seen;
+use crate::cell::text;
+use crate::client::query;
+use crate::cmd::container;
+use crate::flags::compose::{Ls, Ps};
+use crate::format::Listing;
+use crate::{Client, Outcome, raw};
+use anyhow::anyhow;
+use serde_json::{Value, json};
+use std::collections::{BTreeMap, BTreeSet};
+
+pub(super) async fn ps(context: &Context<'_>, flags: &Ps) -> Outcome {
+    let mut wanted = flags.status.clone();
+    if let Some(filter) = &flags.filter {
+        match filter.split_once('=') {
+            Some(("status", state)) => wanted.push(state.to_owned()),
+            _ => return Err(anyhow!("unknown filter {filter}: only status=STATE").into()),
+        }
+    }
+    let mut containers = if flags.names.is_empty() && flags.orphans {
+        let mut all = context.seen().await?;
+        all.retain(|one| !one.one_off);
+        all
+    } else {
+        context.chosen(&flags.names).await?
+    };
+    if flags.all {
+        let ours = |one: &Seen| one.one_off && (flags.names.is_empty() || flags.names.contains(&one.service));
+        containers.extend(context.seen().await?.into_iter().filter(ours));
+    }
+    containers.retain(|one| match wanted.as_slice() {
+        [] => flags.all || one.runs(),
+        wanted => wanted.contains(&one.state),
+    });
+    if flags.services {
+        let keys: BTreeSet<&String> = containers.iter().map(|one| &one.service).collect();
+        for key in keys {
+            println!("{key}");
+        }
+        return Ok(());
+    }
+    if flags.quiet {
+        for one in &containers {
+            println!("{}", one.id);
+        }
+        return Ok(());
+    }
+    let rows = containers.iter().map(|one| row(context.name(), one, flags.no_trunc)).collect();
+    let columns = [
+        ("Name", "NAME"),
+        ("Image", "IMAGE"),
+        ("Command", "COMMAND"),
+        ("Service", "SERVICE"),
+        ("RunningFor", "CREATED"),
+        ("Status", "STATUS"),
+        ("Ports", "PORTS"),
+    ];
+    Listing { columns: &columns, rows, id: "ID", formats: raw::NONE }.print(&flags.format, false)
+}
+
+/// Returns a container's row of `skep ps`, with the project's columns added.
+fn row(project: &str, one: &Seen, whole: bool) -> Value {
+    let status = text(&one.row["Status"]);
+    let health = ["healthy", "unhealthy", "starting"]
+        .into_iter()
+        .find(|word| status.ends_with(&format!("({word})")) || status.ends_with(&format!("(health: {word})")));
+    let code = status.strip_prefix("Exited (").and_then(|rest| rest.split(')').next()?.parse::<i64>().ok());
+    let ports = one.row["Ports"].as_array().into_iter().flatten();
+    let publishers: Vec<Value> = ports
+        .map(|port| {
+            json!({"URL": text(&port["IP"]), "TargetPort": port["PrivatePort"], "Protocol": port["Type"],
+                "PublishedPort": port["PublicPort"].as_u64().unwrap_or(0)})
+        })
+        .collect();
+    let mut row = container::row(&one.row, whole);
+    for (field, value) in [
+        ("Name", one.name.clone().into()),
+        ("Project", project.into()),
+        ("Service", one.service.clone().into()),
+        ("Health", health.unwrap_or_default().into()),
+        ("ExitCode", code.unwrap_or(0).into()),
+        ("Publishers", publishers.into()),
+    ] {
+        row[field] = value;
+    }
+    // It is no part of what docker compose shows.
+    row.as_object_mut().map(|fields| fields.remove("Platform"));
+    row
+}
+
+/// All projects that have containers.
+pub(super) async fn projects(client: &Client, flags: &Ls) -> Outcome {
+    let mut names = Vec::new();
+    for filter in &flags.filter {
+        match filter.split_once('=') {
+            Some(("name", name)) => names.push(name),
+            _ => return Err(anyhow!("unknown filter {filter}: only name=TEXT").into()),
+        }
+    }
+    let filters = json!({"label": [labels::PROJECT]}).to_string();
+    let answer = client.get(&format!("/containers/json{}", query(&[("all", "1"), ("filters", &filters)]))).await?;
+    let mut rows = project_rows(&answer, flags.all);
+    rows.retain(|row| names.is_empty() || names.iter().any(|name| text(&row["Name"]).contains(name)));
+    if flags.format == "json" && !flags.quiet {
+        println!("{}", Value::from(rows));
+        return Ok(());
+    }
+    let columns = [("Name", "NAME"), ("Status", "STATUS"), ("ConfigFiles", "CONFIG FILES")];
+    Listing { columns: &columns, rows, id: "Name", formats: raw::NONE }.print(&flags.format, flags.quiet)
+}
+
+fn project_rows(answer: &Value, all: bool) -> Vec<Value> {
+    let mut projects: BTreeMap<String, (BTreeMap<String, usize>, String)> = BTreeMap::new();
+    for container in answer.as_array().into_iter().flatten() {
+        let label = |name: &str| text(&container["Labels"][name]);
+        let state = text(&container["State"]);
+        if label(labels::ONE_OFF).eq_ignore_ascii_case("true") || !all && state != "running" {
+            continue;
+        }
+        let (states, files) = projects.entry(label(labels::PROJECT)).or_default();
+        *states.entry(state).or_default() += 1;
+        if files.is_empty() {
+            *files = label(labels::CONFIG_FILES);
+        }
+    }
+    let row = |(name, (states, files)): (String, (BTreeMap<String, usize>, String))| {
+        let states: Vec<String> = states.iter().map(|(state, count)| format!("{state}({count})")).collect();
+        json!({"Name": name, "Status": states.join(", "), "ConfigFiles": files})
+    };
+    projects.into_iter().map(row).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn projects_are_counted_by_state() {
+        let one = |project: &str, state: &str, one_off: &str| json!({"State": state, "Labels": {labels::PROJECT: project, labels::ONE_OFF: one_off, labels::CONFIG_FILES: "/c"}});
+        let answer = json!([
+            one("a", "running", "False"),
+            one("a", "exited", "False"),
+            one("b", "exited", "False"),
+            one("a", "running", "True")
+        ]);
+        let row = |name: &str, status: &str| json!({"Name": name, "Status": status, "ConfigFiles": "/c"});
+        assert_eq!(project_rows(&answer, false), [row("a", "running(1)")]);
+        assert_eq!(project_rows(&answer, true), [row("a", "exited(1), running(1)"), row("b", "exited(1)")]);
+    }
+
+    #[test]
+    fn rows_tell_health_and_exit_codes() {
+        let seen = |status: &str| Seen { row: json!({ "Status": status }), ..Seen::default() };
+        let check = |status: &str, health: &str, code: i64| {
+            let row = row("p", &seen(status), false);
+            assert_eq!((&row["Health"], &row["ExitCode"]), (&json!(health), &json!(code)), "{status}");
+        };
+        check("Up 2 seconds (healthy)", "healthy", 0);
+        check("Up 2 seconds (health: starting)", "starting", 0);
+        check("Up 2 seconds (unhealthy)", "unhealthy", 0);
+        check("Exited (3) 1 second ago", "", 3);
+    }
+}

@@ -1,0 +1,346 @@
+//! Networks and volumes of a project: looked at, made, and made anew where the files say something else.
+
+use super::objects::{self, Fate};
+use super::plan::{Net, Step, Work};
+use super::requests::explain;
+use super::seen::Seen;
+use super::{Context, body, hashes, labels, progress, stopping};
+use crate::cell::text;
+use crate::client::{query, segment};
+use crate::{Failure, Outcome};
+use serde_json::{Value, json};
+use skep_compose::{LocalNetwork, LocalService, LocalVolume};
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::Write;
+
+/// The networks and volumes that services use.
+pub(super) struct Objects<'a> {
+    networks: Vec<Object<'a, LocalNetwork>>,
+    volumes: Vec<Object<'a, LocalVolume>>,
+    /// Networks that the project had before the files named them otherwise.
+    outdated: Vec<Outdated>,
+}
+
+/// A network of a former name.
+struct Outdated {
+    id: String,
+    name: String,
+    /// Its current name.
+    present: String,
+}
+
+struct Object<'a, T> {
+    wish: &'a T,
+    fate: Fate,
+    /// The hash of its definition, by which it is recognised.
+    hash: String,
+    /// Its id, where it is there.
+    id: String,
+}
+
+impl Objects<'_> {
+    /// How containers are connected to a network; `None` for one that is not the project's to know.
+    pub(super) fn net(&self, name: &str) -> Option<Net> {
+        let found = self.networks.iter().find(|one| one.wish.name == name)?;
+        match found.fate {
+            Fate::Changed => Some(Net::Renewed),
+            Fate::Made => {
+                let former = self.outdated.iter().find(|one| one.present == name);
+                Some(former.map_or(Net::Missing, |former| Net::Renamed(former.name.clone())))
+            }
+            Fate::Stays if found.id.is_empty() => None,
+            Fate::Stays => Some(Net::Present(found.id.clone())),
+        }
+    }
+
+    pub(super) fn renewed_volumes(&self) -> BTreeSet<String> {
+        self.volumes.iter().filter(|one| one.fate == Fate::Changed).map(|one| one.wish.name.clone()).collect()
+    }
+
+    /// Kind, name and fate of each.
+    pub(super) fn fates(&self) -> impl Iterator<Item = (&'static str, String, Fate)> {
+        let networks = self.networks.iter().map(|one| ("Network", one.wish.name.clone(), one.fate));
+        networks.chain(self.volumes.iter().map(|one| ("Volume", one.wish.name.clone(), one.fate)))
+    }
+}
+
+/// Compares networks and volumes with the files. What has changed and is in use by others than the `chosen`
+/// services stays, and so does a volume unless somebody agrees that its data is lost.
+///
+/// # Errors
+/// An external one is missing, or the daemon's refusal.
+pub(super) async fn look<'a>(
+    context: &'a Context<'_>,
+    seen: &[Seen],
+    chosen: &BTreeSet<String>,
+    yes: bool,
+) -> Outcome<Objects<'a>> {
+    let services = context.services().iter().filter(|service| chosen.contains(&service.key));
+    let mut objects = compare(context, &services.collect::<Vec<_>>()).await?;
+    spare(context, &mut objects, seen, chosen, yes).await?;
+    Ok(objects)
+}
+
+/// Compares only what these services use: what others name may be wrong, or not there yet.
+async fn compare<'a>(context: &'a Context<'_>, services: &[&LocalService]) -> Outcome<Objects<'a>> {
+    let is_used = |wish: &&LocalNetwork| {
+        services.iter().any(|service| service.body["NetworkingConfig"]["EndpointsConfig"].get(&wish.name).is_some())
+    };
+    let mounted: BTreeSet<String> =
+        services.iter().flat_map(|service| body::named_volumes(&service.body)).map(|(name, _)| name).collect();
+    let files = context.files()?;
+    let definitions = files.project.to_local_json();
+    let present = context.client.get("/networks").await?;
+    let (mut networks, mut outdated) = (Vec::new(), Vec::new());
+    for wish in files.local.networks.iter().filter(is_used) {
+        let found = present.as_array().into_iter().flatten().find(|one| one["Name"] == wish.name.as_str());
+        let definition = &definitions["networks"][&wish.key];
+        let fate = objects::network(wish, definition, found)?;
+        let id = found.map(|found| text(&found["Id"])).unwrap_or_default();
+        let renamed = present.as_array().into_iter().flatten().filter(|one| {
+            let label = |name: &str| text(&one["Labels"][name]);
+            one["Name"] != wish.name.as_str()
+                && label(labels::PROJECT) == context.name()
+                && label(labels::NETWORK) == wish.key
+        });
+        outdated.extend(renamed.map(|one| Outdated {
+            id: text(&one["Id"]),
+            name: text(&one["Name"]),
+            present: wish.name.clone(),
+        }));
+        networks.push(Object { wish, fate, hash: hashes::network(definition), id });
+        if let Some(found) = found.filter(|_| wish.body.is_some()) {
+            warn_of_stranger("network", &wish.name, found, context.name());
+        }
+    }
+    let present = context.client.get("/volumes").await?;
+    let mut volumes = Vec::new();
+    for wish in files.local.volumes.iter().filter(|wish| mounted.contains(&wish.name)) {
+        let all = present["Volumes"].as_array().into_iter().flatten();
+        let found = all.into_iter().find(|one| one["Name"] == wish.name.as_str());
+        let definition = &definitions["volumes"][&wish.key];
+        let fate = objects::volume(wish, definition, found)?;
+        volumes.push(Object { wish, fate, hash: hashes::volume(definition), id: String::new() });
+        if let Some(found) = found.filter(|_| wish.body.is_some()) {
+            warn_of_stranger("volume", &wish.name, found, context.name());
+        }
+    }
+    Ok(Objects { networks, volumes, outdated })
+}
+
+fn warn_of_stranger(kind: &str, name: &str, found: &Value, project: &str) {
+    let owner = text(&found["Labels"][labels::PROJECT]);
+    if owner.is_empty() {
+        progress::note(&format!(
+            "WARNING: {kind} \"{name}\" was not created by compose. Use `external: true` to use an existing {kind}"
+        ));
+    } else if owner != project {
+        progress::note(&format!(
+            "WARNING: {kind} \"{name}\" was created for project \"{owner}\", not for \"{project}\""
+        ));
+    }
+}
+
+/// Takes back what must not be made anew.
+async fn spare(
+    context: &Context<'_>,
+    objects: &mut Objects<'_>,
+    seen: &[Seen],
+    chosen: &BTreeSet<String>,
+    yes: bool,
+) -> Outcome {
+    if objects.fates().all(|(.., fate)| fate != Fate::Changed) {
+        return Ok(());
+    }
+    let ours: BTreeSet<&String> =
+        seen.iter().filter(|one| !one.one_off && chosen.contains(&one.service)).map(|one| &one.id).collect();
+    let rows = context.client.get(&format!("/containers/json{}", query(&[("all", "1")]))).await?;
+    let others: Vec<Seen> = super::seen::sorted(&rows).into_iter().filter(|one| !ours.contains(&one.id)).collect();
+    let users = |uses: &dyn Fn(&Seen) -> bool| {
+        others.iter().filter(|one| uses(one)).map(|one| one.name.clone()).collect::<Vec<_>>().join(", ")
+    };
+    for one in objects.networks.iter_mut().filter(|one| one.fate == Fate::Changed) {
+        let users = users(&|other| other.networks.contains_key(&one.wish.name));
+        if !users.is_empty() {
+            one.fate = Fate::Stays;
+            held("network", &one.wish.name, &users);
+        }
+    }
+    for one in objects.volumes.iter_mut().filter(|one| one.fate == Fate::Changed) {
+        let name = &one.wish.name;
+        let users = users(&|other| other.volumes.iter().any(|(volume, _)| volume == name));
+        if !users.is_empty() {
+            one.fate = Fate::Stays;
+            held("volume", name, &users);
+        } else if !yes && (context.is_dry() || !is_agreed(name)) {
+            one.fate = Fate::Stays;
+        }
+    }
+    Ok(())
+}
+
+fn held(kind: &str, name: &str, users: &str) {
+    progress::note(&format!(
+        "WARNING: The definition of {kind} \"{name}\" has changed, but {users} uses it too: it stays as it is. Remove that container, or name its service as well"
+    ));
+}
+
+/// Asks whether a volume may lose its data; no answer is none.
+fn is_agreed(name: &str) -> bool {
+    progress::pause();
+    eprint!(
+        "Volume \"{name}\" exists but doesn't match configuration in compose file. Recreate (data will be lost)? [y/N] "
+    );
+    let _ = std::io::stderr().flush();
+    let mut answer = String::new();
+    let is_read = std::io::stdin().read_line(&mut answer).is_ok();
+    if !answer.ends_with('\n') {
+        eprintln!();
+    }
+    is_read && matches!(answer.trim().to_ascii_lowercase().as_str(), "y" | "yes" | "1" | "t" | "true")
+}
+
+/// Containers that went before those in their place could be made, by id, as the daemon showed them.
+pub(super) type Former = BTreeMap<String, Value>;
+
+/// Makes what is missing, and anew what has changed. Containers that must be down for it, or that restart with
+/// others, are stopped.
+///
+/// # Errors
+/// The daemon's refusal.
+pub(super) async fn make(
+    context: &Context<'_>,
+    objects: &Objects<'_>,
+    works: &[Work],
+    seen: &[Seen],
+    timeout: Option<i64>,
+) -> Outcome<Former> {
+    let steps = || works.iter().flat_map(|work| &work.steps);
+    let restarts = |one: &Seen| steps().any(|step| matches!(step, Step::Restart { id, .. } if *id == one.id));
+    let networks: Vec<&Object<'_, LocalNetwork>> =
+        objects.networks.iter().filter(|one| one.fate == Fate::Changed).collect();
+    let volumes = objects.renewed_volumes();
+    let connected = |one: &Seen| networks.iter().any(|network| one.networks.contains_key(&network.wish.name));
+    let mounts = |one: &Seen| one.volumes.iter().any(|(name, _)| volumes.contains(name));
+    let down: Vec<Seen> = seen.iter().filter(|one| restarts(one) || connected(one) || mounts(one)).cloned().collect();
+    stopping::stop_all(context, &down, timeout).await?;
+    let mut former = Former::new();
+    for one in down.iter().filter(|one| mounts(one)) {
+        former.insert(one.id.clone(), context.client.get(&format!("/containers/{}/json", one.id)).await?);
+        super::requests::remove(context.client, &one.id, &one.name, false).await?;
+    }
+    for network in networks {
+        let stays = |one: &&Seen| {
+            !steps()
+                .any(|step| matches!(step, Step::Replace { old: id, .. } | Step::Remove { id, .. } if *id == one.id))
+        };
+        let name = &network.wish.name;
+        let containers: Vec<&Seen> =
+            down.iter().filter(|one| one.networks.contains_key(name) && !former.contains_key(&one.id)).collect();
+        for one in &containers {
+            disconnect(context, name, one).await?;
+        }
+        let removed = context.client.delete(&format!("/networks/{}", segment(&network.id))).await;
+        explain(removed, || format!("failed to remove network {name}, whose definition has changed"))?;
+        create_network(context, network).await?;
+        for one in containers.into_iter().filter(stays) {
+            connect(context, name, one).await?;
+        }
+    }
+    for volume in objects.volumes.iter().filter(|one| one.fate != Fate::Stays) {
+        let name = &volume.wish.name;
+        if volume.fate == Fate::Changed {
+            let removed = context.client.delete(&format!("/volumes/{}", segment(name))).await;
+            explain(removed, || format!("failed to remove volume {name}, whose definition has changed"))?;
+        }
+        create_volume(context, volume).await?;
+    }
+    for network in objects.networks.iter().filter(|one| one.fate == Fate::Made) {
+        create_network(context, network).await?;
+        let Some(Net::Renamed(old)) = objects.net(&network.wish.name) else { continue };
+        for one in down.iter().filter(|one| restarts(one) && one.networks.contains_key(&old)) {
+            disconnect(context, &old, one).await?;
+            connect(context, &network.wish.name, one).await?;
+        }
+    }
+    Ok(former)
+}
+
+/// Removes networks of former names, once nobody is connected to them any more.
+///
+/// # Errors
+/// The daemon does not answer.
+pub(super) async fn remove_outdated(context: &Context<'_>, objects: &Objects<'_>) -> Outcome {
+    for Outdated { id, name, .. } in &objects.outdated {
+        match context.client.delete(&format!("/networks/{}", segment(id))).await {
+            Ok(_) => progress::say("Network", name, "Removed"),
+            // Others have the last word, as with `down`.
+            Err(Failure::Api(_)) => {}
+            Err(failure) => return Err(failure),
+        }
+    }
+    Ok(())
+}
+
+/// Makes what is missing of the networks and volumes of a service, and leaves alone what is there.
+///
+/// # Errors
+/// An external one is missing, or the daemon's refusal.
+pub(super) async fn make_missing(context: &Context<'_>, service: &LocalService) -> Outcome {
+    let objects = compare(context, &[service]).await?;
+    for network in objects.networks.iter().filter(|one| one.fate == Fate::Made) {
+        create_network(context, network).await?;
+    }
+    for volume in objects.volumes.iter().filter(|one| one.fate == Fate::Made) {
+        create_volume(context, volume).await?;
+    }
+    Ok(())
+}
+
+async fn disconnect(context: &Context<'_>, network: &str, one: &Seen) -> Outcome {
+    let body = json!({"Container": one.id, "Force": true});
+    context.client.post(&format!("/networks/{}/disconnect", segment(network)), body).await.map(drop)
+}
+
+/// Connects a container to a network as the files say.
+async fn connect(context: &Context<'_>, network: &str, one: &Seen) -> Outcome {
+    let endpoints = context.service(&one.service).map(|service| &service.body["NetworkingConfig"]["EndpointsConfig"]);
+    let endpoint = endpoints.map(|endpoints| endpoints[network].clone()).unwrap_or_default();
+    let body = json!({"Container": one.id, "EndpointConfig": endpoint});
+    let connected = context.client.post(&format!("/networks/{}/connect", segment(network)), body).await;
+    explain(connected, || format!("failed to attach container {} to network {network}", one.name)).map(drop)
+}
+
+async fn create_network(context: &Context<'_>, network: &Object<'_, LocalNetwork>) -> Outcome {
+    let (Some(body), name) = (&network.wish.body, &network.wish.name) else { return Ok(()) };
+    progress::say("Network", name, "Creating");
+    let mut body = body.clone();
+    body["Name"] = name.clone().into();
+    body["CheckDuplicate"] = true.into();
+    labels::add(&mut body, &owned(context, labels::NETWORK, &network.wish.key, &network.hash));
+    let made = context.client.post("/networks/create", body).await;
+    explain(made, || format!("failed to create network {name}"))?;
+    progress::say("Network", name, "Created");
+    Ok(())
+}
+
+async fn create_volume(context: &Context<'_>, volume: &Object<'_, LocalVolume>) -> Outcome {
+    let (Some(body), name) = (&volume.wish.body, &volume.wish.name) else { return Ok(()) };
+    let shown = format!("\"{name}\"");
+    progress::say("Volume", &shown, "Creating");
+    let mut body = body.clone();
+    labels::add(&mut body, &owned(context, labels::VOLUME, &volume.wish.key, &volume.hash));
+    let made = context.client.post("/volumes/create", body).await;
+    explain(made, || format!("failed to create volume {name}"))?;
+    progress::say("Volume", &shown, "Created");
+    Ok(())
+}
+
+fn owned(context: &Context<'_>, kind: &'static str, key: &str, hash: &str) -> [(&'static str, String); 4] {
+    [
+        (labels::PROJECT, context.name().to_owned()),
+        (kind, key.to_owned()),
+        (labels::HASH, hash.to_owned()),
+        (labels::VERSION, env!("CARGO_PKG_VERSION").to_owned()),
+    ]
+}

@@ -1,0 +1,43 @@
+//! Requests that stop or remove one container, and the handling of refusals.
+
+use super::progress::say;
+use super::stop_query;
+use crate::client::{query, segment};
+use crate::{Client, Failure, Outcome};
+use serde_json::Value;
+
+/// # Errors
+/// The daemon's refusal; one that is gone already is none.
+pub(super) async fn stop(client: &Client, id: &str, name: &str, timeout: Option<i64>) -> Outcome {
+    say("Container", name, "Stopping");
+    absent_is_fine(
+        client.post(&format!("/containers/{}/stop{}", segment(id), stop_query(timeout)), Value::Null).await,
+    )?;
+    say("Container", name, "Stopped");
+    Ok(())
+}
+
+/// # Errors
+/// The daemon's refusal; one that is gone already is none.
+pub(super) async fn remove(client: &Client, id: &str, name: &str, volumes: bool) -> Outcome {
+    say("Container", name, "Removing");
+    let options = query(&[("v", if volumes { "1" } else { "" }), ("force", "1")]);
+    absent_is_fine(client.delete(&format!("/containers/{}{options}", segment(id))).await)?;
+    say("Container", name, "Removed");
+    Ok(())
+}
+
+fn absent_is_fine(result: Outcome<Value>) -> Outcome {
+    match result {
+        Err(Failure::Api(error)) if error.status == 404 => Ok(()),
+        other => other.map(drop),
+    }
+}
+
+/// Says what was being done when the daemon refused.
+pub(super) fn explain<T>(result: Outcome<T>, doing: impl FnOnce() -> String) -> Outcome<T> {
+    result.map_err(|failure| match failure {
+        Failure::Api(error) => Failure::Other(anyhow::Error::from(error).context(doing())),
+        other => other,
+    })
+}

@@ -1,0 +1,29 @@
+//! Reads the namespaces, volumes and mount paths that containers share.
+
+use crate::cell::text;
+use serde_json::Value;
+use std::collections::BTreeSet;
+
+/// Fields that may name a container whose namespace is used.
+pub(super) const SPACES: [&str; 3] = ["NetworkMode", "PidMode", "IpcMode"];
+
+/// Containers whose namespaces or volumes a container uses, as it was made: ids or names.
+pub(super) fn shared_containers(container: &Value) -> BTreeSet<String> {
+    let host = &container["HostConfig"];
+    let spaces = SPACES.iter().filter_map(|field| text(&host[*field]).strip_prefix("container:").map(str::to_owned));
+    spaces.chain(words(&host["VolumesFrom"]).iter().map(|wish| before_colon(wish))).collect()
+}
+
+/// A path in a container, as the daemon shows it.
+pub(super) fn normal(path: &str) -> String {
+    let parts: Vec<&str> = path.split('/').filter(|part| !matches!(*part, "" | ".")).collect();
+    format!("/{}", parts.join("/"))
+}
+
+pub(super) fn before_colon(text: &str) -> String {
+    text.split(':').next().unwrap_or_default().to_owned()
+}
+
+pub(super) fn words(value: &Value) -> Vec<String> {
+    value.as_array().into_iter().flatten().map(text).collect()
+}

@@ -1,0 +1,55 @@
+//! Starts a project's services in the order of their dependencies.
+
+use super::progress::say;
+use super::seen::Seen;
+use super::{Context, hooks, order, waiting};
+use crate::{Failure, Outcome};
+use futures_util::future::try_join_all;
+use serde_json::Value;
+use std::collections::BTreeSet;
+
+pub(super) async fn containers_of(context: &Context<'_>, chosen: &BTreeSet<String>) -> Outcome<Vec<Seen>> {
+    let seen = context.seen().await?;
+    Ok(seen.into_iter().filter(|one| !one.one_off && chosen.contains(&one.service)).collect())
+}
+
+/// Starts services in order, each once what it depends on is as far as it asks.
+pub(super) async fn start_services(context: &Context<'_>, chosen: &BTreeSet<String>, wait: bool) -> Outcome {
+    let mut needs = order::needs_of_services(context.services());
+    if context.loaded.files.is_none() {
+        needs = order::needs_of_containers(&context.seen().await?);
+    }
+    needs.retain(|key, _| chosen.contains(key));
+    for wave in order::waves(&needs) {
+        try_join_all(wave.iter().map(|key| start_service(context, key, wait))).await?;
+    }
+    Ok(())
+}
+
+async fn start_service(context: &Context<'_>, key: &str, wait: bool) -> Outcome {
+    let containers = context.chosen(&[key.to_owned()]).await?;
+    if containers.iter().all(Seen::runs) {
+        for one in &containers {
+            say("Container", &one.name, "Running");
+        }
+        return Ok(());
+    }
+    if let Some(service) = context.service(key).filter(|_| wait && !context.is_dry()) {
+        waiting::dependencies(context, &service.depends_on).await?;
+    }
+    try_join_all(containers.iter().filter(|one| !one.runs()).map(|one| async move {
+        say("Container", &one.name, "Starting");
+        let started = context.client.post(&format!("/containers/{}/start", one.id), Value::Null).await;
+        if let Err(failure) = started {
+            say("Container", &one.name, "Error");
+            return Err(failure);
+        }
+        if !context.is_dry() {
+            hooks::after_start(context, one).await?;
+        }
+        say("Container", &one.name, "Started");
+        Ok::<(), Failure>(())
+    }))
+    .await
+    .map(drop)
+}

@@ -1,0 +1,53 @@
+//! Stops and removes a project's containers, dependents first.
+
+use super::seen::Seen;
+use super::{Context, body, hooks, order, requests};
+use crate::cell::text;
+use crate::{Failure, Outcome};
+use futures_util::future::try_join_all;
+
+/// Stops containers, those of dependents first.
+pub(super) async fn stop_all(context: &Context<'_>, containers: &[Seen], timeout: Option<i64>) -> Outcome {
+    for wave in order::last_first(&order::needs(context, containers), containers) {
+        let running = wave.into_iter().filter(|one| one.runs());
+        try_join_all(running.map(|one| hooks::stop(context, &one.service, &one.id, &one.name, timeout))).await?;
+    }
+    Ok(())
+}
+
+/// Stops and removes containers, those of dependents first.
+pub(super) async fn stop_and_remove(
+    context: &Context<'_>,
+    containers: &[Seen],
+    timeout: Option<i64>,
+    volumes: bool,
+) -> Outcome {
+    for wave in order::last_first(&order::needs(context, containers), containers) {
+        try_join_all(wave.into_iter().map(|one| async move {
+            if one.runs() {
+                hooks::stop(context, &one.service, &one.id, &one.name, timeout).await?;
+            }
+            requests::remove(context.client, &one.id, &one.name, volumes).await?;
+            if volumes { remove_anonymous(context, one).await } else { Ok(()) }
+        }))
+        .await?;
+    }
+    Ok(())
+}
+
+/// Volumes that nobody named go with the container that has them, also when it took them over
+/// from the one before, which made them named ones for the daemon.
+async fn remove_anonymous(context: &Context<'_>, one: &Seen) -> Outcome {
+    for mount in one.row["Mounts"].as_array().into_iter().flatten() {
+        let name = text(&mount["Name"]);
+        if mount["Type"] != "volume" || !body::is_anonymous(&name) {
+            continue;
+        }
+        match context.client.delete(&format!("/volumes/{name}")).await {
+            // Gone with the container, or in use by another.
+            Err(Failure::Api(error)) if matches!(error.status, 404 | 409) => {}
+            other => drop(other?),
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,125 @@
+//! `up`, `create`, `scale` and `start`: makes a project as its files say, and runs it.
+
+use super::converge::{Options, bring_about};
+use super::seen::Seen;
+use super::starting::{containers_of, start_services};
+use super::{Context, attached, plan, progress, waiting, watch};
+use crate::Outcome;
+use crate::flags::compose::{Create, Making, Scale, Start, Up};
+use anyhow::anyhow;
+use futures_util::future::try_join_all;
+use skep_compose::{Condition, Dependency};
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+pub(super) async fn up(context: &Context<'_>, flags: Up) -> Outcome {
+    let begin = chrono::Utc::now();
+    let options = Options {
+        named: flags.services.clone(),
+        no_deps: flags.no_deps,
+        recreate_deps: flags.always_recreate_deps,
+        renew_volumes: flags.renew_anon_volumes,
+        timeout: flags.timeout,
+        making: flags.making.clone(),
+    };
+    for key in flags.exit_code_from.iter().chain(&flags.attach).chain(&flags.no_attach) {
+        if context.service(key).is_none() {
+            return Err(anyhow!("no such service: {key}").into());
+        }
+    }
+    if flags.watch && !context.services().iter().any(|service| !service.watch.is_empty()) {
+        return Err(watch::nothing_to_watch().into());
+    }
+    let chosen = bring_about(context, &options).await?;
+    if flags.no_start || context.is_dry() {
+        return Ok(());
+    }
+    start_services(context, &chosen, !flags.no_deps).await?;
+    if flags.wait {
+        return wait_for(context, &chosen, flags.wait_timeout).await;
+    }
+    if flags.detach {
+        return Ok(());
+    }
+    progress::pause();
+    let containers = containers_of(context, &chosen).await?;
+    let shown = containers.iter().filter(|one| is_shown(context, &flags, one)).map(|one| one.id.clone()).collect();
+    let first_end = match (&flags.exit_code_from, flags.abort_on_container_failure) {
+        (Some(_), _) => attached::FirstEnd::StopsAll,
+        (None, true) => attached::FirstEnd::StopsAllIfItFailed,
+        (None, false) if flags.abort_on_container_exit => attached::FirstEnd::StopsAll,
+        (None, false) => attached::FirstEnd::IsSaid,
+    };
+    let follow = attached::Follow {
+        since: format!("{}.{:09}", begin.timestamp(), begin.timestamp_subsec_nanos()),
+        timestamps: flags.timestamps,
+        prefix: !flags.no_log_prefix,
+        color: !flags.no_color,
+        shown,
+        first_end,
+        exit_code_from: flags.exit_code_from.clone(),
+        timeout: flags.timeout,
+    };
+    if !flags.watch {
+        return attached::follow_all(context, &containers, &follow).await;
+    }
+    let rules = watch::Rules { services: flags.services, quiet: flags.making.quiet_build, prune: true };
+    tokio::select! {
+        ended = attached::follow_all(context, &containers, &follow) => ended,
+        ended = watch::go_on(context, &rules) => ended,
+    }
+}
+
+/// Whether a container's output is shown: the named services', else all that no flag or file excludes.
+fn is_shown(context: &Context<'_>, flags: &Up, one: &Seen) -> bool {
+    let is_named = flags.services.is_empty() || flags.services.contains(&one.service) || flags.attach_dependencies;
+    let is_wanted = if flags.attach.is_empty() { is_named } else { flags.attach.contains(&one.service) };
+    is_wanted
+        && !flags.no_attach.contains(&one.service)
+        && context.service(&one.service).is_none_or(|service| service.attach)
+}
+
+async fn wait_for(context: &Context<'_>, chosen: &BTreeSet<String>, seconds: Option<u64>) -> Outcome {
+    let until = seconds.map(|seconds| Instant::now() + Duration::from_secs(seconds));
+    let containers = containers_of(context, chosen).await?;
+    let all = containers.iter().map(|one| waiting::container(context.client, one, goal(context, one), until));
+    try_join_all(all).await.map(drop)
+}
+
+/// Returns the goal of `--wait`, which is completion for a service whose completion others await.
+fn goal(context: &Context<'_>, one: &Seen) -> waiting::Goal {
+    let ends = |wish: &Dependency| wish.service == one.service && wish.condition == Condition::Completed;
+    let awaited = context.services().iter().any(|service| service.depends_on.iter().any(ends));
+    if awaited { waiting::Goal::Completed } else { waiting::Goal::Ready }
+}
+
+pub(super) async fn create(context: &Context<'_>, flags: Create) -> Outcome {
+    let options = Options { named: flags.services, making: flags.making, ..Options::default() };
+    bring_about(context, &options).await.map(drop)
+}
+
+pub(super) async fn scale(context: &Context<'_>, flags: Scale) -> Outcome {
+    let named: Vec<String> = plan::scales(&flags.numbers)?.into_keys().collect();
+    let making = Making { scale: flags.numbers, ..Making::default() };
+    let options = Options { named, no_deps: flags.no_deps, making, ..Options::default() };
+    let chosen = bring_about(context, &options).await?;
+    if context.is_dry() {
+        return Ok(());
+    }
+    start_services(context, &chosen, !flags.no_deps).await
+}
+
+/// Starts what is there and does not run.
+pub(super) async fn start(context: &Context<'_>, flags: &Start) -> Outcome {
+    let containers = context.chosen(&flags.services).await?;
+    let without = flags.services.iter().find(|name| !containers.iter().any(|one| one.service == **name));
+    if let Some(name) = without {
+        return Err(anyhow!("service \"{name}\" has no container to start").into());
+    }
+    let keys: BTreeSet<String> = containers.iter().map(|one| one.service.clone()).collect();
+    start_services(context, &keys, true).await?;
+    if flags.wait && !context.is_dry() {
+        return wait_for(context, &keys, flags.wait_timeout).await;
+    }
+    Ok(())
+}

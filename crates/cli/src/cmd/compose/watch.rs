@@ -1,0 +1,219 @@
+//! `watch`: follows the files of services and copies, restarts and builds as they change.
+
+use super::changes::{self, Rule, Work};
+use super::converge::{Options, bring_about};
+use super::order::{self, able};
+use super::progress::note;
+use super::seen::Seen;
+use super::{Context, hooks, starting, states};
+use crate::cell::text;
+use crate::client::{Payload, segment};
+use crate::flags::compose::{Making, Restart, Watch};
+use crate::pack::Pack;
+use crate::{Failure, Outcome};
+use anyhow::{Context as _, anyhow};
+use hyper::Method;
+use notify::{Event, EventKind, RecursiveMode, Watcher};
+use skep_compose::{Hook, LocalService};
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+use tokio::sync::mpsc;
+
+/// Changes that come within this time of each other are one: who saves one file often saves more.
+const QUIET: Duration = Duration::from_millis(300);
+/// Folders below each other that are looked through.
+const DEPTH_MAX: usize = 64;
+
+/// The options of a watch.
+pub(super) struct Rules {
+    /// Services; all that have rules when none is named.
+    pub(super) services: Vec<String>,
+    /// Builds say nothing.
+    pub(super) quiet: bool,
+    /// Removes images that a new build leaves without a name.
+    pub(super) prune: bool,
+}
+
+pub(super) async fn watch(context: &Context<'_>, flags: &Watch) -> Outcome {
+    let rules = Rules { services: flags.services.clone(), quiet: flags.quiet, prune: flags.prune };
+    let services = watched(context, &rules.services)?;
+    able(&services)?;
+    if !flags.no_up {
+        let making = Making { build: true, quiet_build: flags.quiet, ..Making::default() };
+        let options = Options { named: flags.services.clone(), making, ..Options::default() };
+        let chosen = bring_about(context, &options).await?;
+        starting::start_services(context, &chosen, true).await?;
+    }
+    super::progress::pause();
+    go_on(context, &rules).await
+}
+
+/// Returns the error for a selection in which no service has rules.
+pub(super) fn nothing_to_watch() -> anyhow::Error {
+    anyhow!("none of the selected services is configured for watch: give one a 'develop' section with 'watch'")
+}
+
+fn watched<'a>(context: &'a Context<'_>, named: &[String]) -> anyhow::Result<Vec<&'a LocalService>> {
+    let chosen = order::select(context.services(), named, false)?;
+    let services = context.services().iter().filter(|one| chosen.contains(&one.key) && !one.watch.is_empty());
+    let services: Vec<&LocalService> = services.collect();
+    if services.is_empty() { Err(nothing_to_watch()) } else { Ok(services) }
+}
+
+/// Acts on changes until it is interrupted.
+///
+/// # Errors
+/// Files that cannot be watched. What fails for one change is said, and the next may mend it.
+pub(super) async fn go_on(context: &Context<'_>, flags: &Rules) -> Outcome {
+    let mut rules = Vec::new();
+    for service in watched(context, &flags.services)? {
+        rules.extend(changes::rules(service, &ignored(service)?)?);
+    }
+    let (sender, mut events) = mpsc::unbounded_channel();
+    let mut watcher = notify::recommended_watcher(move |event| {
+        // Nobody listens any more when the command ends.
+        let _ = sender.send(event);
+    })
+    .context("cannot watch files")?;
+    for path in rules.iter().map(|rule| rule.watch.path.as_path()).collect::<BTreeSet<_>>() {
+        let is_folder = path.is_dir();
+        // Editors replace a file by another one, which only its folder tells.
+        let (place, mode) = match path.parent() {
+            Some(parent) if !is_folder => (parent, RecursiveMode::NonRecursive),
+            _ => (path, RecursiveMode::Recursive),
+        };
+        watcher.watch(place, mode).with_context(|| format!("cannot watch {}", place.display()))?;
+    }
+    note("Watch enabled");
+    let first = rules.iter().filter(|rule| rule.watch.initial_sync).map(|rule| rule.watch.path.clone()).collect();
+    act(context, flags, &rules, &first).await;
+    while let Some(event) = events.recv().await {
+        let mut changed = BTreeSet::new();
+        take(event, &rules, &mut changed);
+        while let Ok(Some(event)) = tokio::time::timeout(QUIET, events.recv()).await {
+            take(event, &rules, &mut changed);
+        }
+        act(context, flags, &rules, &changed).await;
+    }
+    Ok(())
+}
+
+/// The .dockerignore of a service's build.
+fn ignored(service: &LocalService) -> anyhow::Result<String> {
+    let Some(build) = service.build.as_ref().filter(|build| !build.is_remote) else { return Ok(String::new()) };
+    let path = Path::new(&build.context).join(".dockerignore");
+    match std::fs::read(&path) {
+        Ok(text) => Ok(String::from_utf8_lossy(&text).into_owned()),
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(String::new()),
+        Err(error) => Err(error).with_context(|| path.display().to_string()),
+    }
+}
+
+fn take(event: notify::Result<Event>, rules: &[Rule], changed: &mut BTreeSet<PathBuf>) {
+    match event {
+        // The kernel had more to tell than it could keep: everything may have changed.
+        Ok(event) if event.need_rescan() => changed.extend(rules.iter().map(|rule| rule.watch.path.clone())),
+        Ok(event) if !matches!(event.kind, EventKind::Access(_)) => changed.extend(event.paths),
+        Ok(_) => {}
+        Err(error) => note(&format!("WARNING: watch: {error}")),
+    }
+}
+
+async fn act(context: &Context<'_>, flags: &Rules, rules: &[Rule], changed: &BTreeSet<PathBuf>) {
+    let mut files = BTreeSet::new();
+    for path in changed {
+        add_files(path, &mut files, DEPTH_MAX);
+    }
+    for (service, work) in changes::work(rules, &files) {
+        if let Err(failure) = serve(context, flags, &service, &work).await {
+            note(&format!("WARNING: watch: service {service}: {failure}"));
+        }
+        super::progress::pause();
+    }
+}
+
+/// A path with all that is in it: a folder may be told before anybody listens to what comes into it.
+fn add_files(path: &Path, files: &mut BTreeSet<PathBuf>, depth: usize) {
+    let is_folder = path.symlink_metadata().is_ok_and(|seen| seen.is_dir());
+    if !is_folder {
+        files.insert(path.to_owned());
+        return;
+    }
+    // One that is gone meanwhile has nothing to copy.
+    for entry in std::fs::read_dir(path).into_iter().flatten().flatten().filter(|_| depth > 0) {
+        add_files(&entry.path(), files, depth - 1);
+    }
+}
+
+async fn serve(context: &Context<'_>, flags: &Rules, service: &str, work: &Work) -> Outcome {
+    if work.rebuild {
+        note(&format!("Rebuilding service \"{service}\" after changes were detected..."));
+        return rebuild(context, flags, service).await;
+    }
+    let mut containers = context.chosen(&[service.to_owned()]).await?;
+    containers.retain(Seen::runs);
+    if !work.sync.is_empty() {
+        note(&format!("Syncing service \"{service}\" after {} changes were detected", work.sync.len()));
+        for one in &containers {
+            sync(context, one, work).await?;
+        }
+    }
+    for hook in &work.exec {
+        for one in &containers {
+            hooks::run(context.client, &one.id, &one.name, hook).await?;
+        }
+    }
+    if work.restart {
+        let restart = Restart { no_deps: true, timeout: None, services: vec![service.to_owned()] };
+        states::restart(context, &restart).await?;
+        note(&format!("service \"{service}\" restarted"));
+    }
+    Ok(())
+}
+
+/// Copies what is there into a container, and removes there what is not.
+async fn sync(context: &Context<'_>, one: &Seen, work: &Work) -> Outcome {
+    let (present, gone): (Vec<_>, Vec<_>) = work.sync.iter().partition(|(path, _)| path.symlink_metadata().is_ok());
+    if !gone.is_empty() {
+        let places = gone.into_iter().map(|(_, place)| place.clone());
+        let command = ["rm", "-rf", "--"].map(str::to_owned).into_iter().chain(places).collect();
+        let hook = Hook { command, user: "0".into(), ..Hook::default() };
+        hooks::run(context.client, &one.id, &one.name, &hook).await?;
+    }
+    let mut packs = present.into_iter().map(|(source, place)| Pack {
+        source: source.clone(),
+        name: Some(place.trim_start_matches('/').into()),
+        ..Pack::default()
+    });
+    let Some(first) = packs.next() else { return Ok(()) };
+    let (reader, packing) = Pack { also: packs.collect(), ..first }.start();
+    let payload = Payload::Stream { reader: Box::new(reader), content_type: "application/x-tar" };
+    let path = format!("/containers/{}/archive?path=%2F", segment(&one.id));
+    packing.explain(context.client.send(Method::PUT, &path, &[], payload).await).map(drop)
+}
+
+async fn rebuild(context: &Context<'_>, flags: &Rules, service: &str) -> Outcome {
+    let before = context.chosen(&[service.to_owned()]).await?;
+    let making = Making { build: true, quiet_build: flags.quiet, ..Making::default() };
+    let options = Options { named: vec![service.to_owned()], no_deps: true, making, ..Options::default() };
+    let chosen = bring_about(context, &options).await?;
+    starting::start_services(context, &chosen, false).await?;
+    note(&format!("service \"{service}\" successfully built"));
+    let images: BTreeSet<String> = before.into_iter().map(|one| one.image_id).filter(|_| flags.prune).collect();
+    for id in images {
+        let image = match context.client.get(&format!("/images/{}/json", segment(&id))).await {
+            Err(Failure::Api(error)) if error.status == 404 => continue,
+            other => other?,
+        };
+        if image["RepoTags"].as_array().into_iter().flatten().map(text).next().is_some() {
+            continue;
+        }
+        match context.client.delete(&format!("/images/{}", segment(&id))).await {
+            // Others use it.
+            Err(Failure::Api(error)) if matches!(error.status, 404 | 409) => {}
+            other => drop(other?),
+        }
+    }
+    Ok(())
+}

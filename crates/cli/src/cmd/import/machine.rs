@@ -1,0 +1,211 @@
+//! `import-docker`: images, volumes with their data, networks and containers of one machine.
+
+use super::machine_plan::{Listing, plan};
+use super::plan::{Plan, Step};
+use super::{OWN_NAME, finished, is_agreed, list, source, told, undone};
+use crate::cell::text;
+use crate::client::{Payload, query, segment};
+use crate::flags::system::ImportDocker;
+use crate::stream::{download, get_stream, json_lines, progress_error};
+use crate::{Client, Failure, Outcome};
+use anyhow::anyhow;
+use hyper::{Method, Response, body::Incoming};
+use serde_json::{Value, json};
+use std::cell::RefCell;
+use std::io::Cursor;
+
+/// Size of the buffer between the two daemons.
+const PIPE_BYTES: usize = 1 << 20;
+/// An image of nothing, for containers that never run: through them volumes are read and written.
+const EMPTY_IMAGE: &str = "skep-import:empty";
+/// Two blocks of zeros end an archive, and may be all of it.
+const EMPTY_ARCHIVE: [u8; 1024] = [0; 1024];
+
+/// The volume that is here only in part as yet.
+type Copying = RefCell<Option<String>>;
+
+pub(crate) async fn import(client: &Client, flags: &ImportDocker) -> Outcome {
+    let docker = source(&flags.socket).await?;
+    if docker.get("/info").await?["ID"] == client.get("/info").await?["ID"] {
+        return Err(anyhow!("{} is this daemon's own socket: name Docker's", flags.socket).into());
+    }
+    let plan = plan(&listing(&docker).await?, &listing(client).await?);
+    if !is_agreed(&plan, flags.yes, flags.dry_run)? {
+        return Ok(());
+    }
+    let copying = Copying::default();
+    let has_data = plan.steps.iter().any(|step| step.kind.ends_with("volume"));
+    let failed = if has_data {
+        let both = [&docker, client];
+        let undo = async || {
+            remove_helpers(both).await?;
+            discard(client, &copying).await
+        };
+        undone(make_images(both), steps(&docker, client, &plan, &copying), undo).await?
+    } else {
+        steps(&docker, client, &plan, &copying).await?
+    };
+    finished(failed)?;
+    if plan.steps.iter().any(|step| step.kind == "container") {
+        println!(
+            "The containers are made and do not run yet: stop Docker's, then 'skep start NAME' or 'skep compose up'."
+        );
+    }
+    Ok(())
+}
+
+async fn listing(client: &Client) -> Outcome<Listing> {
+    let mut containers = Vec::new();
+    for container in list(&client.get("/containers/json?all=1").await?) {
+        match client.get(&format!("/containers/{}/json", segment(&text(&container["Id"])))).await {
+            // It was removed since.
+            Err(Failure::Api(error)) if error.status == 404 => {}
+            found => containers.push(found?),
+        }
+    }
+    Ok(Listing {
+        images: client.get("/images/json").await?,
+        volumes: client.get("/system/df?type=volume").await?,
+        networks: client.get("/networks").await?,
+        containers,
+    })
+}
+
+/// Returns how many steps failed.
+async fn steps(docker: &Client, client: &Client, plan: &Plan, copying: &Copying) -> Outcome<usize> {
+    let mut failed = 0;
+    for step in &plan.steps {
+        failed += usize::from(!told(step.kind, &step.name, make(docker, client, step, copying).await));
+    }
+    Ok(failed)
+}
+
+async fn make(docker: &Client, client: &Client, step: &Step, copying: &Copying) -> Outcome {
+    let body = step.body.clone();
+    match step.kind {
+        "image" => {
+            let names: Vec<String> =
+                list(&body["Names"]).map(|name| query(&[("names", &text(name))]).replacen('?', "", 1)).collect();
+            let images = get_stream(docker, &format!("/images/get?{}", names.join("&"))).await?;
+            pass_on(images, client, Method::POST, "/images/load?quiet=1").await
+        }
+        "network" => network(client, body).await,
+        "data of volume" => {
+            let copied = copy(docker, client, &step.name).await;
+            if copied.is_err() {
+                eprintln!("volume {}: it may have a part of its data now: empty it before the next try", step.name);
+                remove_containers([docker, client]).await?;
+            }
+            copied
+        }
+        "volume" => volume(docker, client, &step.name, body, copying).await,
+        _ => {
+            let options = query(&[("name", &step.name)]);
+            let made = client.post(&format!("/containers/create{options}"), body).await?;
+            list(&made["Warnings"]).for_each(|warning| eprintln!("{}: {}", step.name, text(warning)));
+            Ok(())
+        }
+    }
+}
+
+/// With its own addresses where they are free: on one machine Docker's bridge has them.
+async fn network(client: &Client, mut body: Value) -> Outcome {
+    match client.post("/networks/create", body.clone()).await {
+        Err(Failure::Api(error)) if !body["IPAM"].is_null() => {
+            body["IPAM"] = Value::Null;
+            client.post("/networks/create", body.clone()).await?;
+            eprintln!("network {} has other addresses: {}", text(&body["Name"]), error.message);
+            Ok(())
+        }
+        outcome => outcome.map(drop),
+    }
+}
+
+/// A volume with its data, or none: half a copy must not look like a whole one.
+async fn volume(docker: &Client, client: &Client, name: &str, body: Value, copying: &Copying) -> Outcome {
+    client.post("/volumes/create", body.clone()).await?;
+    // What options mount lies elsewhere, and is there already.
+    if body["DriverOpts"].as_object().is_some_and(|options| !options.is_empty()) {
+        return Ok(());
+    }
+    *copying.borrow_mut() = Some(name.to_owned());
+    let copied = copy(docker, client, name).await;
+    if copied.is_ok() {
+        copying.take();
+    } else {
+        remove_containers([docker, client]).await?;
+        discard(client, copying).await?;
+    }
+    copied
+}
+
+/// Removes the volume whose copy did not come to its end.
+async fn discard(client: &Client, copying: &Copying) -> Outcome {
+    match copying.take() {
+        Some(name) => gone(client.delete(&format!("/volumes/{}", segment(&name))).await),
+        None => Ok(()),
+    }
+}
+
+async fn copy(docker: &Client, client: &Client, name: &str) -> Outcome {
+    let mount = json!({
+        "Type": "volume", "Source": name, "Target": "/volume", "VolumeOptions": {"NoCopy": true},
+    });
+    let container = json!({
+        "Image": EMPTY_IMAGE, "Cmd": ["none"], "HostConfig": {"Mounts": [mount], "NetworkMode": "none"},
+    });
+    for side in [docker, client] {
+        side.post(&format!("/containers/create?name={OWN_NAME}"), container.clone()).await?;
+    }
+    let data = get_stream(docker, &format!("/containers/{OWN_NAME}/archive?path=/volume")).await?;
+    pass_on(data, client, Method::PUT, &format!("/containers/{OWN_NAME}/archive?path=/")).await?;
+    remove_containers([docker, client]).await
+}
+
+/// Sends what one daemon answers to the other, without keeping it anywhere.
+async fn pass_on(from: Response<Incoming>, to: &Client, method: Method, path: &str) -> Outcome {
+    let (writer, reader) = tokio::io::duplex(PIPE_BYTES);
+    let payload = Payload::Stream { reader: Box::new(reader), content_type: "application/x-tar" };
+    let (sent, answer) = tokio::join!(download(from, writer), to.send(method, path, &[], payload));
+    let answered = match answer {
+        Ok(answer) => json_lines(answer, |line| progress_error(&line)).await,
+        Err(failure) => Err(failure),
+    };
+    // Who refuses closes the pipe, and its reason says more than that.
+    answered?;
+    sent.map(drop)
+}
+
+async fn make_images(both: [&Client; 2]) -> Outcome {
+    remove_helpers(both).await?;
+    for side in both {
+        let reader = Box::new(Cursor::new(EMPTY_ARCHIVE));
+        let payload = Payload::Stream { reader, content_type: "application/x-tar" };
+        let path = format!("/images/create{}", query(&[("fromSrc", "-"), ("repo", OWN_NAME), ("tag", "empty")]));
+        json_lines(side.send(Method::POST, &path, &[], payload).await?, |line| progress_error(&line)).await?;
+    }
+    Ok(())
+}
+
+/// Removes the helpers, those of a killed import too.
+async fn remove_helpers(both: [&Client; 2]) -> Outcome {
+    remove_containers(both).await?;
+    for side in both {
+        gone(side.delete(&format!("/images/{}", segment(EMPTY_IMAGE))).await)?;
+    }
+    Ok(())
+}
+
+async fn remove_containers(both: [&Client; 2]) -> Outcome {
+    for side in both {
+        gone(side.delete(&format!("/containers/{OWN_NAME}?force=1")).await)?;
+    }
+    Ok(())
+}
+
+fn gone(outcome: Outcome<Value>) -> Outcome {
+    match outcome {
+        Err(Failure::Api(error)) if error.status == 404 => Ok(()),
+        outcome => outcome.map(drop),
+    }
+}

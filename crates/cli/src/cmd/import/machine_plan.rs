@@ -1,0 +1,238 @@
+//! Two engines side by side: what one has and the other lacks. Pure.
+
+use super::plan::Plan;
+use super::{OWN_NAME, list};
+use crate::cell::text;
+use crate::cmd::stack::same::normal;
+use serde_json::{Map, Value, json};
+use skep_units::size;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Networks that every engine has by itself.
+const PREDEFINED: [&str; 5] = ["bridge", "host", "none", "docker_gwbridge", "ingress"];
+/// A tag that stands for none.
+const NO_TAG: &str = "<none>:<none>";
+const TASK_LABEL: &str = "com.docker.swarm.task.id";
+/// Characters of a container's id that are its host name unless it has one.
+const SHORT_ID: usize = 12;
+/// Characters of the name that a volume without one gets.
+const ANONYMOUS_NAME: usize = 64;
+
+/// One machine's objects, as the API lists them; containers as `inspect` shows them.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Listing {
+    pub(super) images: Value,
+    /// With their sizes, as `system df` has them.
+    pub(super) volumes: Value,
+    pub(super) networks: Value,
+    pub(super) containers: Vec<Value>,
+}
+
+/// Plans the objects to create here, dependencies first.
+pub(super) fn plan(there: &Listing, here: &Listing) -> Plan {
+    let mut plan = Plan::default();
+    images(&mut plan, there, here);
+    networks(&mut plan, there, here);
+    volumes(&mut plan, there, here);
+    containers(&mut plan, there, here);
+    plan
+}
+
+fn tags(image: &Value) -> Vec<String> {
+    list(&image["RepoTags"]).map(text).filter(|tag| tag != NO_TAG && !tag.starts_with(OWN_NAME)).collect()
+}
+
+/// Containers that are no tasks: those come with their services.
+fn own_containers(listing: &Listing) -> impl Iterator<Item = &Value> {
+    listing.containers.iter().filter(|container| container["Config"]["Labels"][TASK_LABEL].is_null())
+}
+
+fn images(plan: &mut Plan, there: &Listing, here: &Listing) {
+    let ids: BTreeSet<String> = list(&here.images).map(|image| text(&image["Id"])).collect();
+    let present: BTreeMap<String, String> =
+        list(&here.images).flat_map(|image| tags(image).into_iter().map(|tag| (tag, text(&image["Id"])))).collect();
+    let used: BTreeSet<String> = own_containers(there).map(|container| text(&container["Image"])).collect();
+    for image in list(&there.images) {
+        let id = text(&image["Id"]);
+        let (old, new): (Vec<String>, Vec<String>) = tags(image).into_iter().partition(|tag| present.contains_key(tag));
+        for tag in &old {
+            let is_same = present.get(tag) == Some(&id);
+            let to = if is_same { &mut plan.same } else { &mut plan.differing };
+            to.push(format!("image {tag}"));
+        }
+        let size = size::decimal(image["Size"].as_f64().unwrap_or(0.0));
+        if let Some(first) = new.first() {
+            plan.make("image", first, size, json!({ "Names": new }));
+        } else if old.is_empty() && used.contains(&id) && !ids.contains(&id) {
+            plan.make("image", &id, size, json!({ "Names": [id] }));
+        }
+    }
+}
+
+fn networks(plan: &mut Plan, there: &Listing, here: &Listing) {
+    let present: BTreeMap<String, &Value> =
+        list(&here.networks).map(|network| (text(&network["Name"]), network)).collect();
+    let is_own =
+        |network: &&Value| network["Scope"] == "local" && !PREDEFINED.iter().any(|name| network["Name"] == *name);
+    for network in list(&there.networks).filter(is_own) {
+        let name = text(&network["Name"]);
+        match present.get(&name) {
+            Some(old) => plan.compare("network", &name, &network_spec(old), &network_spec(network)),
+            None => {
+                let mut body = network_spec(network);
+                body["Name"] = name.clone().into();
+                body["IPAM"] = json!({"Driver": "default", "Config": network["IPAM"]["Config"]});
+                plan.make("network", &name, "", body);
+            }
+        }
+    }
+}
+
+fn network_spec(network: &Value) -> Value {
+    json!({
+        "Driver": network["Driver"], "Internal": network["Internal"] == true, "EnableIPv6": network["EnableIPv6"] == true,
+        "Options": network["Options"].as_object().cloned().unwrap_or_default(),
+        "Labels": network["Labels"].as_object().cloned().unwrap_or_default(),
+    })
+}
+
+fn volumes(plan: &mut Plan, there: &Listing, here: &Listing) {
+    let present: BTreeMap<String, &Value> =
+        list(&here.volumes["Volumes"]).map(|volume| (text(&volume["Name"]), volume)).collect();
+    let mounts = own_containers(there).flat_map(|container| list(&container["Mounts"]));
+    let used: BTreeSet<String> = mounts.map(|mount| text(&mount["Name"])).collect();
+    let running: BTreeSet<String> = own_containers(there)
+        .filter(|container| container["State"]["Running"] == true)
+        .flat_map(|container| list(&container["Mounts"]))
+        .map(|mount| text(&mount["Name"]))
+        .collect();
+    for volume in list(&there.volumes["Volumes"]) {
+        let name = text(&volume["Name"]);
+        let driver = text(&volume["Driver"]);
+        let is_anonymous = name.len() == ANONYMOUS_NAME && name.bytes().all(|byte| byte.is_ascii_hexdigit());
+        if is_anonymous && !used.contains(&name) {
+            continue;
+        }
+        let bytes = |volume: &Value| volume["UsageData"]["Size"].as_i64().unwrap_or(-1);
+        if let Some(old) = present.get(&name) {
+            // Services that were taken over make theirs when they start.
+            if driver == "local" && bytes(old) == 0 && bytes(volume) > 0 {
+                plan.make("data of volume", &name, "it is empty here", Value::Null);
+            } else if bytes(old) != bytes(volume) {
+                let size = |volume: &Value| size::decimal(bytes(volume) as f64);
+                plan.differing.push(format!("volume {name}: {} here, {} there", size(old), size(volume)));
+            } else {
+                plan.compare("volume", &name, &volume_spec(old), &volume_spec(volume));
+            }
+        } else if driver == "local" {
+            let note =
+                if running.contains(&name) { "in use there: stop its containers for a copy of one moment" } else { "" };
+            let mut body = volume_spec(volume);
+            body["Name"] = name.clone().into();
+            plan.make("volume", &name, note, body);
+        } else {
+            plan.left.push(format!("volume {name}: it needs the plugin {driver}: skep plugin install {driver}"));
+        }
+    }
+}
+
+fn volume_spec(volume: &Value) -> Value {
+    json!({
+        "Driver": volume["Driver"], "DriverOpts": volume["Options"].as_object().cloned().unwrap_or_default(),
+        "Labels": volume["Labels"].as_object().cloned().unwrap_or_default(),
+    })
+}
+
+fn containers(plan: &mut Plan, there: &Listing, here: &Listing) {
+    let name = |container: &Value| text(&container["Name"]).trim_start_matches('/').to_owned();
+    let present: BTreeMap<String, &Value> =
+        here.containers.iter().map(|container| (name(container), container)).collect();
+    let names: BTreeMap<String, String> =
+        there.containers.iter().map(|container| (text(&container["Id"]), name(container))).collect();
+    // One that shares another's namespaces comes after it.
+    let mut own: Vec<&Value> = own_containers(there).collect();
+    own.sort_by_key(|container| (shares(container), text(&container["Created"])));
+    for container in own {
+        let body = container_body(container, &names);
+        let name = name(container);
+        if let Some(old) = present.get(&name) {
+            plan.compare("container", &name, &essence(&container_body(old, &BTreeMap::new())), &essence(&body));
+            continue;
+        }
+        let project = text(&container["Config"]["Labels"]["com.docker.compose.project"]);
+        let note = if project.is_empty() { String::new() } else { format!("of the project {project}") };
+        plan.make("container", &name, note, body);
+    }
+    if own_containers(there).next().is_some() {
+        let how = "'docker commit' makes an image of one that matters";
+        plan.left.push(format!("what containers changed in their own files, outside of volumes: {how}"));
+    }
+}
+
+fn shares(container: &Value) -> bool {
+    let host = &container["HostConfig"];
+    ["NetworkMode", "PidMode", "IpcMode"].iter().any(|mode| text(&host[*mode]).starts_with("container:"))
+        || list(&host["VolumesFrom"]).chain(list(&host["Links"])).next().is_some()
+}
+
+/// Returns the create request that reproduces a container.
+fn container_body(container: &Value, names: &BTreeMap<String, String>) -> Value {
+    let id = text(&container["Id"]);
+    let short = &id[..id.len().min(SHORT_ID)];
+    let mut body = container["Config"].clone();
+    let mut host = container["HostConfig"].clone();
+    let shares_network = text(&host["NetworkMode"]).starts_with("container:");
+    // Whoever shares another's namespaces has its name and ports.
+    if shares_network || !text(&host["UTSMode"]).is_empty() || body["Hostname"] == *short {
+        body["Hostname"] = Value::Null;
+    }
+    if shares_network {
+        body["ExposedPorts"] = Value::Null;
+    }
+    for mode in ["NetworkMode", "PidMode", "IpcMode"] {
+        let other = text(&host[mode]).strip_prefix("container:").and_then(|id| names.get(id)).cloned();
+        if let Some(other) = other {
+            host[mode] = format!("container:{other}").into();
+        }
+    }
+    host["ContainerIDFile"] = Value::Null;
+    host["Runtime"] = Value::Null;
+    host["CgroupParent"] = Value::Null;
+    host["Mounts"] = volumes_by_name(container, &host).into();
+    let endpoint = |(name, leg): (&String, &Value)| {
+        let aliases: Vec<String> = list(&leg["Aliases"]).map(text).filter(|alias| alias != short).collect();
+        (name.clone(), json!({"IPAMConfig": leg["IPAMConfig"], "Aliases": aliases, "DriverOpts": leg["DriverOpts"]}))
+    };
+    let endpoints: Map<String, Value> =
+        container["NetworkSettings"]["Networks"].as_object().into_iter().flatten().map(endpoint).collect();
+    body["HostConfig"] = host;
+    body["NetworkingConfig"] = json!({ "EndpointsConfig": endpoints });
+    normal(&body)
+}
+
+/// The mounts that were asked for, and the volumes that the image asked for: by their names they come again with
+/// what is in them.
+fn volumes_by_name(container: &Value, host: &Value) -> Vec<Value> {
+    let mut mounts: Vec<Value> = list(&host["Mounts"]).cloned().collect();
+    let asked: BTreeSet<String> = mounts
+        .iter()
+        .map(|mount| text(&mount["Target"]))
+        .chain(list(&host["Binds"]).filter_map(|bind| Some(text(bind).split(':').nth(1)?.to_owned())))
+        .collect();
+    for mount in list(&container["Mounts"]).filter(|mount| mount["Type"] == "volume") {
+        if !asked.contains(&text(&mount["Destination"])) {
+            mounts.push(json!({"Type": "volume", "Source": mount["Name"], "Target": mount["Destination"]}));
+        }
+    }
+    mounts
+}
+
+/// The part of a container that people choose: engines fill in the rest as they like.
+fn essence(body: &Value) -> Value {
+    let pick = |from: &Value, names: &[&str]| -> Value {
+        names.iter().map(|name| ((*name).to_owned(), from[*name].clone())).collect::<Map<_, _>>().into()
+    };
+    let config = ["Image", "Cmd", "Entrypoint", "Env", "Labels", "User", "WorkingDir", "Tty"];
+    let host = ["Binds", "PortBindings", "RestartPolicy", "Memory", "NanoCpus", "Privileged", "CapAdd", "CapDrop"];
+    normal(&json!({"Config": pick(body, &config), "HostConfig": pick(&body["HostConfig"], &host)}))
+}

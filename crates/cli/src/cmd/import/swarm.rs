@@ -1,0 +1,131 @@
+//! `swarm import`: networks, configs, secrets, services and nodes' labels of a live swarm of Docker's.
+
+use super::plan::{Plan, Step};
+use super::swarm_plan::{Listing, plan};
+use super::{finished, is_agreed, list, reader, source, told};
+use crate::cell::text;
+use crate::client::{Payload, query, segment};
+use crate::cmd::registry::credentials;
+use crate::cmd::sequence::in_sequence;
+use crate::flags::swarm::Import;
+use crate::{Client, Outcome};
+use anyhow::anyhow;
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD as BASE64;
+use hyper::Method;
+use serde_json::Value;
+use std::collections::BTreeMap;
+
+pub(crate) async fn import(client: &Client, flags: &Import) -> Outcome {
+    let docker = source(&flags.socket).await?;
+    let node = manager(&docker, &client.get("/info").await?, &flags.socket).await?;
+    let there = listing(&docker).await?;
+    let plan = plan(&there, &listing(client).await?);
+    if !is_agreed(&plan, flags.yes, flags.dry_run)? {
+        return Ok(());
+    }
+    let contents = secrets(&docker, &node, &flags.reader_image, &there, &plan).await?;
+    let mut failed = 0;
+    for step in &plan.steps {
+        let made = make(client, step, &contents, flags.with_registry_auth).await;
+        failed += usize::from(!told(step.kind, &step.name, made));
+    }
+    finished(failed)?;
+    println!("The services are starting: 'skep service ls' shows how far they are.");
+    Ok(())
+}
+
+/// The id of the node behind Docker's socket, which must manage another swarm than ours.
+async fn manager(docker: &Client, own: &Value, socket: &str) -> Outcome<String> {
+    if own["Swarm"]["ControlAvailable"] != true {
+        return Err(
+            anyhow!("this daemon manages no swarm that could take one over: 'skep swarm init' makes one").into()
+        );
+    }
+    let info = docker.get("/info").await?;
+    let swarm = &info["Swarm"];
+    if swarm["ControlAvailable"] != true {
+        return Err(anyhow!("the daemon at {socket} manages no swarm: name the socket of a manager").into());
+    }
+    if swarm["Cluster"]["ID"] == own["Swarm"]["Cluster"]["ID"] {
+        return Err(anyhow!("the daemon at {socket} is in the same swarm: name Docker's socket").into());
+    }
+    Ok(text(&swarm["NodeID"]))
+}
+
+async fn listing(client: &Client) -> Outcome<Listing> {
+    Ok(Listing {
+        networks: client.get("/networks").await?,
+        configs: client.get("/configs").await?,
+        secrets: client.get("/secrets").await?,
+        services: client.get("/services").await?,
+        nodes: client.get("/nodes").await?,
+    })
+}
+
+/// The content of the secrets that are to be made.
+async fn secrets(
+    docker: &Client,
+    node: &str,
+    image: &str,
+    there: &Listing,
+    plan: &Plan,
+) -> Outcome<BTreeMap<String, Vec<u8>>> {
+    let is_wanted = |name: &str| plan.steps.iter().any(|step| step.kind == "secret" && step.name == name);
+    let wanted: Vec<(String, String)> = list(&there.secrets)
+        .map(|secret| (text(&secret["ID"]), text(&secret["Spec"]["Name"])))
+        .filter(|(_, name)| is_wanted(name))
+        .collect();
+    if wanted.is_empty() {
+        return Ok(BTreeMap::new());
+    }
+    reader::contents(docker, node, image, &wanted).await
+}
+
+async fn make(client: &Client, step: &Step, contents: &BTreeMap<String, Vec<u8>>, with_auth: bool) -> Outcome {
+    let mut body = step.body.clone();
+    match step.kind {
+        "network" => client.post("/networks/create", body).await.map(drop),
+        "config" => client.post("/configs/create", body).await.map(drop),
+        "secret" => {
+            let content = contents.get(&step.name).ok_or_else(|| anyhow!("its content was not read"))?;
+            body["Data"] = BASE64.encode(content).into();
+            client.post("/secrets/create", body).await.map(drop)
+        }
+        "service" => {
+            fill_ids(client, &mut body).await?;
+            let image = text(&body["TaskTemplate"]["ContainerSpec"]["Image"]);
+            let auth = if with_auth { credentials(&image) } else { None };
+            let headers: Vec<(&str, String)> = auth.into_iter().map(|auth| ("X-Registry-Auth", auth)).collect();
+            client.value_with(Method::POST, "/services/create", &headers, Payload::Json(body)).await.map(drop)
+        }
+        _ => label_node(client, &body).await,
+    }
+}
+
+/// Puts the ids of this swarm's secrets and configs beside their names.
+async fn fill_ids(client: &Client, spec: &mut Value) -> Outcome {
+    for (kind, path, id, name) in
+        [("Secrets", "secrets", "SecretID", "SecretName"), ("Configs", "configs", "ConfigID", "ConfigName")]
+    {
+        for reference in spec["TaskTemplate"]["ContainerSpec"][kind].as_array_mut().into_iter().flatten() {
+            let found = client.get(&format!("/{path}/{}", segment(&text(&reference[name])))).await?;
+            reference[id] = found["ID"].clone();
+        }
+    }
+    Ok(())
+}
+
+async fn label_node(client: &Client, body: &Value) -> Outcome {
+    in_sequence(|| async {
+        let path = format!("/nodes/{}", segment(&text(&body["ID"])));
+        let node = client.get(&path).await?;
+        let mut spec = node["Spec"].clone();
+        for (key, value) in body["Labels"].as_object().into_iter().flatten() {
+            spec["Labels"][key] = value.clone();
+        }
+        let version = query(&[("version", &node["Version"]["Index"].to_string())]);
+        client.post(&format!("{path}/update{version}"), spec).await.map(drop)
+    })
+    .await
+}

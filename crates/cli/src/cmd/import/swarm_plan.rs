@@ -1,0 +1,247 @@
+//! Two swarms side by side: what one has and the other lacks. Pure.
+
+use super::list;
+use super::plan::Plan;
+use crate::cell::text;
+use crate::cmd::stack::same::{comparable, normal};
+use ipnet::IpNet;
+use serde_json::{Map, Value, json};
+use std::collections::BTreeMap;
+
+/// Option by which Docker shows the identifier that it chose for an overlay.
+const VXLAN_OPTION: &str = "com.docker.network.driver.overlay.vxlanid_list";
+/// Log drivers that tasks can have here.
+const LOG_DRIVERS: [&str; 7] = ["json-file", "local", "syslog", "journald", "gelf", "fluentd", "none"];
+
+/// A swarm's objects, as the API lists them.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Listing {
+    pub(super) networks: Value,
+    pub(super) configs: Value,
+    pub(super) secrets: Value,
+    pub(super) services: Value,
+    pub(super) nodes: Value,
+}
+
+/// Plans the objects to create here, dependencies first.
+pub(super) fn plan(there: &Listing, here: &Listing) -> Plan {
+    let mut plan = Plan::default();
+    networks(&mut plan, there, here);
+    configs(&mut plan, there, here);
+    secrets(&mut plan, there, here);
+    node_labels(&mut plan, there, here);
+    services(&mut plan, there, here);
+    plan
+}
+
+fn spec_name(object: &Value) -> String {
+    text(&object["Spec"]["Name"])
+}
+
+fn by_name(objects: &Value) -> BTreeMap<String, &Value> {
+    list(objects).map(|object| (spec_name(object), object)).collect()
+}
+
+fn networks(plan: &mut Plan, there: &Listing, here: &Listing) {
+    let present: BTreeMap<String, &Value> =
+        list(&here.networks).map(|network| (text(&network["Name"]), network)).collect();
+    let taken: Vec<IpNet> = list(&here.networks).flat_map(subnets).collect();
+    for network in list(&there.networks).filter(|network| network["Scope"] == "swarm" && network["Ingress"] != true) {
+        let name = text(&network["Name"]);
+        if network["Driver"] != "overlay" {
+            let driver = text(&network["Driver"]);
+            plan.left.push(format!("network {name}: there are no networks of the driver {driver} for a whole swarm"));
+            continue;
+        }
+        if let Some(old) = present.get(&name) {
+            plan.compare("network", &name, &network_spec(old), &network_spec(network));
+            continue;
+        }
+        let mut body = network_spec(network);
+        body["Name"] = name.clone().into();
+        let overlaps = |subnet: &IpNet| taken.iter().any(|other| other.contains(subnet) || subnet.contains(other));
+        let clash = subnets(network).into_iter().find(overlaps);
+        let note = match clash {
+            Some(subnet) => format!("{subnet} is in use here: it gets another subnet"),
+            None => {
+                body["IPAM"] = json!({"Driver": "default", "Config": network["IPAM"]["Config"]});
+                String::new()
+            }
+        };
+        plan.make("network", &name, note, body);
+    }
+}
+
+fn subnets(network: &Value) -> Vec<IpNet> {
+    list(&network["IPAM"]["Config"]).filter_map(|config| config["Subnet"].as_str()?.parse().ok()).collect()
+}
+
+/// Returns a network's settings without its addresses: those may differ.
+fn network_spec(network: &Value) -> Value {
+    let mut options = network["Options"].as_object().cloned().unwrap_or_default();
+    options.remove(VXLAN_OPTION);
+    let flag = |name: &str| network[name] == true;
+    json!({
+        "Driver": network["Driver"], "Attachable": flag("Attachable"), "Internal": flag("Internal"),
+        "EnableIPv6": flag("EnableIPv6"), "Options": options,
+        "Labels": network["Labels"].as_object().cloned().unwrap_or_default(),
+    })
+}
+
+fn configs(plan: &mut Plan, there: &Listing, here: &Listing) {
+    let present = by_name(&here.configs);
+    for config in list(&there.configs) {
+        let name = spec_name(config);
+        match present.get(&name) {
+            Some(old) => plan.compare("config", &name, &normal(&old["Spec"]), &normal(&config["Spec"])),
+            None => plan.make("config", &name, "", config["Spec"].clone()),
+        }
+    }
+}
+
+/// Their content comes later, from a task. It cannot be compared: nobody shows it.
+fn secrets(plan: &mut Plan, there: &Listing, here: &Listing) {
+    let present = by_name(&here.secrets);
+    for secret in list(&there.secrets) {
+        let name = spec_name(secret);
+        let spec = &secret["Spec"];
+        if let Some(old) = present.get(&name) {
+            plan.compare("secret", &name, &normal(&old["Spec"]), &normal(spec));
+        } else if !spec["Driver"].is_null() {
+            let driver = text(&spec["Driver"]["Name"]);
+            plan.left.push(format!("secret {name}: the driver {driver} keeps it, not Docker"));
+        } else if !spec["Templating"].is_null() {
+            let how = format!("skep secret create --template-driver golang {name} FILE");
+            plan.left.push(format!("secret {name}: it is a template, of which tasks see only what it becomes: {how}"));
+        } else {
+            plan.make("secret", &name, "a task on Docker's side reads it", spec.clone());
+        }
+    }
+}
+
+/// Labels that constraints go by, for nodes that are in both swarms by their host names.
+fn node_labels(plan: &mut Plan, there: &Listing, here: &Listing) {
+    let host = |node: &Value| text(&node["Description"]["Hostname"]);
+    for node in list(&there.nodes) {
+        let labels = node["Spec"]["Labels"].as_object().cloned().unwrap_or_default();
+        if labels.is_empty() {
+            continue;
+        }
+        let name = host(node);
+        let shown: Vec<String> = labels.iter().map(|(key, value)| format!("{key}={}", text(value))).collect();
+        let Some(own) = list(&here.nodes).find(|own| host(own) == name) else {
+            plan.left.push(format!("labels of node {name} ({}): it is not in this swarm yet", shown.join(", ")));
+            continue;
+        };
+        let present = &own["Spec"]["Labels"];
+        let missing: Map<String, Value> = labels
+            .iter()
+            .filter(|(key, _)| present[key.as_str()].is_null())
+            .map(|(k, v)| (k.clone(), v.clone()))
+            .collect();
+        let kept: Map<String, Value> =
+            labels.keys().filter_map(|key| Some((key.clone(), present.get(key)?.clone()))).collect();
+        if missing.is_empty() {
+            plan.compare("labels of node", &name, &kept.into(), &labels.into());
+        } else {
+            plan.make("labels of node", &name, shown.join(", "), json!({"ID": own["ID"], "Labels": missing}));
+        }
+    }
+}
+
+fn services(plan: &mut Plan, there: &Listing, here: &Listing) {
+    let present = by_name(&here.services);
+    for service in list(&there.services) {
+        let name = spec_name(service);
+        let spec = by_names(&service["Spec"], &there.networks);
+        if !spec["TaskTemplate"]["PluginSpec"].is_null() {
+            plan.left.push(format!("service {name}: it installs a plugin: skep plugin install"));
+            continue;
+        }
+        if !spec["Mode"]["ReplicatedJob"].is_null() || !spec["Mode"]["GlobalJob"].is_null() {
+            plan.left.push(format!("service {name}: it is a job, which would run again"));
+            continue;
+        }
+        match present.get(&name) {
+            Some(old) => {
+                let old = comparable(&by_names(&old["Spec"], &here.networks));
+                plan.compare("service", &name, &old, &comparable(&spec));
+            }
+            None => {
+                plan.left.extend(bound(&name, &spec));
+                plan.make("service", &name, tasks(&spec), spec);
+            }
+        }
+    }
+}
+
+fn tasks(spec: &Value) -> String {
+    match spec["Mode"]["Replicated"]["Replicas"].as_u64() {
+        Some(1) => "1 task".into(),
+        Some(count) => format!("{count} tasks"),
+        None => "a task on each node".into(),
+    }
+}
+
+/// A service's spec with names where the two swarms have ids of their own, and without how often it was forced.
+fn by_names(spec: &Value, networks: &Value) -> Value {
+    let mut spec = spec.clone();
+    let task = &mut spec["TaskTemplate"];
+    if let Some(task) = task.as_object_mut() {
+        task.remove("ForceUpdate");
+    }
+    // Older services have their networks beside the task's.
+    if task["Networks"].is_null() && !spec["Networks"].is_null() {
+        spec["TaskTemplate"]["Networks"] = spec["Networks"].take();
+    }
+    if let Some(spec) = spec.as_object_mut() {
+        spec.remove("Networks");
+    }
+    let task = &mut spec["TaskTemplate"];
+    for network in task["Networks"].as_array_mut().into_iter().flatten() {
+        if let Some(found) = list(networks).find(|found| found["Id"] == network["Target"]) {
+            network["Target"] = found["Name"].clone();
+        }
+    }
+    for (kind, id) in [("Secrets", "SecretID"), ("Configs", "ConfigID")] {
+        for reference in task["ContainerSpec"][kind].as_array_mut().into_iter().flatten() {
+            if let Some(reference) = reference.as_object_mut() {
+                reference.remove(id);
+            }
+        }
+    }
+    // Looking for what is not there has made fields.
+    normal(&spec)
+}
+
+/// Lists a service's ties to the old machines or to Docker, each with advice.
+fn bound(name: &str, spec: &Value) -> Vec<String> {
+    let mut lines = Vec::new();
+    let task = &spec["TaskTemplate"];
+    for mount in list(&task["ContainerSpec"]["Mounts"]) {
+        let source = text(&mount["Source"]);
+        let driver = text(&mount["VolumeOptions"]["DriverConfig"]["Name"]);
+        match mount["Type"].as_str() {
+            Some("bind") => lines.push(format!("service {name}: {source} has to be there on the nodes")),
+            Some("volume") if !matches!(driver.as_str(), "" | "local") => {
+                lines.push(format!("service {name}: its volume {source} needs the plugin {driver} on the nodes"));
+            }
+            Some("volume") if !source.is_empty() => {
+                let how = "'skep import-docker' copies it on each machine";
+                lines.push(format!("service {name}: the data of its volume {source}: {how}"));
+            }
+            _ => {}
+        }
+    }
+    for constraint in list(&task["Placement"]["Constraints"]).map(text) {
+        if constraint.trim_start().to_ascii_lowercase().starts_with("node.id") {
+            let how = format!("skep service update --constraint-rm \"{constraint}\" {name}");
+            lines.push(format!("service {name}: the node of its constraint {constraint} has another id here: {how}"));
+        }
+    }
+    let log = text(&task["LogDriver"]["Name"]);
+    if !log.is_empty() && !LOG_DRIVERS.contains(&log.as_str()) {
+        lines.push(format!("service {name}: there is no log driver {log}: skep service update --log-driver"));
+    }
+    lines
+}

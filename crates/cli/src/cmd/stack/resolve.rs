@@ -1,0 +1,84 @@
+//! Completes a stack's services with the ids and digests that only the daemon knows.
+
+use crate::cell::text;
+use crate::client::segment;
+use crate::cmd::{registry, service};
+use crate::flags::stack::Deploy;
+use crate::{Client, Failure, Outcome};
+use anyhow::anyhow;
+use serde_json::Value;
+use skep_compose::{FileObject, IMAGE_LABEL, Service};
+use std::collections::BTreeMap;
+
+/// Returns a service's spec, with the ids and the digest that the file does not know. Secrets and configs `to_come`
+/// need not be there yet.
+pub(super) async fn spec(
+    client: &Client,
+    flags: &Deploy,
+    wanted: &Service,
+    old: Option<&Value>,
+    to_come: &[&FileObject],
+) -> Outcome<Value> {
+    let mut spec = wanted.spec.clone();
+    fill_ids(client, &mut spec, "Secrets", "Secret", to_come).await?;
+    fill_ids(client, &mut spec, "Configs", "Config", to_come).await?;
+    resolve_image(client, flags, wanted, old, &mut spec).await?;
+    if let Some(old) = old {
+        spec["TaskTemplate"]["ForceUpdate"] = old["Spec"]["TaskTemplate"]["ForceUpdate"].clone();
+    }
+    Ok(spec)
+}
+
+/// Pins the image to the digest its registry knows, or keeps the one an earlier deploy found.
+async fn resolve_image(
+    client: &Client,
+    flags: &Deploy,
+    wanted: &Service,
+    old: Option<&Value>,
+    spec: &mut Value,
+) -> Outcome {
+    let unchanged = old.filter(|old| old["Spec"]["Labels"][IMAGE_LABEL] == wanted.image.as_str());
+    match (flags.resolve_image.as_str(), unchanged) {
+        ("changed" | "never", Some(old)) => {
+            let image = &old["Spec"]["TaskTemplate"]["ContainerSpec"]["Image"];
+            spec["TaskTemplate"]["ContainerSpec"]["Image"] = image.clone();
+            let platforms = &old["Spec"]["TaskTemplate"]["Placement"]["Platforms"];
+            if platforms.is_array() {
+                spec["TaskTemplate"]["Placement"]["Platforms"] = platforms.clone();
+            }
+            Ok(())
+        }
+        ("never", None) => {
+            spec["TaskTemplate"]["ContainerSpec"]["Image"] = registry::with_tag(&wanted.image).into();
+            Ok(())
+        }
+        _ => service::pin(client, spec).await,
+    }
+}
+
+/// Puts ids beside the names of secrets or configs.
+async fn fill_ids(client: &Client, spec: &mut Value, field: &str, kind: &str, to_come: &[&FileObject]) -> Outcome {
+    let (name_field, id_field) = (format!("{kind}Name"), format!("{kind}ID"));
+    let word = kind.to_lowercase();
+    let references = spec["TaskTemplate"]["ContainerSpec"][field].as_array_mut();
+    for reference in references.into_iter().flatten() {
+        let name = text(&reference[&name_field]);
+        let found = client.get(&format!("/{word}s/{}", segment(&name))).await;
+        match found {
+            Ok(found) if found["Spec"]["Name"] == name.as_str() => reference[&id_field] = found["ID"].clone(),
+            Ok(_) | Err(Failure::Api(_)) if to_come.iter().any(|object| object.name == name) => {}
+            Ok(_) => return Err(anyhow!("{word} not found: {name}").into()),
+            Err(Failure::Api(error)) if error.status == 404 => {
+                return Err(anyhow!("{word} not found: {name}").into());
+            }
+            Err(failure) => return Err(failure),
+        }
+    }
+    Ok(())
+}
+
+pub(super) async fn network_ids(client: &Client) -> Outcome<BTreeMap<String, String>> {
+    let answer = client.get("/networks").await?;
+    let swarm = answer.as_array().into_iter().flatten().filter(|network| network["Scope"] == "swarm");
+    Ok(swarm.map(|network| (text(&network["Name"]), text(&network["Id"]))).collect())
+}

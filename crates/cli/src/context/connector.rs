@@ -1,0 +1,30 @@
+//! TLS connectors made from a context's keys.
+
+use super::Context;
+use crate::client::tls::connector;
+use anyhow::Result;
+use skep_tls::{Own, Trust};
+use tokio_rustls::TlsConnector;
+
+/// Builds a connector from a context's keys; `None` if the context uses no TLS.
+///
+/// # Errors
+/// A key or certificate cannot be used.
+pub(crate) fn of_context(context: &Context) -> Result<Option<TlsConnector>> {
+    let checks = context.endpoints["docker"]["SkipTLSVerify"] != true;
+    if checks && context.tls.is_empty() {
+        return Ok(None);
+    }
+    let source = format!("context \"{}\"", context.name);
+    let file = |name: &str| context.tls.iter().find(|file| file.name == name).map(|file| file.content.as_slice());
+    let own = match (file("cert.pem"), file("key.pem")) {
+        (Some(certificate), Some(key)) => Some(Own::parse(certificate, key, &source)?),
+        _ => None,
+    };
+    let trust = match file("ca.pem") {
+        _ if !checks => Trust::Anybody,
+        None => Trust::MachineAnd(Vec::new()),
+        Some(pem) => Trust::These(skep_tls::parse_certificates(pem, &format!("ca.pem of {source}"))?),
+    };
+    Ok(Some(connector(trust, own)?))
+}

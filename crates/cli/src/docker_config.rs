@@ -1,0 +1,348 @@
+//! `config.json`, which docker's clients share: the one reader and writer of credentials for
+//! registries, in the file itself or with the helpers that it names.
+
+use anyhow::{Context, anyhow};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use serde_json::{Map, Value, json};
+use skep_os::{AtomicFile, Durability};
+use std::collections::BTreeSet;
+use std::io::{ErrorKind, Write};
+use std::os::unix::fs::DirBuilderExt;
+use std::path::PathBuf;
+use std::process::{Command, Stdio};
+use std::sync::OnceLock;
+
+/// Docker's own registry, as its clients call it.
+pub(crate) const DOCKER_HUB: &str = "https://index.docker.io/v1/";
+const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
+
+/// Runs a credential helper: its name, its verb, what goes in; gives what it says.
+type Helper = dyn Fn(&str, &str, &str) -> anyhow::Result<String>;
+
+/// The content of `config.json`.
+pub(crate) struct DockerConfig {
+    content: Value,
+}
+
+/// The store that took a login.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Kept {
+    WithHelper,
+    /// Readable for whoever reads the file.
+    InFile(PathBuf),
+}
+
+/// The name under which a registry's credentials are kept: its host and port, whatever address
+/// somebody typed or an older client wrote.
+pub(crate) fn registry_key(address: &str) -> String {
+    let address = address.trim();
+    let bare = address.strip_prefix("https://").or_else(|| address.strip_prefix("http://")).unwrap_or(address);
+    match bare.split('/').next().unwrap_or_default() {
+        "" | "docker.io" | "index.docker.io" => DOCKER_HUB.to_owned(),
+        host => host.to_owned(),
+    }
+}
+
+impl DockerConfig {
+    /// An empty or missing file holds nothing.
+    ///
+    /// # Errors
+    /// The file cannot be read, or is no JSON object.
+    pub(crate) fn read() -> anyhow::Result<Self> {
+        let path = path()?;
+        let bytes = match std::fs::read(&path) {
+            Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
+            other => other.with_context(|| path.display().to_string())?,
+        };
+        Self::parse(&bytes).with_context(|| format!("{} is not the JSON of docker's clients", path.display()))
+    }
+
+    /// For those who go on without credentials; says why there are none.
+    pub(crate) fn read_or_warn() -> Self {
+        Self::read().unwrap_or_else(|error| {
+            eprintln!("WARNING: no credentials for registries are used: {error:#}");
+            Self { content: json!({}) }
+        })
+    }
+
+    fn parse(bytes: &[u8]) -> anyhow::Result<Self> {
+        let bytes = bytes.strip_prefix(BYTE_ORDER_MARK).unwrap_or(bytes);
+        if bytes.trim_ascii().is_empty() {
+            return Ok(Self { content: json!({}) });
+        }
+        let content: Value = serde_json::from_slice(bytes)?;
+        if content.is_object() { Ok(Self { content }) } else { Err(anyhow!("it holds no object")) }
+    }
+
+    /// A text that the user has set, such as `psFormat`.
+    pub(crate) fn setting(&self, name: &str) -> Option<String> {
+        Some(field(&self.content, name)?.as_str()?.to_owned())
+    }
+
+    /// Returns the stored credentials for `registry`.
+    pub(crate) fn credentials(&self, registry: &str) -> Option<Value> {
+        self.credentials_with(registry, &run_helper)
+    }
+
+    /// The same for every registry that the file names.
+    pub(crate) fn all_credentials(&self) -> Map<String, Value> {
+        let named = ["auths", "credHelpers"].into_iter().filter_map(|name| field(&self.content, name)?.as_object());
+        let registries: BTreeSet<String> = named.flat_map(Map::keys).map(|address| registry_key(address)).collect();
+        registries.into_iter().filter_map(|registry| Some((registry.clone(), self.credentials(&registry)?))).collect()
+    }
+
+    fn credentials_with(&self, registry: &str, run: &Helper) -> Option<Value> {
+        let registry = registry_key(registry);
+        let own = self.entries(&registry).into_iter().find_map(|(_, entry)| login_of(entry));
+        own.or_else(|| {
+            let program = self.helper(&registry)?;
+            let said = run(&program, "get", &registry).and_then(|said| Ok(serde_json::from_str::<Value>(&said)?));
+            match said {
+                Ok(answer) => helper_login(&answer),
+                Err(error) if error.to_string().contains("credentials not found") => None,
+                Err(error) => {
+                    eprintln!("WARNING: no credentials for {registry}: {program}: {error:#}");
+                    None
+                }
+            }
+        })
+    }
+
+    /// Keeps a login: with the helper that the file names, else in the file.
+    ///
+    /// # Errors
+    /// The helper refuses, or the file cannot be written. Nothing is kept then.
+    pub(crate) fn log_in(&mut self, registry: &str, username: &str, password: &str) -> anyhow::Result<Kept> {
+        let kept = self.keep(registry, username, password, &run_helper)?;
+        self.write()?;
+        Ok(kept)
+    }
+
+    fn keep(&mut self, registry: &str, username: &str, password: &str, run: &Helper) -> anyhow::Result<Kept> {
+        let registry = registry_key(registry);
+        let helper = self.helper(&registry);
+        if let Some(program) = &helper {
+            let login = json!({"ServerURL": registry, "Username": username, "Secret": password});
+            run(program, "store", &login.to_string()).with_context(|| program.clone())?;
+        }
+        self.remove_entries(&registry);
+        let entry = match &helper {
+            Some(_) => json!({}),
+            None => json!({"auth": STANDARD.encode(format!("{username}:{password}"))}),
+        };
+        let name = ["auths", "Auths"].into_iter().find(|name| self.content.get(name).is_some()).unwrap_or("auths");
+        self.content[name][registry] = entry;
+        if helper.is_some() { Ok(Kept::WithHelper) } else { Ok(Kept::InFile(path()?)) }
+    }
+
+    /// Forgets a login; `false` when there was none.
+    ///
+    /// # Errors
+    /// The helper refuses, or the file cannot be written.
+    pub(crate) fn log_out(&mut self, registry: &str) -> anyhow::Result<bool> {
+        let registry = registry_key(registry);
+        let was_known = self.remove_entries(&registry);
+        if let Some(program) = self.helper(&registry) {
+            match run_helper(&program, "erase", &registry) {
+                Err(error) if !error.to_string().contains("credentials not found") => {
+                    return Err(error.context(program));
+                }
+                _ => {}
+            }
+        }
+        if was_known {
+            self.write()?;
+        }
+        Ok(was_known)
+    }
+
+    /// The entries of `auths` that are about a registry, whatever address names it.
+    fn entries(&self, registry: &str) -> Vec<(&String, &Value)> {
+        let entries = field(&self.content, "auths").and_then(Value::as_object);
+        let mut found: Vec<_> =
+            entries.into_iter().flatten().filter(|(address, _)| registry_key(address) == registry).collect();
+        found.sort_by_key(|(address, _)| *address != registry);
+        found
+    }
+
+    fn remove_entries(&mut self, registry: &str) -> bool {
+        let addresses: Vec<String> = self.entries(registry).into_iter().map(|(address, _)| address.clone()).collect();
+        let Some(entries) = field_mut(&mut self.content, "auths").and_then(Value::as_object_mut) else { return false };
+        addresses.iter().filter(|address| entries.remove(*address).is_some()).count() > 0
+    }
+
+    /// The program that keeps a registry's credentials.
+    fn helper(&self, registry: &str) -> Option<String> {
+        let own = field(&self.content, "credHelpers")
+            .and_then(Value::as_object)
+            .and_then(|helpers| helpers.iter().find(|(address, _)| registry_key(address) == registry)?.1.as_str());
+        let name = own.or_else(|| field(&self.content, "credsStore")?.as_str()).filter(|name| !name.is_empty())?;
+        Some(format!("docker-credential-{name}"))
+    }
+
+    /// All or nothing, for the user's eyes only, and where a link leads.
+    fn write(&self) -> anyhow::Result<()> {
+        let named = path()?;
+        let path = std::fs::canonicalize(&named).unwrap_or(named);
+        let directory = path.parent().context("the client's configuration has no folder")?;
+        std::fs::DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
+        let text = serde_json::to_string_pretty(&self.content)?;
+        let file = AtomicFile::new(&path).shared().durability(Durability::Whole);
+        file.write(text.as_bytes()).with_context(|| path.display().to_string())
+    }
+}
+
+/// The folder that `--config` names.
+static FOLDER: OnceLock<PathBuf> = OnceLock::new();
+
+/// Takes another folder than the environment says, for all of this command.
+pub(crate) fn use_folder(folder: PathBuf) {
+    // Said twice, the first counts: there is one command line in a process.
+    let _ = FOLDER.set(folder);
+}
+
+fn path() -> anyhow::Result<PathBuf> {
+    Ok(folder()?.join("config.json"))
+}
+
+/// Returns the configuration folder of docker's clients.
+///
+/// # Errors
+/// Nothing says where.
+pub(crate) fn folder() -> anyhow::Result<PathBuf> {
+    if let Some(folder) = FOLDER.get() {
+        return Ok(folder.clone());
+    }
+    let own = std::env::var_os("DOCKER_CONFIG").filter(|folder| !folder.is_empty()).map(PathBuf::from);
+    let home = || std::env::var_os("HOME").map(|home| PathBuf::from(home).join(".docker"));
+    own.or_else(home).context("neither DOCKER_CONFIG nor HOME says where the client's configuration is")
+}
+
+/// Names of keys count in any case, as for docker's clients.
+fn field<'a>(object: &'a Value, name: &str) -> Option<&'a Value> {
+    object.get(name).or_else(|| Some(object.as_object()?.iter().find(|(key, _)| key.eq_ignore_ascii_case(name))?.1))
+}
+
+fn field_mut<'a>(object: &'a mut Value, name: &str) -> Option<&'a mut Value> {
+    let key = object.as_object()?.keys().find(|key| key.eq_ignore_ascii_case(name))?.clone();
+    object.get_mut(&key)
+}
+
+/// The login of an entry, encoded or in words.
+fn login_of(entry: &Value) -> Option<Value> {
+    let text = |name: &str| field(entry, name)?.as_str().filter(|text| !text.is_empty()).map(str::to_owned);
+    if let Some(token) = text("identitytoken") {
+        return Some(json!({"identitytoken": token}));
+    }
+    let encoded = text("auth").and_then(|encoded| {
+        let packed: String = encoded.chars().filter(|letter| !letter.is_ascii_whitespace()).collect();
+        let decoded = String::from_utf8(STANDARD.decode(packed).ok()?).ok()?;
+        let (username, password) = decoded.split_once(':')?;
+        Some((username.to_owned(), password.trim_matches('\0').to_owned()))
+    });
+    let (username, password) = encoded.or_else(|| Some((text("username")?, text("password")?)))?;
+    Some(json!({"username": username, "password": password}))
+}
+
+fn helper_login(answer: &Value) -> Option<Value> {
+    match answer["Username"].as_str()? {
+        "" => None,
+        // The protocol's word for a secret that is no password.
+        "<token>" => Some(json!({"identitytoken": answer["Secret"]})),
+        name => Some(json!({"username": name, "password": answer["Secret"]})),
+    }
+}
+
+/// Runs a credential helper.
+///
+/// # Errors
+/// It cannot be run, or fails; it says on its standard output why.
+fn run_helper(program: &str, verb: &str, input: &str) -> anyhow::Result<String> {
+    let mut command = Command::new(program);
+    let mut helper = command.arg(verb).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
+    // One that does not read says itself what is wrong.
+    drop(helper.stdin.take().map(|mut stdin| stdin.write_all(input.as_bytes())));
+    let output = helper.wait_with_output()?;
+    let said = String::from_utf8_lossy(&output.stdout).into_owned();
+    if output.status.success() { Ok(said) } else { Err(anyhow!("{}", said.trim())) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn config(text: &str) -> DockerConfig {
+        DockerConfig::parse(text.as_bytes()).unwrap()
+    }
+
+    fn check(text: &str, registry: &str, expect: Value) {
+        let run = |program: &str, verb: &str, registry: &str| {
+            Ok(json!({"Username": format!("{program} {verb}"), "Secret": registry}).to_string())
+        };
+        assert_eq!(config(text).credentials_with(registry, &run).unwrap_or_default(), expect, "{text}");
+    }
+
+    #[test]
+    fn a_registry_has_one_name_whatever_was_typed() {
+        for typed in ["r.example:5000", "r.example:5000/", "http://r.example:5000", "https://r.example:5000/v2/"] {
+            assert_eq!(registry_key(typed), "r.example:5000");
+        }
+        for typed in ["", "docker.io", "index.docker.io", "https://index.docker.io/v1/"] {
+            assert_eq!(registry_key(typed), DOCKER_HUB);
+        }
+    }
+
+    #[test]
+    fn credentials_are_found_as_other_clients_write_them() {
+        let login = json!({"username": "user", "password": "pass:word"});
+        let auth = STANDARD.encode("user:pass:word");
+        let broken = format!("{}\\n{}", &auth[..8], &auth[8..]);
+        let padded = STANDARD.encode("user:pass:word\0\0");
+        for text in [
+            format!(r#"{{"auths": {{"r:5000": {{"auth": "{auth}"}}}}}}"#),
+            format!(r#"{{"auths": {{"https://r:5000": {{"auth": "{auth}"}}}}}}"#),
+            format!(r#"{{"auths": {{"http://r:5000/v1/": {{"auth": "{auth}"}}}}}}"#),
+            format!(r#"{{"Auths": {{"r:5000": {{"Auth": "{auth}"}}}}}}"#),
+            format!(r#"{{"auths": {{"r:5000": {{"auth": "{broken}"}}}}}}"#),
+            format!(r#"{{"auths": {{"r:5000": {{"auth": "{padded}"}}}}}}"#),
+            r#"{"auths": {"r:5000": {"username": "user", "password": "pass:word"}}}"#.to_owned(),
+            format!("\u{feff}{{\"auths\": {{\"r:5000\": {{\"auth\": \"{auth}\"}}}}}}\r\n"),
+        ] {
+            check(&text, "r:5000", login.clone());
+        }
+        check(r#"{"auths": {"r:5000": {}}}"#, "r:5000", Value::Null);
+        check("", "r:5000", Value::Null);
+    }
+
+    #[test]
+    fn helpers_keep_what_the_file_does_not() {
+        let text = r#"{"auths": {"b": {}}, "credHelpers": {"https://b/": "own"}, "credsStore": "all"}"#;
+        check(text, "b", json!({"username": "docker-credential-own get", "password": "b"}));
+        check(text, "c", json!({"username": "docker-credential-all get", "password": "c"}));
+        let token = json!({"Username": "<token>", "Secret": "s"});
+        assert_eq!(helper_login(&token), Some(json!({"identitytoken": "s"})));
+    }
+
+    #[test]
+    fn a_password_goes_to_the_helper_and_not_into_the_file() {
+        let mut config = config(r#"{"credsStore": "mine", "auths": {"https://r": {"auth": "b2xk"}}}"#);
+        let run = |program: &str, verb: &str, input: &str| {
+            assert_eq!((program, verb), ("docker-credential-mine", "store"));
+            assert_eq!(input, r#"{"Secret":"secret","ServerURL":"r","Username":"user"}"#);
+            Ok(String::new())
+        };
+        assert_eq!(config.keep("r", "user", "secret", &run).unwrap(), Kept::WithHelper);
+        assert_eq!(config.content, json!({"credsStore": "mine", "auths": {"r": {}}}));
+        let refuses = |_: &str, _: &str, _: &str| Err(anyhow!("locked"));
+        assert!(config.keep("s", "user", "secret", &refuses).is_err());
+        assert_eq!(config.content["auths"], json!({"r": {}}));
+    }
+
+    #[test]
+    fn what_is_no_object_is_refused() {
+        for text in ["[]", r#"{"auths": {},}"#, "x"] {
+            assert!(DockerConfig::parse(text.as_bytes()).is_err(), "{text}");
+        }
+    }
+}

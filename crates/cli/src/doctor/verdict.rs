@@ -1,0 +1,53 @@
+//! The result of one check, and its severity.
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Level {
+    Ok,
+    /// Something does not work or will not for long.
+    Warning,
+    /// Containers cannot be run.
+    Problem,
+}
+
+impl Level {
+    pub(super) fn word(self) -> &'static str {
+        match self {
+            Self::Ok => "ok",
+            Self::Warning => "warning",
+            Self::Problem => "problem",
+        }
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Finding {
+    pub(super) level: Level,
+    pub(super) subject: String,
+    pub(super) found: String,
+    /// The consequence for the user; empty when all is well.
+    pub(super) cost: String,
+    /// The fix, if there is one.
+    pub(super) remedy: String,
+}
+
+impl Finding {
+    pub(super) fn ok(subject: &str, found: impl Into<String>) -> Self {
+        Self {
+            level: Level::Ok,
+            subject: subject.into(),
+            found: found.into(),
+            cost: String::new(),
+            remedy: String::new(),
+        }
+    }
+
+    pub(super) fn bad(
+        level: Level,
+        subject: &str,
+        found: impl Into<String>,
+        cost: &str,
+        remedy: impl Into<String>,
+    ) -> Self {
+        Self { level, subject: subject.into(), found: found.into(), cost: cost.into(), remedy: remedy.into() }
+    }
+}
