@@ -3,10 +3,11 @@
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
-use skep_netd::balance::ipvs::message;
-use skep_netd::kernel::netlink::{Answer, attribute_list, attributes};
+use skep_netd::ipvs::message;
+use skep_netd::kernel::netlink::Answer;
 use skep_netd::kernel::{neighbour, route, xfrm};
 use skep_netd::nft::compare;
+use skep_netd::nlattr::{attribute_list, attributes};
 use std::collections::BTreeMap;
 
 fuzz_target!(|input: (u16, &[u8], &[u8])| {

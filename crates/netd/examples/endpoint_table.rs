@@ -1,4 +1,4 @@
-//! What a change of the swarm's endpoints costs a node that knows many: one line a size.
+//! Measures the cost of an endpoint change on a node that knows many endpoints: one line a size.
 //!
 //! `cargo run --release -p skep-netd --example endpoint_table -- PROGRAM [--json] [SERVICES ...]`, as
 //! root and in namespaces of its own (`unshare --net --mount`), for it starts `PROGRAM netd` there.
@@ -60,7 +60,7 @@ struct Measured {
     /// The same where [`AT_ONCE`] tasks move.
     many_changed: Duration,
     table_bytes: usize,
-    /// What a manager sends this node for one, and its agent netd.
+    /// Size of one change, as sent from manager to agent and on to netd.
     change_bytes: usize,
     /// Proportional memory of netd.
     pss_kib: u64,

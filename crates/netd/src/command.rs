@@ -1,4 +1,4 @@
-//! What can be asked of the worker.
+//! The worker's commands.
 
 use skep_model::error::Result;
 use skep_model::id::{ContainerId, EndpointId, NetworkId};
@@ -14,9 +14,9 @@ pub enum Command {
     SyncLocal(LocalNetState, Reply<()>),
     PutNetwork(DesiredNetwork, Reply<()>),
     RemoveNetwork(NetworkId, Reply<()>),
-    Attach(AttachRequest, Reply<()>),
-    Detach(ContainerId, Reply<()>),
-    DetachEndpoint(EndpointId, Reply<()>),
+    Connect(AttachRequest, Reply<()>),
+    Disconnect(ContainerId, Reply<()>),
+    DisconnectEndpoint(EndpointId, Reply<()>),
     RenameEndpoints(EndpointNames, Reply<()>),
     SetCluster(ClusterNetState, Reply<()>),
     ChangeCluster(ClusterNetChange, Reply<()>),

@@ -1,8 +1,8 @@
 //! The desired state: two sections with one owner each, edited, checked and kept in
 //! files, so that a killed netd goes on by itself.
 
-use crate::kernel::sysctl::Changes;
 use crate::nft::expression::Family;
+use crate::plan::Changes;
 use crate::plan::{FORWARDING_IPV4, FORWARDING_IPV6};
 use serde::{Deserialize, Serialize};
 use skep_model::error::{Error, Result};
@@ -32,7 +32,7 @@ pub struct Desired {
     pub cluster: ClusterNetState,
     /// For a while now: the swarm's section may lack what is new.
     pub managers_are_silent: bool,
-    /// Of the swarm's section; never on a disk. Until the daemon has said them again, a restarted
+    /// Encryption keys of the swarm's section; never on a disk. Until the daemon has said them again, a restarted
     /// netd leaves the kernel's as they are.
     #[serde(skip)]
     pub keys: Option<PeerKeys>,
@@ -43,7 +43,7 @@ pub struct Desired {
     /// Where each namespace's resolver listens: a restarted netd takes the same port,
     /// and the rules in the namespace stay as they are.
     pub resolver_ports: BTreeMap<PathBuf, u16>,
-    /// Which namespace each path led to when it was attached.
+    /// Which namespace each path led to when it was connected.
     pub namespaces: BTreeMap<PathBuf, u64>,
     /// Sysctls of the host that we changed, each with all that changed by it.
     pub changed_sysctls: BTreeMap<String, Changes>,
@@ -76,7 +76,7 @@ impl Desired {
         Some(links.filter(|link| !["all", "default", "lo"].contains(link)).collect())
     }
 
-    /// Where the overlays' tunnels lead to.
+    /// Returns the remote ends of the overlays' tunnels.
     pub fn tunnel_peers(&self) -> BTreeSet<IpAddr> {
         self.tunnels.keys().copied().collect()
     }
@@ -128,7 +128,7 @@ impl Desired {
     ///
     /// # Errors
     /// When an endpoint is malformed or its network unknown; nothing was changed then.
-    pub fn attach(&mut self, request: &AttachRequest) -> Result<()> {
+    pub fn connect(&mut self, request: &AttachRequest) -> Result<()> {
         if self.local.endpoints.len() + request.endpoints.len() > ENDPOINTS_MAX {
             return Err(Error::unavailable(format!("more than {ENDPOINTS_MAX} endpoints on one node")));
         }
@@ -150,7 +150,7 @@ impl Desired {
 
     /// Removes the endpoints that `gone` names and returns them; a namespace that has
     /// none left has no resolver either.
-    pub fn detach(&mut self, gone: impl Fn(&DesiredEndpoint) -> bool) -> Vec<DesiredEndpoint> {
+    pub fn disconnect(&mut self, gone: impl Fn(&DesiredEndpoint) -> bool) -> Vec<DesiredEndpoint> {
         let (removed, kept) =
             std::mem::take(&mut self.local.endpoints).into_iter().partition(|endpoint| gone(endpoint));
         self.local.endpoints = kept;

@@ -1,9 +1,9 @@
 //! The pure difference between wanted and seen, as operations in an order in which
 //! they can succeed: removals, namespaces, links, addresses, sysctls, routes, rules.
 
-use crate::balance::ipvs::mesh::is_mesh;
-use crate::balance::ipvs::table as ipvs;
 use crate::encryption;
+use crate::ingress_port::is_mesh;
+use crate::ipvs::table as ipvs;
 use crate::nft::table::{self, Change, TableFamily};
 use crate::plan::{
     DefaultRoute, Forwarding, Link, LinkKind, PlaceId, PolicyRule, Seen, SeenLink, SeenPlace, TableRoute, Tunnel,
@@ -164,7 +164,7 @@ impl fmt::Display for Op {
     }
 }
 
-/// What must be done; empty when the kernel is as wanted. Container namespaces that
+/// Returns the ops that turn `seen` into `wanted`; empty when the kernel is as wanted. Container namespaces that
 /// are gone are left alone: their links died with them.
 pub fn difference(wanted: &Wanted, seen: &Seen) -> Vec<Op> {
     let mut ops = Vec::new();
@@ -184,15 +184,15 @@ pub fn difference(wanted: &Wanted, seen: &Seen) -> Vec<Op> {
     ops
 }
 
-/// What makes a kernel that is as wanted `before` as it is wanted `after`, without a look at it.
+/// Returns the ops that lead from `before` to `after`, without observing the kernel.
 pub fn change(before: &Wanted, after: &Wanted) -> Vec<Op> {
     let places = before.places.iter().map(|(place, want)| (place.clone(), SeenPlace::of(want)));
     difference(after, &Seen { places: places.collect(), unreadable: Vec::new() })
 }
 
-/// What attaches containers: their ports where the containers lack the interface, and
-/// everything inside the containers. The places of the ports were not looked at.
-pub fn attachment(wanted: &Wanted, seen: &Seen) -> Vec<Op> {
+/// Returns the ops that connect containers: their ports where the containers lack the interface, and everything
+/// inside the containers. The places of the ports were not looked at.
+pub fn connection(wanted: &Wanted, seen: &Seen) -> Vec<Op> {
     let mut ops = Vec::new();
     for (place, want) in &wanted.places {
         if let (PlaceId::Container(_), Some(have)) = (place, seen.places.get(place)) {
@@ -339,7 +339,7 @@ fn encrypt(want: &WantedPlace, have: &SeenPlace, ops: &mut Vec<Op>) {
     }
 }
 
-/// What is to be done about IPVS alone.
+/// Returns the ops for IPVS alone.
 pub fn balancing(place: &PlaceId, want: &WantedPlace, have: &SeenPlace) -> Vec<Op> {
     let mut ops = Vec::new();
     balance(place, want, have, &mut ops, |_| true);

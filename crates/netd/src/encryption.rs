@@ -12,14 +12,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::IpAddr;
 
-/// Of what is to leave encrypted.
+/// The mark of packets that must leave encrypted.
 pub const MARK: u32 = 0x5ce4_0000;
 
 /// AES-128 and the salt that RFC 4106 wants.
 const KEY_BYTES: usize = 20;
 /// Lower ones are reserved.
 const SPI_MIN: u32 = 256;
-/// What encryption adds to a packet: header 8, initialisation vector 8, trailer 2, check value 16.
+/// Bytes that ESP adds to a packet: header 8, initialisation vector 8, trailer 2, check value 16.
 const OVERHEAD: u32 = 34;
 /// Packets are padded to whole ones of these.
 const BLOCK_BYTES: u32 = 4;
@@ -38,17 +38,17 @@ pub struct Association {
     pub spi: u32,
 }
 
-/// What happens to marked packets.
+/// An XFRM policy for marked packets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Policy {
-    /// Those of tunnels to a peer leave by this association.
+    /// Tunnel packets to a peer leave by this association.
     Encrypt { by: Association, port: u16 },
     /// All others do not leave.
     Drop { ipv6: bool },
 }
 
 impl Policy {
-    /// What there can be only one policy for.
+    /// Returns the selector, for which there can be only one policy.
     fn place(&self) -> (Option<(IpAddr, IpAddr, u16)>, bool) {
         match self {
             Self::Encrypt { by, port } => (Some((by.source, by.destination, *port)), false),
@@ -63,7 +63,7 @@ pub struct Encryption {
     pub policies: BTreeSet<Policy>,
 }
 
-/// What a host is to have.
+/// A host's desired IPsec state.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub enum Wish {
     #[default]
@@ -73,7 +73,7 @@ pub enum Wish {
     This(Encryption),
 }
 
-/// What a host has of ours.
+/// Our associations and policies in the kernel.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct SeenEncryption {
     pub associations: BTreeSet<Association>,

@@ -1,9 +1,9 @@
-//! What netd could not do, for `status` and for the retry.
+//! Current failures, for `status` and for the retry.
 
 use crate::ports::HostPort;
 use std::collections::BTreeMap;
 
-/// What could not be made, by where it came from.
+/// Failures by their source.
 #[derive(Debug, Default)]
 pub(crate) struct Failing {
     /// The difference that is still there, and the reason.
@@ -14,6 +14,8 @@ pub(crate) struct Failing {
     pub(crate) unreadable: Vec<String>,
     /// Packet filters of the host that refuse what is ours, and what its owner can do.
     pub(crate) filters: Vec<String>,
+    /// The reason why the last convergence left the kernel alone.
+    pub(crate) hold: Option<&'static str>,
 }
 
 impl Failing {
@@ -25,11 +27,12 @@ impl Failing {
             .chain(self.impossible.iter().cloned())
             .chain(self.unreadable.iter().cloned())
             .chain(self.filters.iter().cloned())
+            .chain(self.hold.map(str::to_owned))
             .collect()
     }
 
     /// Whether nothing is worth a retry soon.
     pub(crate) fn is_empty(&self) -> bool {
-        self.ops.is_empty() && self.ports.is_empty() && self.resolvers.is_empty()
+        self.ops.is_empty() && self.ports.is_empty() && self.resolvers.is_empty() && self.hold.is_none()
     }
 }

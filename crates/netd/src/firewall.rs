@@ -5,8 +5,8 @@
 
 mod reading;
 
-use crate::balance::ipvs::mesh::{MARK, MARK_MASK};
 use crate::desired::Desired;
+use crate::ingress_port::{MARK, MARK_MASK};
 use crate::nft::compare::covers;
 use crate::nft::expression::{Rule, Verdict};
 use crate::nft::table::{HOOK_FORWARD, HOOK_INPUT, Hook};
@@ -18,7 +18,7 @@ use std::fmt;
 
 /// Where operators put rules for containers' packets: what Docker calls before its own.
 const USER_RULES: &str = "DOCKER-USER";
-/// Of rules made of names that iptables takes, so that its listings go on working.
+/// The gates' rules use only names that iptables accepts, so that its listings go on working.
 const GATES: [Gate; 2] = [
     Gate { hook: HOOK_FORWARD, user: "SKEP-USER", accept: "SKEP-FORWARD" },
     Gate { hook: HOOK_INPUT, user: "SKEP-INPUT-USER", accept: "SKEP-INPUT" },
@@ -37,14 +37,15 @@ struct Gate {
 /// Packets that are ours to judge.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Passage {
-    /// What is forwarded from or to these.
+    /// Links from and to which forwarded packets must pass.
     pub links: BTreeSet<String>,
-    /// What comes in with a mark of the mesh's ports, for IPVS.
+    /// Incoming packets with a mark of the mesh's ports must pass, for IPVS.
     pub marked: bool,
 }
 
 impl Passage {
-    /// What the networks need; `None` without any, and where the host's filters are left to its owner.
+    /// Returns the passage that the networks need; `None` without any, and where the host's filters are left to its
+    /// owner.
     pub fn of(desired: &Desired, balances_mesh: bool) -> Option<Self> {
         let link = |network: &DesiredNetwork| match &network.kind {
             NetworkKind::Bridge { bridge, .. } => Some(bridge.clone()),
@@ -81,7 +82,7 @@ impl fmt::Display for TableId {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct SeenChain {
     pub hook: Option<Hook>,
-    /// What no rule decides about is dropped.
+    /// The chain's policy is `drop`.
     pub drops: bool,
     /// With the kernel's handles.
     pub rules: Vec<(u64, Rule)>,
@@ -121,7 +122,7 @@ fn is_ours(chain: &str) -> bool {
     GATES.iter().any(|gate| [gate.user, gate.accept].contains(&chain))
 }
 
-/// What lets our packets through a table; with `None` nothing of ours stays there.
+/// Returns the changes that let our packets through a table; with `None` nothing of ours stays there.
 pub fn difference(passage: Option<&Passage>, table: &SeenTable) -> Vec<Change> {
     let mut wanted: BTreeMap<&str, Vec<Rule>> = BTreeMap::new();
     let mut jumps = Vec::new();
@@ -158,7 +159,7 @@ struct Jump {
     /// So many of the others' rules come before it.
     position: usize,
     target: &'static str,
-    /// What is in the target.
+    /// The rules of the target chain.
     rules: Vec<Rule>,
 }
 

@@ -16,9 +16,13 @@ pub mod dns;
 pub mod encryption;
 mod failing;
 pub mod firewall;
+pub mod ingress_port;
+pub mod ipvs;
 pub mod kernel;
+pub mod mesh;
 pub mod names;
 pub mod nft;
+pub mod nlattr;
 pub mod plan;
 pub mod ports;
 pub mod relay;
@@ -73,7 +77,7 @@ impl FromStr for BalancerChoice {
     }
 }
 
-/// Where netd lives.
+/// netd's paths and options.
 #[derive(Debug, Clone)]
 pub struct NetdConfig {
     /// The unix socket to answer on, made with mode 0600.
@@ -85,7 +89,7 @@ pub struct NetdConfig {
 }
 
 impl NetdConfig {
-    /// Where people find the namespaces by name.
+    /// Returns the directory that lists the namespaces by name.
     pub fn names_directory(&self) -> PathBuf {
         self.state.with_file_name("netns")
     }

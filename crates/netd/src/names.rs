@@ -51,7 +51,7 @@ fn prefix(id: &str, length: usize) -> &str {
 /// not links: a container that is given the directory can enter them, too.
 ///
 /// # Errors
-/// What the kernel says; the other names are right all the same.
+/// A name cannot be made or removed; the other names are right all the same.
 pub fn converge(directory: &Path, names: &BTreeMap<String, PathBuf>) -> io::Result<()> {
     let present = match fs::read_dir(directory) {
         Ok(entries) => entries.collect::<io::Result<Vec<_>>>()?,

@@ -1,13 +1,14 @@
-//! What one network namespace must hold, as plain values: the common language of
-//! desired and observed, so that comparing is one pure function.
+//! The contents of a network namespace as plain values: the common language of desired and observed, so that
+//! comparing is one pure function.
 
-use crate::balance::ipvs::table::{SeenBalancing, Services, Timeouts};
 use crate::encryption::{Encryption, SeenEncryption, Wish, drops};
+use crate::ipvs::table::{SeenBalancing, Services, Timeouts};
 use crate::nft::expression::Family;
 use crate::nft::table::Table;
 use ipnet::IpNet;
+use skep_model::hash::fnv1a;
 use skep_model::id::NetworkId;
-use skep_model::netstate::DirectMode;
+use skep_model::netstate::{DesiredEndpoint, DirectMode};
 use skep_model::network::mac_text;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -19,7 +20,7 @@ use std::path::PathBuf;
 pub enum PlaceId {
     /// The one netd runs in.
     Host,
-    /// The one that carries an overlay's bridge and balancer.
+    /// The namespace that carries an overlay's bridge and balancer.
     Overlay(NetworkId),
     /// A container's.
     Container(PathBuf),
@@ -63,7 +64,7 @@ pub struct Port {
     pub mac: [u8; 6],
 }
 
-/// What makes a tunnel, none of which can be changed later.
+/// The parameters of a VXLAN link, none of which can be changed later.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Tunnel {
     pub vni: u32,
@@ -84,12 +85,12 @@ pub enum Forwarding {
     Tunnel { link: String, mac: [u8; 6], node: IpAddr },
     /// Frames for a station leave the bridge by this port, and no other may claim it.
     Bridge { link: String, mac: [u8; 6] },
-    /// Who asks for an address on this link is told the station.
+    /// A neighbour entry: queries for the address on this link are answered with the MAC address.
     Neighbour { link: String, address: IpAddr, mac: [u8; 6] },
 }
 
 impl Forwarding {
-    /// What there can be only one entry for.
+    /// Returns the key, for which there can be only one entry.
     pub fn place(&self) -> (u8, &str, Option<IpAddr>, Option<[u8; 6]>) {
         match self {
             Self::Tunnel { link, mac, .. } => (0, link, None, Some(*mac)),
@@ -126,7 +127,7 @@ pub struct PolicyRule {
     pub action: RuleAction,
 }
 
-/// What a rule leads to.
+/// The action of a routing policy rule.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum RuleAction {
     /// A routing table.
@@ -205,11 +206,11 @@ pub struct WantedPlace {
     /// The same, set when their link is new; what a container makes of them later is its own affair.
     pub first_sysctls: BTreeMap<String, String>,
     pub table: Option<Table>,
-    /// What the bridge lets through.
+    /// The table that filters the bridge's frames.
     pub guard: Option<Table>,
-    /// What IPVS balances here, if it does.
+    /// The IPVS services, where IPVS is used.
     pub balanced: Option<Services>,
-    /// Of the host only.
+    /// IPsec state; on the host only.
     pub encryption: Wish,
 }
 
@@ -217,12 +218,11 @@ pub struct WantedPlace {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Wanted {
     pub places: BTreeMap<PlaceId, WantedPlace>,
-    /// What the desired state asks for and cannot be had, a line each.
+    /// Parts of the desired state that cannot be realised, a line each.
     pub impossible: Vec<String>,
-    /// Who takes new connections: the flows that are led to those that vanish need to be forgotten.
+    /// Backends that take new connections. When one vanishes, its conntrack flows must be flushed.
     pub backends: Flows,
-    /// What datagrams are sent to that are then led to others: the flows that were there before,
-    /// and led nowhere, need to be forgotten.
+    /// UDP destinations that are translated. When one appears, its untranslated conntrack flows must be flushed.
     pub entrances: Flows,
 }
 
@@ -245,7 +245,7 @@ pub struct SeenLink {
     pub hairpin: bool,
     pub isolated: bool,
     pub learning: bool,
-    /// Of a tunnel only; its `mac` and `encrypted` are not filled in.
+    /// Set for tunnels only; its `mac` and `encrypted` are not filled in.
     pub tunnel: Option<Tunnel>,
 }
 
@@ -266,11 +266,11 @@ pub struct SeenPlace {
     /// Only the keys that were asked for.
     pub sysctls: BTreeMap<String, String>,
     pub table: Option<Table>,
-    /// Of an overlay only.
+    /// The bridge's filter table; in overlays only.
     pub guard: Option<Table>,
     /// `None` where the kernel has no IPVS or nobody looked.
     pub balanced: Option<SeenBalancing>,
-    /// Of the host only.
+    /// IPsec state; on the host only.
     pub encryption: SeenEncryption,
 }
 
@@ -364,3 +364,11 @@ impl SeenLink {
         }
     }
 }
+
+/// The host's name for an endpoint's port: the same for the same endpoint, always.
+pub fn port_name(endpoint: &DesiredEndpoint) -> String {
+    format!("veth{:011x}", fnv1a(endpoint.id.as_str()) & 0xfff_ffff_ffff)
+}
+
+/// The effects of writing a sysctl: keys with their values before and after it.
+pub type Changes = BTreeMap<String, (String, String)>;

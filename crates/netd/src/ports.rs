@@ -6,14 +6,14 @@ use crate::desired::Desired;
 use crate::nft::expression::Family;
 use crate::relay::Relay;
 use crate::rules::address_of;
-use crate::sockets;
+use crate::sockets::{self, any};
 use skep_model::error::{Error, Result};
 use skep_model::id::{EndpointId, ServiceId};
 use skep_model::netstate::DesiredEndpoint;
 use skep_model::network::Protocol;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::os::fd::OwnedFd;
 use tokio::runtime::Handle;
 
@@ -30,7 +30,7 @@ pub struct HostPort {
 /// One on all addresses.
 pub type PortNumber = (Protocol, u16);
 
-/// Who holds it.
+/// The owner of a host port.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Holder {
     Endpoint(EndpointId),
@@ -43,7 +43,7 @@ pub enum Holder {
 }
 
 impl Holder {
-    /// Whose port it is.
+    /// Returns the endpoint that owns the port, if any.
     pub fn endpoint(&self) -> Option<&EndpointId> {
         match self {
             Self::Endpoint(id) | Self::Relay(id, _) | Self::Courtesy(id, _) => Some(id),
@@ -52,7 +52,7 @@ impl Holder {
     }
 }
 
-/// What keeps others from a port.
+/// The means by which a port is reserved.
 #[derive(Debug)]
 enum Hold {
     /// A protocol that has no socket here.
@@ -70,7 +70,7 @@ enum Hold {
 pub struct Ports {
     held: BTreeMap<HostPort, (Holder, Hold)>,
     foreign: BTreeSet<PortNumber>,
-    /// Where relays run.
+    /// The runtime of the relays.
     runtime: Handle,
 }
 
@@ -195,14 +195,6 @@ fn bind_error(port: &HostPort, error: &io::Error) -> Error {
     let protocol = port.protocol.as_str();
     let address = port.address;
     Error::conflict(format!("Bind for {address} failed: listen {protocol}{family} {address}: bind: {reason}"))
-}
-
-/// Stands for all addresses of a family.
-pub fn any(family: Family) -> IpAddr {
-    match family {
-        Family::V4 => Ipv4Addr::UNSPECIFIED.into(),
-        Family::V6 => Ipv6Addr::UNSPECIFIED.into(),
-    }
 }
 
 /// The host ports of one endpoint. What comes by a family that the container has no address of is passed on to the

@@ -39,7 +39,7 @@ impl Relay {
     /// Passes on what comes to a bound, non-blocking socket, on `runtime`.
     ///
     /// # Errors
-    /// What the kernel says.
+    /// A system call failed.
     pub fn start(runtime: &Handle, protocol: Protocol, socket: OwnedFd, target: SocketAddr) -> io::Result<Self> {
         let _entered = runtime.enter();
         let task = match protocol {

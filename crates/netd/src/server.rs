@@ -128,18 +128,18 @@ impl Netd for Service {
     }
 
     async fn attach(&self, request: Request<State>) -> Result<Response<Ack>, Status> {
-        let attach = codec::decode(&request.into_inner().body)?;
-        self.ask(|reply| Command::Attach(attach, reply)).await.map(ack)
+        let wish = codec::decode(&request.into_inner().body)?;
+        self.ask(|reply| Command::Connect(wish, reply)).await.map(ack)
     }
 
     async fn detach(&self, request: Request<ObjectId>) -> Result<Response<Ack>, Status> {
         let id = request.into_inner().id.into();
-        self.ask(|reply| Command::Detach(id, reply)).await.map(ack)
+        self.ask(|reply| Command::Disconnect(id, reply)).await.map(ack)
     }
 
     async fn detach_endpoint(&self, request: Request<ObjectId>) -> Result<Response<Ack>, Status> {
         let id = request.into_inner().id.into();
-        self.ask(|reply| Command::DetachEndpoint(id, reply)).await.map(ack)
+        self.ask(|reply| Command::DisconnectEndpoint(id, reply)).await.map(ack)
     }
 
     async fn rename_endpoints(&self, request: Request<State>) -> Result<Response<Ack>, Status> {

@@ -18,7 +18,7 @@ const KEEP_ALIVE_S: u32 = 30;
 /// `backlog` is how many connections may wait to be accepted; `None` does not listen.
 ///
 /// # Errors
-/// What the kernel says, notably `AddrInUse`.
+/// The socket cannot be bound, notably with `AddrInUse`.
 pub fn bound(protocol: Protocol, address: SocketAddr, backlog: Option<i32>) -> io::Result<OwnedFd> {
     let family = if address.is_ipv4() { AddressFamily::Inet } else { AddressFamily::Inet6 };
     let (kind, number) = match protocol {
@@ -58,7 +58,7 @@ pub fn source_towards(address: IpAddr) -> io::Result<IpAddr> {
 /// Has the kernel ask a silent partner whether it is still there.
 ///
 /// # Errors
-/// What the kernel says.
+/// A system call failed.
 pub fn keep_alive(socket: &impl AsFd) -> io::Result<()> {
     setsockopt(socket, sockopt::KeepAlive, &true)?;
     setsockopt(socket, sockopt::TcpKeepIdle, &KEEP_ALIVE_S)?;
@@ -84,4 +84,12 @@ pub fn is_served(process: u32, protocol: Protocol, family: Family, port: u16) ->
         words.next().is_some_and(|own| own.ends_with(&ending)) && words.nth(1) == Some(state)
     };
     BufReader::new(file).lines().map_while(Result::ok).any(is_it)
+}
+
+/// Stands for all addresses of a family.
+pub fn any(family: Family) -> IpAddr {
+    match family {
+        Family::V4 => Ipv4Addr::UNSPECIFIED.into(),
+        Family::V6 => Ipv6Addr::UNSPECIFIED.into(),
+    }
 }

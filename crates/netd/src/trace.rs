@@ -3,12 +3,13 @@
 
 use crate::desired::Desired;
 use crate::kernel::apply::Traffic;
+use crate::mesh::Mesh;
 use crate::names;
+use crate::plan::port_name;
 use crate::plan::{Forwarding, MESH_TUNNEL, OVERLAY_TUNNEL, PlaceId, Seen, Wanted};
 use crate::ports::HostPort;
 use crate::rules::{address_of, guard, protocol_number};
-use crate::wanted::mesh::Mesh;
-use crate::wanted::{OVERLAY_BRIDGE, port_name};
+use crate::wanted::OVERLAY_BRIDGE;
 use crate::{diff, nft::expression::Family};
 use skep_model::id::ServiceId;
 use skep_model::net_trace::{BackendTrace, LinkCounters, NetworkTrace, PortTrace, ServiceTrace, Way};

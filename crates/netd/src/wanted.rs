@@ -1,23 +1,23 @@
 //! Desired state to what each namespace must hold: pure.
 
 use crate::balance::Balancer;
-use crate::balance::ipvs::table::Services;
 use crate::desired::Desired;
 use crate::encryption::{self, Wish};
+use crate::ingress_port::{IngressPort, Target};
+use crate::ipvs::table::Services;
+use crate::mesh::Mesh;
 use crate::nft::expression::Family;
 use crate::nft::table::Table;
 use crate::plan::{
     ALIAS_PREFIX, BridgePort, DefaultRoute, FORWARDING_IPV4, FORWARDING_IPV6, Flows, Link, LinkKind, PlaceId, Port,
-    Wanted, WantedPlace,
+    Wanted, WantedPlace, port_name,
 };
-use crate::ports::{self, PortNumber, any};
+use crate::ports::{self, PortNumber};
 use crate::rules::encrypted::TunnelId;
-use crate::rules::ingress::{IngressPort, Target};
 use crate::rules::tunnel::Tunnels;
 use crate::rules::{self, address_of};
+use crate::sockets::any;
 use ipnet::IpNet;
-use mesh::Mesh;
-use skep_model::hash::fnv1a;
 use skep_model::netstate::{DesiredEndpoint, DesiredNetwork, NetworkKind};
 use skep_model::network::{Protocol, mac_of};
 use std::collections::BTreeSet;
@@ -36,7 +36,7 @@ const OVERLAY_MTU: u32 = 1450;
 pub const OVERLAY_BRIDGE: &str = "br0";
 const LOOPBACK: &str = "lo";
 
-/// What besides the desired state decides.
+/// Facts about the host that decide along with the desired state.
 pub struct Circumstances<'a> {
     pub balancer: &'a dyn Balancer,
     /// The kernel has bridged frames pass the rules for routed ones (br_netfilter).
@@ -44,8 +44,7 @@ pub struct Circumstances<'a> {
     /// Where this host's end of the tunnels is; `None` when none of its links has the
     /// address that it is said to have.
     pub underlay: Option<Underlay>,
-    /// What tunnels' packets have as their source here. Others know another address where it is translated
-    /// on the way.
+    /// The local source address of tunnel packets. Others know another address where it is translated on the way.
     pub source: Option<IpAddr>,
     /// The host's new links have IPv6.
     pub has_ipv6: bool,
@@ -169,9 +168,9 @@ fn encrypt(desired: &Desired, circumstances: &Circumstances<'_>, wanted: &mut Wa
 /// All that published ports need.
 pub struct HostRules {
     pub table: Option<Table>,
-    /// What IPVS balances on the host.
+    /// The host's IPVS services.
     pub balanced: Option<Services>,
-    /// Those of the host.
+    /// The host's part of [`Wanted::entrances`].
     pub entrances: Flows,
 }
 
@@ -286,7 +285,7 @@ fn learn_nothing_ipv6(link: &str, place: &mut WantedPlace) {
     }
 }
 
-/// How a link of ours with IPv6 has to behave.
+/// Adds the IPv6 sysctls of a link of ours.
 fn add_link_settings_ipv6(link: &str, place: &mut WantedPlace) {
     learn_nothing_ipv6(link, place);
     // Until the kernel has checked its link-local address for duplicates, a second or two, it
@@ -413,9 +412,4 @@ fn add_leg(
         true => rules::resolver::table_by_translation(*port),
         false => rules::resolver::table(*port),
     });
-}
-
-/// The host's name for an endpoint's port: the same for the same endpoint, always.
-pub fn port_name(endpoint: &DesiredEndpoint) -> String {
-    format!("veth{:011x}", fnv1a(endpoint.id.as_str()) & 0xfff_ffff_ffff)
 }

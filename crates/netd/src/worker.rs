@@ -1,8 +1,7 @@
 //! The one owner of the desired state and of the kernel: takes commands, converges,
 //! repairs what others changed, retries what failed.
 
-use crate::NetdConfig;
-use crate::balance::{self, Balancer};
+use crate::balance::Balancer;
 use crate::command::{Command, Input};
 use crate::desired::Desired;
 use crate::desired::file::Files;
@@ -11,12 +10,11 @@ use crate::dns::Resolvers;
 use crate::failing::Failing;
 use crate::kernel::apply::Kernel;
 use crate::kernel::{sysctl, xfrm};
-use crate::names;
 use crate::nft::table::{Table, TableFamily};
 use crate::plan::{Flows, PlaceId, Seen, Wanted};
 use crate::ports::{self, Ports};
-use crate::sockets;
 use crate::wanted::{Circumstances, Underlay};
+use crate::{NetdConfig, names, sockets};
 use skep_model::error::{Error, Result};
 use skep_model::id::NetworkId;
 use skep_model::netstate::{DesiredNetwork, LocalNetState, NetworkKind};
@@ -28,7 +26,7 @@ use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
 
-/// What failed is tried again this often.
+/// Failed operations are retried this often.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 /// Changes that no event announces are found at the latest after this long.
 const FULL_CHECK_INTERVAL: Duration = Duration::from_secs(30);
@@ -58,10 +56,12 @@ enum Cause {
     Drift,
 }
 
-mod attach;
+mod balancer;
 mod cluster;
+mod connect;
 mod firewall;
 mod look;
+mod recovery;
 mod sysctls;
 
 pub struct Worker {
@@ -81,9 +81,9 @@ pub struct Worker {
     /// The kernel can encrypt overlays; asked when one is wanted, for asking loads modules.
     encrypts: OnceLock<bool>,
     runtime: tokio::runtime::Handle,
-    /// What the kernel's tables were left at, to send differences only.
+    /// The kernel's tables as last written, to send differences only.
     tables: BTreeMap<(PlaceId, TableFamily), Table>,
-    /// What the kernel leads datagrams on from: see [`Wanted::entrances`].
+    /// The UDP destinations that the kernel translates: see [`Wanted::entrances`].
     entrances: Flows,
     kernel_changed: Arc<AtomicBool>,
     repairs: u64,
@@ -106,8 +106,9 @@ impl Worker {
         if let Some(directory) = config.state.parent() {
             std::fs::create_dir_all(directory)?;
         }
-        let balancer = balance::choose(config.balancer)?;
-        let (files, desired) = Files::open(&config.state)?;
+        let balancer = balancer::choose(config.balancer)?;
+        let (files, mut desired) = Files::open(&config.state)?;
+        recovery::drop_dead_endpoints(&mut desired);
         let desired = Arc::new(RwLock::new(desired));
         let mut worker = Self {
             files,
@@ -194,10 +195,10 @@ impl Worker {
             Command::SyncLocal(state, reply) => drop(reply.send(self.sync_local(state))),
             Command::PutNetwork(network, reply) => drop(reply.send(self.put_network(network))),
             Command::RemoveNetwork(id, reply) => drop(reply.send(self.remove_network(&id))),
-            Command::Attach(request, reply) => drop(reply.send(self.attach(&request))),
-            Command::Detach(id, reply) => drop(reply.send(self.detach(|endpoint| endpoint.container == id))),
+            Command::Connect(request, reply) => drop(reply.send(self.connect(&request))),
+            Command::Disconnect(id, reply) => drop(reply.send(self.disconnect(|endpoint| endpoint.container == id))),
             Command::RenameEndpoints(names, reply) => drop(reply.send(self.rename(&names))),
-            Command::DetachEndpoint(id, reply) => drop(reply.send(self.detach(|endpoint| endpoint.id == id))),
+            Command::DisconnectEndpoint(id, reply) => drop(reply.send(self.disconnect(|endpoint| endpoint.id == id))),
             Command::SetCluster(state, reply) => drop(reply.send(self.set_cluster(state))),
             Command::ChangeCluster(change, reply) => drop(reply.send(self.change_cluster(change))),
             Command::ClearCluster(reply) => drop(reply.send(self.clear_cluster())),
@@ -225,6 +226,7 @@ impl Worker {
     fn sync_local(&mut self, state: LocalNetState) -> Result<()> {
         let paths: BTreeSet<PathBuf> = state.endpoints.iter().map(|endpoint| endpoint.netns.clone()).collect();
         self.edit(|desired| desired.sync_local(state))?;
+        self.files.recover_local();
         for path in paths {
             if let Ok(Some(inode)) = self.kernel.namespace_inode(&path) {
                 self.write(|desired| desired.namespaces.insert(path, inode));
@@ -275,6 +277,16 @@ impl Worker {
         self.look_for_underlay();
         let wanted_ports = self.read(|desired| ports::wanted(desired, has_ipv6()));
         self.failing.ports = self.ports.converge(&wanted_ports);
+        let was_held = self.failing.hold.is_some();
+        self.failing.hold = self.hold();
+        if let Some(reason) = self.failing.hold {
+            if !was_held {
+                tracing::warn!("{reason}");
+            }
+            (self.last_check, self.next_check, self.check_deadline) = (Instant::now(), None, None);
+            return Vec::new();
+        }
+        let scope = if was_held { Scope::Everything } else { scope };
         let mut wanted = self.wanted_now();
         if self.exchange_sysctls(&wanted) {
             wanted = self.wanted_now();
@@ -385,7 +397,7 @@ impl Worker {
         for path in wanted {
             match self.open_resolver(&path) {
                 Ok(()) => {}
-                // The namespace died; its container will be detached.
+                // The namespace died; its container will be disconnected.
                 Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
                 Err(error) => self.failing.resolvers.push(format!("resolver of {}: {error}", path.display())),
             }

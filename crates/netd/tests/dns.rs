@@ -4,7 +4,7 @@
 
 mod common;
 
-use common::{HOST, Lab, Namespace, OUTSIDE, attach, bridge_network, endpoint};
+use common::{HOST, Lab, Namespace, OUTSIDE, bridge_network, connect_request, endpoint};
 use simple_dns::rdata::RData;
 use simple_dns::{CLASS, Name, Packet, PacketFlag, Question, RCODE, TYPE};
 use skep_model::netstate::AttachRequest;
@@ -118,7 +118,7 @@ async fn a_slow_name_server_is_waited_for_and_the_next_one_asked_meanwhile() {
             ..Default::default()
         };
         let leg = endpoint(1, last, &namespace.path());
-        lab.client.attach(AttachRequest { resolver: Some(resolver), ..attach(vec![leg]) }).await.unwrap();
+        lab.client.attach(AttachRequest { resolver: Some(resolver), ..connect_request(vec![leg]) }).await.unwrap();
     }
     let begin = Instant::now();
     assert_eq!(ask_udp(&one, "example.com", TYPE::A), HOST);
@@ -145,7 +145,7 @@ async fn containers_resolve_each_other_and_the_world() {
             upstream: vec![server.parse().unwrap()],
             ..Default::default()
         }),
-        ..attach(vec![leg])
+        ..connect_request(vec![leg])
     };
     lab.client.attach(with_upstream(endpoint(1, 2, &one.path()), OUTSIDE)).await.unwrap();
     // A container may serve names itself, and to others.
@@ -178,7 +178,7 @@ async fn asking_for_names_has_no_price_for_other_packets_and_leaves_own_rules_al
     let (one, two) = (Namespace::new(), Namespace::new());
     lab.client.put_network(bridge_network(1)).await.unwrap();
     for (namespace, last) in [(&one, 2), (&two, 3)] {
-        lab.client.attach(attach(vec![endpoint(1, last, &namespace.path())])).await.unwrap();
+        lab.client.attach(connect_request(vec![endpoint(1, last, &namespace.path())])).await.unwrap();
     }
     two.serve_tcp(80, "two");
     assert_eq!(ask_udp(&one, "c3", TYPE::A), "172.30.1.3");
@@ -213,7 +213,7 @@ async fn resolvers_listen_again_on_the_same_port_after_a_crash() {
     let mut lab = Lab::new();
     let one = Namespace::new();
     lab.client.put_network(bridge_network(1)).await.unwrap();
-    lab.client.attach(attach(vec![endpoint(1, 2, &one.path())])).await.unwrap();
+    lab.client.attach(connect_request(vec![endpoint(1, 2, &one.path())])).await.unwrap();
     let before = one.run("nft -a list ruleset");
     lab.kill_netd();
     lab.start_netd();

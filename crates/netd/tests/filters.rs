@@ -4,7 +4,7 @@
 
 mod common;
 
-use common::{HOST, Lab, Namespace, OUTSIDE, attach, bridge_network, endpoint, network_id, port};
+use common::{HOST, Lab, Namespace, OUTSIDE, bridge_network, connect_request, endpoint, network_id, port};
 use skep_model::netstate::LocalNetState;
 use skep_model::network::Protocol;
 use std::time::{Duration, Instant};
@@ -58,7 +58,7 @@ async fn published(lab: &Lab) -> Namespace {
     lab.client.put_network(bridge_network(1)).await.unwrap();
     let mut leg = endpoint(1, 2, &web.path());
     leg.ports = vec![port(None, 8080, 80, Protocol::Tcp)];
-    lab.client.attach(attach(vec![leg])).await.unwrap();
+    lab.client.attach(connect_request(vec![leg])).await.unwrap();
     web
 }
 
@@ -74,7 +74,7 @@ async fn wait_open(lab: &Lab, web: &Namespace) {
     println!("open after {:?}", begin.elapsed());
 }
 
-/// What `list` prints, without the own table and counters.
+/// Returns the output of `nft list`, without our table and without counters.
 fn rules(lab: &Lab) -> String {
     lab.host
         .run("for t in $(nft list tables | grep -v ' skep$' | tr ' ' ,); do nft -s list $(echo $t | tr , ' '); done")

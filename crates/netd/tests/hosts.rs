@@ -7,7 +7,7 @@ mod common;
 
 use common::cluster::{Cluster, Task, VIP, host_address, state, task};
 use common::swarm::{container, gateway_bridge, legs, overlay_id, spread};
-use common::{Lab, Namespace, OUTSIDE, ask_udp, attach, wait_for};
+use common::{Lab, Namespace, OUTSIDE, ask_udp, connect_request, wait_for};
 use skep_model::net_trace::Way;
 use skep_model::netstate::Subnet;
 use skep_model::network::mac_of;
@@ -399,7 +399,7 @@ async fn datagrams_over_ipv6_pass_the_mesh_and_are_traced() {
     let namespace = Namespace::new();
     let mut legs = legs(12, &namespace);
     legs[1].addresses.push("fd30::12/64".parse().unwrap());
-    cluster.host(2).client.attach(attach(legs)).await.unwrap();
+    cluster.host(2).client.attach(connect_request(legs)).await.unwrap();
     let server = namespace.enter(|| UdpSocket::bind("[::]:53").unwrap());
     std::thread::spawn(move || {
         let mut buffer = [0; 2048];
@@ -528,7 +528,7 @@ async fn a_host_that_was_no_router_does_not_become_one() {
     assert!(first.host.pings("10.98.0.2") && !first.outside.pings("10.98.0.2"));
 }
 
-/// What the host's owner may have set.
+/// Returns the host's network sysctls.
 fn settings(host: &Lab) -> String {
     host.host.run("sysctl -a 2>/dev/null | grep '^net\\.' | grep -v 'nf_conntrack_count\\|stable_secret'")
 }

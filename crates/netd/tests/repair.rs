@@ -1,10 +1,10 @@
-//! What others destroy is made again; a crash of netd is not noticed by the kernel.
+//! netd repairs foreign changes, and its own crash leaves the kernel untouched.
 
 #![allow(clippy::unwrap_used, clippy::print_stdout, reason = "tests")]
 
 mod common;
 
-use common::{HOST, Lab, Namespace, OUTSIDE, attach, bridge_network, endpoint, port};
+use common::{HOST, Lab, Namespace, OUTSIDE, bridge_network, connect_request, endpoint, port};
 use skep_model::network::Protocol;
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
@@ -27,7 +27,7 @@ async fn published(lab: &Lab) -> Namespace {
     lab.client.put_network(bridge_network(1)).await.unwrap();
     let mut leg = endpoint(1, 2, &web.path());
     leg.ports = vec![port(None, 8080, 80, Protocol::Tcp), port(None, 9090, 90, Protocol::Tcp)];
-    lab.client.attach(attach(vec![leg])).await.unwrap();
+    lab.client.attach(connect_request(vec![leg])).await.unwrap();
     assert_eq!(lab.outside.get(HOST, 8080).unwrap(), format!("web {OUTSIDE}"));
     web
 }
@@ -153,4 +153,13 @@ async fn an_idle_netd_is_small() {
     let lab = Lab::new();
     lab.assert_converged().await;
     println!("idle {}", lab.netd_memory());
+}
+
+#[tokio::test]
+async fn an_unreadable_swarm_section_is_not_awaited_outside_a_swarm() {
+    let mut lab = Lab::new();
+    let _web = published(&lab).await;
+    lab.restart_netd_damaged(&["netd.cluster"]);
+    lab.wait_converged().await;
+    assert_eq!(lab.outside.get(HOST, 8080).unwrap(), format!("web {OUTSIDE}"));
 }

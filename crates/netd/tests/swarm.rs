@@ -5,10 +5,14 @@
 mod common;
 
 use common::swarm::{container, gateway_bridge, legs, overlay, overlay_id, service_id, spread};
-use common::{HOST, Lab, Namespace, OUTSIDE, SteadySender, ask_udp, attach, bridge_network, endpoint, port, wait_for};
+use common::{
+    HOST, Lab, Namespace, OUTSIDE, SteadySender, ask_udp, bridge_network, connect_request, endpoint, port, wait_for,
+};
 use skep_model::ErrorKind;
 use skep_model::id::TaskId;
-use skep_model::netstate::{Backend, ClusterNetState, DesiredIngress, DesiredService, IngressBackend, Subnet};
+use skep_model::netstate::{
+    Backend, ClusterNetState, DesiredIngress, DesiredService, IngressBackend, LocalNetState, Subnet,
+};
 use skep_model::network::Protocol;
 use skep_netd::BalancerChoice;
 use std::collections::BTreeMap;
@@ -74,7 +78,7 @@ async fn tasks(lab: &Lab, generation: u64) -> Vec<Namespace> {
     lab.client.set_cluster(state(generation, &[])).await.unwrap();
     let tasks: Vec<Namespace> = (0..3).map(|_| Namespace::new()).collect();
     for (task, last) in tasks.iter().zip(10..) {
-        lab.client.attach(attach(legs(last, task))).await.unwrap();
+        lab.client.attach(connect_request(legs(last, task))).await.unwrap();
         task.serve_tcp(80, &last.to_string());
         task.serve_tcp_echo(90, &last.to_string());
         task.serve_udp(53, &last.to_string());
@@ -159,7 +163,7 @@ async fn the_hosts_own_ipv6_loopback_is_answered_at_once() {
     let namespace = Namespace::new();
     let mut legs = legs(10, &namespace);
     legs[1].addresses.push("fd30::10/64".parse().unwrap());
-    lab.client.attach(attach(legs)).await.unwrap();
+    lab.client.attach(connect_request(legs)).await.unwrap();
     lab.wait_converged().await;
     // By the host, or by the task, where nobody listens.
     let error = lab.host.get("::1", 8080).unwrap_err();
@@ -198,7 +202,7 @@ async fn who_sends_without_a_pause_reaches_what_comes_later() {
             wait_for("datagrams in vain", || sender.in_vain() > 3);
         }
         lab.client.set_cluster(with_udp(2 + 2 * round, &[(10, 1)])).await.unwrap();
-        lab.client.attach(attach(vec![leg.clone()])).await.unwrap();
+        lab.client.attach(connect_request(vec![leg.clone()])).await.unwrap();
         for (number, sender) in senders.iter().enumerate() {
             wait_for(&format!("an answer to sender {number}"), || sender.in_vain() == 0);
         }
@@ -207,7 +211,7 @@ async fn who_sends_without_a_pause_reaches_what_comes_later() {
     }
 }
 
-/// Who answers each of these clients of the outside, and each task that asks the virtual address.
+/// Returns the backend that answers each outside client, and each task that asks the virtual address.
 fn partners(lab: &Lab, tasks: &[Namespace]) -> Vec<String> {
     let outside = CLIENTS.map(|client| {
         let mut answer = String::new();
@@ -303,7 +307,7 @@ async fn a_mesh_port_may_not_take_a_published_one() {
     lab.client.put_network(bridge_network(1)).await.unwrap();
     let mut leg = endpoint(1, 2, &web.path());
     leg.ports = vec![port(None, 8080, 80, Protocol::Tcp)];
-    lab.client.attach(attach(vec![leg.clone()])).await.unwrap();
+    lab.client.attach(connect_request(vec![leg.clone()])).await.unwrap();
     lab.client.set_cluster(state(1, &[])).await.unwrap();
     let failing = lab.client.status().await.unwrap().failing;
     let taken = |address: &str| format!("Bind for {address}:8080 failed: port is already allocated");
@@ -312,7 +316,7 @@ async fn a_mesh_port_may_not_take_a_published_one() {
     lab.wait_not_failing().await;
 }
 
-/// What IPVS itself says about an overlay, without counters.
+/// Returns an overlay's table as `ipvsadm` lists it, without counters.
 fn ipvs_of_overlay(lab: &Lab) -> Vec<String> {
     lines_of_ipvs(&lab.run_in_overlay(&overlay_id(), "ipvsadm -L -n"))
 }
@@ -387,4 +391,38 @@ async fn ipvs_lets_open_connections_of_the_mesh_end_in_peace() {
     let mut answer = [0; 2];
     other.write_all(b"x").and_then(|()| other.read_exact(&mut answer)).unwrap();
     assert_eq!(&answer, b"11", "a new one goes elsewhere");
+}
+
+#[tokio::test]
+async fn an_unreadable_state_leaves_the_kernel_alone_until_its_sections_are_sent_again() {
+    let mut lab = Lab::new();
+    let tasks = tasks(&lab, 1).await;
+    lab.client.set_cluster(state(2, &[(10, 1)])).await.unwrap();
+    let endpoints: Vec<_> = tasks.iter().zip(10..).flat_map(|(task, last)| legs(last, task)).collect();
+    let resolvers = tasks.iter().map(|task| (task.path(), Default::default())).collect();
+    let local = LocalNetState { networks: vec![gateway_bridge()], endpoints, resolvers, ..LocalNetState::default() };
+    let links = |lab: &Lab| lab.host.run("ip -o link | cut -d: -f1,2");
+    let before = links(&lab);
+    let check = async |lab: &Lab, is_held: bool| {
+        let failing = lab.client.status().await.unwrap().failing;
+        assert_eq!(failing.iter().any(|line| line.contains("unreadable")), is_held, "{failing:?}");
+        assert_eq!(links(lab), before);
+        assert!(lab.outside.get(HOST, 8080).unwrap().starts_with("10 "));
+        assert!(tasks[1].get(VIP, 80).unwrap().starts_with("10 "));
+    };
+    let cases: [&[&str]; 4] = [&["netd.state"], &["netd.cluster"], &["netd.changes"], &["netd.state", "netd.cluster"]];
+    for (files, generation) in cases.into_iter().zip(3..) {
+        lab.restart_netd_damaged(files);
+        check(&lab, true).await;
+        lab.client.attach(connect_request(legs(10, &tasks[0]))).await.unwrap_err();
+        // Neither a write nor another restart turns a lost section into an empty one.
+        lab.client.set_silence(false).await.unwrap();
+        lab.restart_netd_damaged(&[]);
+        check(&lab, true).await;
+        lab.client.sync_local(local.clone()).await.unwrap();
+        check(&lab, files != ["netd.state"]).await;
+        lab.client.set_cluster(state(generation, &[(10, 1)])).await.unwrap();
+        check(&lab, false).await;
+        lab.wait_converged().await;
+    }
 }

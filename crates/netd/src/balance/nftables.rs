@@ -1,11 +1,11 @@
 //! Balancing by nftables maps; works on every kernel that skep runs on.
 
 use super::Balancer;
-use super::ipvs::table::Services;
+use crate::ingress_port::IngressPort;
+use crate::ipvs::table::Services;
 use crate::nft::expression::Family;
 use crate::nft::table::Table;
 use crate::rules;
-use crate::rules::ingress::IngressPort;
 use skep_model::netstate::DesiredService;
 use std::net::IpAddr;
 

@@ -2,9 +2,9 @@
 //! the latter what changed since, so that a change costs what it is.
 
 use super::Desired;
-use crate::kernel::netns::Namespace;
 use skep_model::netstate::ClusterNetState;
 use skep_model::netstate::change::ClusterNetChange;
+use skep_os::AtomicFile;
 use skep_proto::codec;
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -15,7 +15,15 @@ const CHANGES_BYTES_MIN: u64 = 64 * 1024;
 /// Before each change stands its length.
 const LENGTH_BYTES: usize = 4;
 
-/// Where the state is kept.
+/// Sections whose files could not be decoded, and that their owners have not sent since. Such a file stays
+/// as it is, so that a restarted netd does not take the section for empty either.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Lost {
+    pub local: bool,
+    pub cluster: bool,
+}
+
+/// The state files.
 #[derive(Debug)]
 pub struct Files {
     local: PathBuf,
@@ -23,51 +31,68 @@ pub struct Files {
     changes: PathBuf,
     cluster_bytes: u64,
     changes_bytes: u64,
+    lost: Lost,
 }
 
 impl Files {
-    /// Reads what there is; endpoints whose namespace is gone are dropped, since after a
-    /// reboot a path may lead to another process's namespace or to none.
+    /// Reads the stored state.
     ///
     /// # Errors
-    /// An unreadable file. A malformed one is reported and taken as empty: the daemon
-    /// sends its sections again when it connects.
+    /// An I/O error. A file that is damaged, or of a newer version, is no error: see [`Files::lost`].
     pub fn open(path: &Path) -> io::Result<(Self, Desired)> {
         let (cluster, changes) = (path.with_extension("cluster"), path.with_extension("changes"));
-        let mut desired: Desired = read(path)?.unwrap_or_default();
-        if let Some(state) = read::<ClusterNetState>(&cluster)? {
+        let local = read::<Desired>(path)?;
+        let state = read::<ClusterNetState>(&cluster)?;
+        let noted = changes_in(&read_bytes(&changes)?.unwrap_or_default());
+        let lost = Lost {
+            local: matches!(local, Stored::Malformed),
+            cluster: matches!(state, Stored::Malformed) || noted.is_none(),
+        };
+        let mut desired = if let Stored::Read(desired) = local { desired } else { Desired::default() };
+        if let Stored::Read(state) = state {
             desired.cluster = state;
         }
-        for change in changes_in(&read_bytes(&changes)?.unwrap_or_default()) {
-            // Those of before the file was written whole do not fit any more.
+        for change in noted.unwrap_or_default() {
+            // Changes from before the file was last written whole no longer fit.
             let _ = desired.cluster.change(&change);
         }
         desired.count_tunnels();
-        let is_same = |path: &Path, inode: u64| matches!(Namespace::open(path), Ok(Some(namespace)) if namespace.inode().is_ok_and(|found| found == inode));
-        let is_alive = |(path, inode): (&PathBuf, &u64)| is_same(path, *inode).then(|| path.clone());
-        let alive: Vec<PathBuf> = desired.namespaces.iter().filter_map(is_alive).collect();
-        desired.detach(|endpoint| !alive.contains(&endpoint.netns));
-        let mut files = Self { local: path.to_owned(), cluster, changes, cluster_bytes: 0, changes_bytes: 0 };
-        // What a crash left half written must not stand before what comes.
-        files.save_cluster(&desired)?;
+        let mut files = Self { local: path.to_owned(), cluster, changes, cluster_bytes: 0, changes_bytes: 0, lost };
+        if !lost.cluster {
+            // A change that a crash tore must not precede the next ones.
+            files.save_cluster(&desired)?;
+        }
         Ok((files, desired))
     }
 
-    /// Writes all but the swarm's section.
+    pub fn lost(&self) -> Lost {
+        self.lost
+    }
+
+    /// Notes that the engine has sent its whole section.
+    pub fn recover_local(&mut self) {
+        self.lost.local = false;
+    }
+
+    /// Writes all but the swarm's section; does nothing while the engine's is lost.
     ///
     /// # Errors
-    /// What the file system says.
+    /// The write failed.
     pub fn save_local(&self, desired: &Desired) -> io::Result<()> {
+        if self.lost.local {
+            return Ok(());
+        }
         replace(&self.local, &codec::encode(desired))
     }
 
-    /// Writes the swarm's section.
+    /// Writes the swarm's section, which then no longer counts as lost.
     ///
     /// # Errors
-    /// What the file system says.
+    /// The write failed.
     pub fn save_cluster(&mut self, desired: &Desired) -> io::Result<()> {
         let bytes = codec::encode(&desired.cluster);
         replace(&self.cluster, &bytes)?;
+        self.lost.cluster = false;
         (self.cluster_bytes, self.changes_bytes) = (bytes.len() as u64, 0);
         match fs::remove_file(&self.changes) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
@@ -78,7 +103,7 @@ impl Files {
     /// Notes a change of the swarm's section; `desired` has it already.
     ///
     /// # Errors
-    /// What the file system says.
+    /// The write failed.
     pub fn note(&mut self, change: &ClusterNetChange, desired: &Desired) -> io::Result<()> {
         if self.changes_bytes > self.cluster_bytes.max(CHANGES_BYTES_MIN) {
             return self.save_cluster(desired);
@@ -93,16 +118,16 @@ impl Files {
     }
 }
 
-/// Up to the first that is torn or malformed.
-fn changes_in(mut bytes: &[u8]) -> Vec<ClusterNetChange> {
+/// Decodes the changes before a torn one; `None` if a whole one is malformed.
+fn changes_in(mut bytes: &[u8]) -> Option<Vec<ClusterNetChange>> {
     let mut changes = Vec::new();
     while let Some((length, rest)) = bytes.split_first_chunk::<LENGTH_BYTES>() {
         let length = u32::from_le_bytes(*length) as usize;
-        let Some(Ok(change)) = rest.get(..length).map(codec::decode) else { break };
-        changes.push(change);
-        bytes = rest.get(length..).unwrap_or_default();
+        let Some((body, rest)) = rest.split_at_checked(length) else { break };
+        changes.push(codec::decode(body).ok()?);
+        bytes = rest;
     }
-    changes
+    Some(changes)
 }
 
 fn read_bytes(path: &Path) -> io::Result<Option<Vec<u8>>> {
@@ -113,27 +138,22 @@ fn read_bytes(path: &Path) -> io::Result<Option<Vec<u8>>> {
     }
 }
 
-fn read<T: serde::de::DeserializeOwned>(path: &Path) -> io::Result<Option<T>> {
-    let Some(bytes) = read_bytes(path)? else { return Ok(None) };
-    let decoded = codec::decode(&bytes);
-    Ok(decoded
-        .map_err(|error| tracing::warn!(path = %path.display(), %error, "a state file is malformed, starting empty"))
-        .ok())
+enum Stored<T> {
+    Absent,
+    Malformed,
+    Read(T),
+}
+
+fn read<T: serde::de::DeserializeOwned>(path: &Path) -> io::Result<Stored<T>> {
+    let Some(bytes) = read_bytes(path)? else { return Ok(Stored::Absent) };
+    let decoded = codec::decode(&bytes)
+        .inspect_err(|error| tracing::warn!(path = %path.display(), %error, "a state file is malformed"));
+    Ok(decoded.map_or(Stored::Malformed, Stored::Read))
 }
 
 /// Writes a file so that a crash leaves the old or the new one.
 fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    let mut temporary = path.as_os_str().to_owned();
-    temporary.push(".new");
-    let temporary = PathBuf::from(temporary);
-    let mut file = File::create(&temporary)?;
-    file.write_all(bytes)?;
-    file.sync_all()?;
-    fs::rename(&temporary, path)?;
-    if let Some(directory) = path.parent() {
-        File::open(directory)?.sync_all()?;
-    }
-    Ok(())
+    AtomicFile::new(path).mode(0o666).write(bytes)
 }
 
 #[cfg(test)]

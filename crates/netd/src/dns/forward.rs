@@ -37,12 +37,12 @@ static TO_OTHERS: Semaphore = Semaphore::const_new(1024);
 /// By whom is asked, how, and the query without its number.
 static QUESTIONS: Questions<(Upstream, Transport, Vec<u8>)> = Questions::new();
 
-/// Who knows names that are not ours.
+/// The name servers for names that are not ours.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Upstream {
     /// The host's servers, which may be reachable for the host alone.
     Host,
-    /// Those that a container was given, which may be reachable for the container alone.
+    /// A container's own servers, which may be reachable for the container alone.
     Container { servers: Vec<IpAddr>, namespace: PathBuf },
 }
 
@@ -105,7 +105,7 @@ fn is_refusal(reply: &[u8]) -> bool {
     matches!(reply.get(3).map(|byte| byte & REPLY_CODE_MASK), Some(SERVER_FAILURE | REFUSED))
 }
 
-/// Whom the host itself asks.
+/// Returns the host's name servers.
 fn host_servers() -> Vec<SocketAddr> {
     static UNREADABLE: Once = Once::new();
     let file = std::fs::read(HOST_CONFIGURATION).unwrap_or_else(|error| {

@@ -1,4 +1,4 @@
-//! Which answer a name has for one namespace: a pure function of the desired state.
+//! Looks up a name for one namespace: a pure function of the desired state.
 
 use crate::desired::Desired;
 use skep_model::netstate::{Backend, DesiredEndpoint, DesiredNetwork, DesiredService, NetworkKind};
@@ -7,7 +7,7 @@ use std::path::Path;
 
 const TASKS_PREFIX: &str = "tasks.";
 
-/// What is known of a name.
+/// The result of looking up a name.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Known {
     /// The name is ours; addresses of every family.

@@ -16,21 +16,21 @@ const LABEL_LENGTH_MAX: u8 = 63;
 /// In the fourth byte.
 pub(super) const REPLY_CODE_MASK: u8 = 0x0f;
 const NO_SUCH_NAME: u8 = 3;
-/// What a client without extensions takes by UDP.
+/// The largest UDP message for a client without EDNS.
 const UDP_LENGTH_DEFAULT: usize = 512;
 /// More than this is not sent by UDP whatever the client says: it would be fragmented.
 const UDP_LENGTH_MAX: usize = 1232;
-/// Of a record with an address, the shortest: its name is a reference to the question.
+/// Length of the shortest address record: its name is a reference to the question.
 const RECORD_LENGTH_MIN: usize = 16;
 
-/// How a query arrived.
+/// The transport of a query.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Transport {
     Udp,
     Tcp,
 }
 
-/// What to do with a query.
+/// The decision about a query.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Outcome {
     Reply(Vec<u8>),

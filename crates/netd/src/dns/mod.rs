@@ -37,7 +37,7 @@ pub struct Resolvers {
     counters: Arc<Counters>,
 }
 
-/// What all resolvers were asked.
+/// Query counts of all resolvers.
 #[derive(Debug, Default)]
 struct Counters {
     queries: AtomicU64,
@@ -59,7 +59,7 @@ impl Resolvers {
         Self { runtime, desired, open: BTreeMap::new(), counters: Arc::default() }
     }
 
-    /// What was asked so far.
+    /// Returns the query counts so far.
     pub fn counters(&self) -> NetdCounters {
         NetdCounters {
             dns_queries: self.counters.queries.load(Ordering::Relaxed),

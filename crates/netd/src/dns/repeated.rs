@@ -32,8 +32,8 @@ impl<K: Ord + Clone + Send + 'static> Questions<K> {
         Self(Mutex::new(BTreeMap::new()))
     }
 
-    /// What `ask` finds, or found for another who asked the same. Who waits goes on with asking when
-    /// the first one is gone.
+    /// Returns the answer of `ask`, shared among identical queries. A waiter takes over if the first asker is
+    /// dropped.
     pub(super) async fn ask(&'static self, key: K, ask: impl Future<Output = Option<Vec<u8>>>) -> Option<Vec<u8>> {
         let asker = self.join(key);
         let begin = Instant::now();

@@ -19,7 +19,7 @@ use tokio::time::timeout;
 
 /// Forwarded questions and TCP clients of one container at a time; more are told to ask again.
 const TASKS_MAX: usize = 256;
-/// Of one container; a flood must not take the time that others need. What comes faster waits in the socket.
+/// Rate limit per container, so that a flood does not starve the others. Excess queries wait in the socket.
 const QUERIES_PER_SECOND_MAX: u32 = 5000;
 /// Until a container that has used up its share has some again.
 const SHARE_PAUSE: Duration = Duration::from_millis(1);
@@ -29,7 +29,7 @@ const TCP_IDLE_TIMEOUT: Duration = Duration::from_secs(15);
 /// After an error that concerns the socket, so that it cannot spin.
 const ERROR_PAUSE: Duration = Duration::from_millis(100);
 
-/// What a resolver knows of its place.
+/// A resolver's namespace and its view of the desired state.
 #[derive(Clone)]
 pub(super) struct View {
     desired: Arc<RwLock<Desired>>,

@@ -1,7 +1,7 @@
 //! Reads rules that others wrote: which packets one is about, and what it does with them.
 
-use crate::kernel::netlink::{attribute_list, attributes, be32, text};
 use crate::nft::expression::{EXPRESSION_DATA, EXPRESSION_NAME, Rule};
+use crate::nlattr::{attribute_list, attributes, be32, text};
 
 const META_PROTOCOL: u32 = 1;
 const META_NFPROTO: u32 = 15;
@@ -22,7 +22,7 @@ pub(super) enum Scope {
     Some,
 }
 
-/// What it does with them.
+/// A rule's effect on the packets that it matches.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Act {
     /// Counts, logs or marks.
@@ -87,8 +87,8 @@ fn verdict(data: Option<&[u8]>) -> Act {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::kernel::netlink::Attrs;
     use crate::nft::expression::{CT_NEW, LIST_ELEMENT, PROTOCOL_TCP, Verdict};
+    use crate::nlattr::Attrs;
 
     fn extension(kind: &str, name: &str) -> Rule {
         let mut list = Attrs::new();

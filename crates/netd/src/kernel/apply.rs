@@ -1,8 +1,9 @@
 //! Carries out operations; a failure is returned, never hidden, and the rest goes on.
 
-use crate::balance::ipvs::table::SeenBalancing;
+use super::netlink::absent_is_fine;
 use crate::diff::Op;
 use crate::encryption::Wish;
+use crate::ipvs::table::SeenBalancing;
 use crate::kernel::conntrack::{self, Stale};
 use crate::kernel::later::Later;
 use crate::kernel::netlink::Request;
@@ -30,7 +31,7 @@ pub struct Kernel {
     later: Later,
 }
 
-/// What passes through a place.
+/// The conntrack flows and link counters of a place.
 #[derive(Debug, Clone, Default)]
 pub struct Traffic {
     pub flows: Vec<conntrack::Flow>,
@@ -150,7 +151,7 @@ impl Kernel {
     /// Translated connections, and what links have carried; nothing where the place is gone.
     ///
     /// # Errors
-    /// What the kernel says.
+    /// A system call failed.
     pub fn traffic(&mut self, id: &PlaceId) -> io::Result<Traffic> {
         let traffic = match self.place(id)? {
             Some(place) => Traffic {
@@ -166,7 +167,7 @@ impl Kernel {
     /// The MTU of the host's link that has an address; `None` when none has it.
     ///
     /// # Errors
-    /// What the kernel says.
+    /// A system call failed.
     pub fn link_mtu_of(&mut self, address: std::net::IpAddr) -> io::Result<Option<u32>> {
         let addresses = route::read_addresses(&self.host.route.dump(&route::dump_addresses())?);
         let Some((index, _)) = addresses.iter().find(|(_, net)| net.addr() == address) else { return Ok(None) };
@@ -174,18 +175,18 @@ impl Kernel {
         Ok(links.values().find(|link| link.index == *index).map(|link| link.mtu))
     }
 
-    /// What tells a container's namespace from others; `None` when it is gone.
+    /// Returns the inode that identifies a container's namespace; `None` when it is gone.
     ///
     /// # Errors
-    /// What the kernel says.
+    /// A system call failed.
     pub fn namespace_inode(&self, path: &std::path::Path) -> io::Result<Option<u64>> {
         Namespace::open(path)?.map(|namespace| namespace.inode()).transpose()
     }
 
-    /// What IPVS has in a place; `None` when there is none of either.
+    /// Reads the IPVS table of a place; `None` when the place or IPVS is missing.
     ///
     /// # Errors
-    /// What the kernel says.
+    /// A system call failed.
     pub fn balanced(&mut self, id: &PlaceId) -> io::Result<Option<SeenBalancing>> {
         let balanced = match self.place(id)? {
             Some(place) => ipvs::read(place, true),
@@ -379,7 +380,7 @@ impl Kernel {
         outcome
     }
 
-    /// Of a container, on a link of the host.
+    /// Creates a container's macvlan or ipvlan link on a link of the host.
     fn create_direct_link(
         &mut self,
         id: &PlaceId,
@@ -465,16 +466,4 @@ fn present_is_fine(outcome: io::Result<()>) -> io::Result<()> {
 
 fn is_existing(outcome: &io::Result<()>) -> bool {
     outcome.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::AlreadyExists)
-}
-
-pub(super) fn absent_is_fine(outcome: io::Result<()>) -> io::Result<()> {
-    match outcome {
-        // Routes that are gone are "no such process" to the kernel.
-        Err(error) if error.raw_os_error() == Some(nix::libc::ESRCH) => Ok(()),
-        Err(error) if error.raw_os_error() == Some(nix::libc::ENODEV) || error.kind() == io::ErrorKind::NotFound => {
-            Ok(())
-        }
-        Err(error) if error.raw_os_error() == Some(nix::libc::EADDRNOTAVAIL) => Ok(()),
-        other => other,
-    }
 }

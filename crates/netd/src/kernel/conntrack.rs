@@ -1,10 +1,11 @@
 //! Forgetting UDP flows that lead where they should not any more: the kernel would lead a client's
 //! further datagrams the old way for as long as they keep coming.
 
-use crate::kernel::netlink::{Answer, Attrs, Request, Socket, attributes, be32};
+use crate::kernel::netlink::{Answer, Request, Socket};
 use crate::kernel::route::ip;
 use crate::nft::expression::{Family, PROTOCOL_UDP};
-use crate::ports::any;
+use crate::nlattr::{Attrs, attributes, be32};
+use crate::sockets::any;
 use std::collections::BTreeSet;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -23,19 +24,19 @@ const NESTED: u16 = 0x8000;
 /// The answers of one send must fit the socket's receive buffer.
 const DELETIONS_PER_SEND: usize = 64;
 
-/// Which flows are meant, by an address, and its port where only that one is.
+/// Selects flows by an address and optionally a port.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Stale {
-    /// Those that were led there.
+    /// Flows that were translated to this destination.
     LedTo(IpAddr, Option<u16>),
-    /// Those that ask for it and were not led anywhere. The unspecified address stands for all.
+    /// Untranslated flows to this destination. The unspecified address stands for all.
     AskingFor(IpAddr, Option<u16>),
 }
 
 /// Deletes these UDP flows and returns how many there were.
 ///
 /// # Errors
-/// What the kernel says; a flow that ended by itself meanwhile is no error.
+/// A netlink request failed; a flow that ended by itself meanwhile is no error.
 pub fn flush_udp(socket: &mut Socket, stale: &BTreeSet<Stale>) -> io::Result<usize> {
     let flows = socket.dump(&Request::new(SUBSYSTEM | GET, 0, &[0; HEADER], &Attrs::new()))?;
     let deletions: Vec<_> = flows.iter().filter_map(|flow| deletion(flow, stale)).collect();
@@ -57,16 +58,16 @@ pub fn flush_udp(socket: &mut Socket, stale: &BTreeSet<Stale>) -> io::Result<usi
 pub struct Flow {
     pub protocol: u8,
     status: u32,
-    /// Where the client meant to go.
+    /// The original destination.
     pub asked: SocketAddr,
-    /// Who answers.
+    /// The source of the reply direction.
     pub answers: SocketAddr,
 }
 
 /// Every translated connection of TCP and UDP that the place tracks.
 ///
 /// # Errors
-/// What the kernel says.
+/// A system call failed.
 pub fn flows(socket: &mut Socket) -> io::Result<Vec<Flow>> {
     let answers = socket.dump(&Request::new(SUBSYSTEM | GET, 0, &[0; HEADER], &Attrs::new()))?;
     Ok(answers.iter().filter_map(flow_of).filter(|flow| flow.asked != flow.answers).collect())

@@ -1,6 +1,7 @@
-//! What links have carried.
+//! Traffic counters of links.
 
-use crate::kernel::netlink::{Answer, attributes, text};
+use crate::kernel::netlink::Answer;
+use crate::nlattr::{attributes, text};
 use skep_model::net_trace::LinkCounters;
 use std::collections::BTreeMap;
 
@@ -34,7 +35,7 @@ fn read_one(answer: &Answer) -> Option<(String, LinkCounters)> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::kernel::netlink::Attrs;
+    use crate::nlattr::Attrs;
 
     #[test]
     fn counters_are_taken_by_their_place() {

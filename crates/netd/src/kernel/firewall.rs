@@ -3,12 +3,13 @@
 
 use crate::firewall::{Change, SeenChain, SeenTable, TableId, is_of_interest};
 use crate::kernel::apply::Kernel;
-use crate::kernel::netlink::{APPEND, Answer, Attrs, CREATE, Request, Socket, attributes, be32, text};
+use crate::kernel::netlink::{APPEND, Answer, CREATE, Request, Socket};
 use crate::kernel::nft::{
     BATCH_BEGIN, BATCH_END, DELETE_CHAIN, DELETE_RULE, FAMILY_INET, GET_CHAIN, GET_RULE, HEADER, NEW_CHAIN, NEW_RULE,
     SUBSYSTEM, TABLE, VERDICT_DROP, batch_mark, hook_of,
 };
 use crate::nft::expression::{Family, Rule};
+use crate::nlattr::{Attrs, attributes, be32, text};
 use std::collections::BTreeMap;
 use std::io;
 
@@ -18,7 +19,7 @@ impl Kernel {
     /// All tables of the host that matter, but for our own.
     ///
     /// # Errors
-    /// What the kernel says.
+    /// A system call failed.
     pub fn filters(&mut self) -> io::Result<BTreeMap<TableId, SeenTable>> {
         read(&mut self.host.netfilter)
     }

@@ -1,10 +1,11 @@
 //! IPVS of one namespace over generic netlink: reads its table and applies changes.
 
-use crate::balance::ipvs::message;
-use crate::balance::ipvs::table::{Balanced, Change, Destination, SeenBalancing, Service, Timeouts};
-use crate::kernel::netlink::{Attrs, Request, Socket, attributes};
+use crate::ipvs::message;
+use crate::ipvs::table::{Balanced, Change, Destination, SeenBalancing, Service, Timeouts};
+use crate::kernel::netlink::{Request, Socket};
 use crate::kernel::place::Place;
 use crate::kernel::sysctl;
+use crate::nlattr::{Attrs, attributes};
 use netlink_sys::protocols::NETLINK_GENERIC;
 use std::io;
 use std::path::Path;
@@ -32,7 +33,7 @@ pub fn is_usable() -> io::Result<bool> {
 /// The table of a namespace; `None` when IPVS is not loaded, or not to be.
 ///
 /// # Errors
-/// What the kernel says.
+/// A system call failed.
 pub fn read(place: &Place, is_wanted: bool) -> io::Result<Option<SeenBalancing>> {
     place.run(|| {
         if !is_wanted && !Path::new(LOADED).exists() {
@@ -105,7 +106,7 @@ fn read_destinations(socket: &mut Socket, family: u16, service: Service) -> io::
     Ok(answers.iter().filter_map(|answer| message::decode_destination(&answer.body, service)).collect())
 }
 
-/// What the machine's owner set, of the calling thread's namespace.
+/// Reads the conntrack timeouts of the calling thread's namespace.
 fn conntrack_timeouts() -> Timeouts {
     let read = |name: &str| {
         let text = sysctl::read(&format!("net/netfilter/nf_conntrack_{name}"));

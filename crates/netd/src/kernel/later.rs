@@ -1,12 +1,12 @@
-//! What takes the kernel milliseconds and nobody has to wait for, on a thread of its own.
+//! A thread for kernel operations that take milliseconds and that nobody has to wait for.
 
+use super::place::Flows;
 use crate::kernel::conntrack::{Stale, flush_udp};
-use crate::kernel::netlink::Socket;
 use crate::kernel::place::Place;
 use std::collections::BTreeSet;
 use std::io;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, PoisonError};
 use std::time::Instant;
 
 /// With three descriptors each; who has more to do waits.
@@ -14,9 +14,6 @@ const JOBS_MAX: usize = 64;
 /// After forgetting flows it rests so many times as long as that took: the kernel goes through its
 /// whole table for it, which keeps a processor busy for milliseconds.
 const REST: u32 = 4;
-
-/// Into one namespace.
-pub type Flows = Arc<Mutex<Socket>>;
 
 enum Job {
     /// After a change of packet rules closing waits until no processor uses the old ones, and

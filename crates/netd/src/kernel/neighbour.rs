@@ -1,12 +1,13 @@
 //! Fixed forwarding entries: which station is behind which tunnel, and who has which
 //! address there.
 
+use super::netlink::absent_is_fine;
 use crate::diff::Op;
-use crate::kernel::apply::absent_is_fine;
-use crate::kernel::netlink::{Answer, Attrs, CREATE, REPLACE, Request, attributes, ne32};
+use crate::kernel::netlink::{Answer, CREATE, REPLACE, Request};
 use crate::kernel::place::Place;
 use crate::kernel::route::{family_number, ip};
 use crate::nft::expression::octets;
+use crate::nlattr::{Attrs, attributes, ne32};
 use crate::plan::{Forwarding, PlaceId};
 use std::collections::BTreeMap;
 use std::io;

@@ -3,9 +3,9 @@
 //! of what nftables needs has no type in the packet crates, and because a dump must
 //! not fail on an attribute that a newer kernel adds: readers take what they know.
 
-use netlink_packet_core::{NLMSG_DONE, NLMSG_ERROR, NlaBuffer, NlasIterator};
+use crate::nlattr::{Attrs, ne32};
+use netlink_packet_core::{NLMSG_DONE, NLMSG_ERROR};
 use netlink_sys::{Socket as RawSocket, SocketAddr};
-use std::collections::BTreeMap;
 use std::io;
 use std::os::fd::{AsFd, AsRawFd};
 use std::time::Duration;
@@ -18,64 +18,16 @@ pub const EXCLUSIVE: u16 = 0x200;
 pub const REPLACE: u16 = 0x100;
 pub const APPEND: u16 = 0x800;
 
-const NESTED: u16 = 0x8000;
-const TYPE_MASK: u16 = 0x3fff;
 const HEADER_LENGTH: usize = 16;
 /// A dump that was interrupted by a change is started again this often.
 const DUMP_ATTEMPTS_MAX: usize = 8;
-/// What the kernel puts into one datagram at most.
+/// The largest datagram that the kernel sends.
 const DATAGRAM_BYTES_MAX: usize = 32 * 1024;
 /// Less than the kernel's usual limit.
 const ROOM: usize = 128 * 1024;
 const DUMP_INTERRUPTED: u16 = 0x10;
 /// The kernel answers while it handles the request; a longer silence is a lost answer.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// Writes netlink attributes.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Attrs(pub Vec<u8>);
-
-impl Attrs {
-    pub fn new() -> Self {
-        Self::default()
-    }
-
-    pub fn bytes(&mut self, kind: u16, value: &[u8]) -> &mut Self {
-        let length = u16::try_from(value.len() + 4).unwrap_or(u16::MAX);
-        self.0.extend_from_slice(&length.to_ne_bytes());
-        self.0.extend_from_slice(&kind.to_ne_bytes());
-        self.0.extend_from_slice(value);
-        self.0.resize(self.0.len().next_multiple_of(4), 0);
-        self
-    }
-
-    /// A NUL-terminated string.
-    pub fn text(&mut self, kind: u16, value: &str) -> &mut Self {
-        let mut bytes = value.as_bytes().to_vec();
-        bytes.push(0);
-        self.bytes(kind, &bytes)
-    }
-
-    pub fn u8(&mut self, kind: u16, value: u8) -> &mut Self {
-        self.bytes(kind, &[value])
-    }
-
-    /// In the machine's byte order, as routing messages have it.
-    pub fn u32(&mut self, kind: u16, value: u32) -> &mut Self {
-        self.bytes(kind, &value.to_ne_bytes())
-    }
-
-    /// In network byte order, as netfilter messages have it.
-    pub fn be32(&mut self, kind: u16, value: u32) -> &mut Self {
-        self.bytes(kind, &value.to_be_bytes())
-    }
-
-    pub fn nest(&mut self, kind: u16, fill: impl FnOnce(&mut Self)) -> &mut Self {
-        let mut inner = Self::new();
-        fill(&mut inner);
-        self.bytes(kind | NESTED, &inner.0)
-    }
-}
 
 /// One netlink request: type, flags, and the family's own header with attributes.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -111,51 +63,18 @@ pub struct Answer {
     pub body: Vec<u8>,
 }
 
-/// The attributes behind a header of `skip` bytes, by kind; the last one wins.
-pub fn attributes(body: &[u8], skip: usize) -> BTreeMap<u16, &[u8]> {
-    attribute_list(body.get(skip..).unwrap_or_default()).into_iter().collect()
-}
-
-/// The attributes in order; reading stops at the first malformed one.
-pub fn attribute_list(bytes: &[u8]) -> Vec<(u16, &[u8])> {
-    let mut list = Vec::new();
-    let mut position = 0;
-    for attribute in NlasIterator::new(bytes) {
-        let Ok(attribute) = attribute else { break };
-        let attribute: NlaBuffer<&[u8]> = attribute;
-        let length = usize::from(attribute.length());
-        let Some(value) = bytes.get(position + 4..position + length) else { break };
-        list.push((attribute.kind() & TYPE_MASK, value));
-        position += length.next_multiple_of(4);
-    }
-    list
-}
-
-/// A string attribute without its terminator.
-pub fn text(value: &[u8]) -> String {
-    String::from_utf8_lossy(value.split(|byte| *byte == 0).next().unwrap_or_default()).into_owned()
-}
-
-pub fn be32(value: &[u8]) -> Option<u32> {
-    Some(u32::from_be_bytes(value.get(..4)?.try_into().ok()?))
-}
-
-pub fn ne32(value: &[u8]) -> Option<u32> {
-    Some(u32::from_ne_bytes(value.get(..4)?.try_into().ok()?))
-}
-
 /// A blocking netlink socket; lives in the namespace of the thread that opened it.
 pub struct Socket {
     inner: RawSocket,
     sequence: u32,
     buffer: Vec<u8>,
-    /// What may be sent at once.
+    /// Bytes that may be sent at once.
     room: usize,
 }
 
 impl Socket {
     /// # Errors
-    /// What the kernel says, usually a missing protocol family.
+    /// The socket cannot be opened, usually for lack of the protocol family.
     pub fn open(protocol: isize) -> io::Result<Self> {
         let mut inner = RawSocket::new(protocol)?;
         inner.bind_auto()?;
@@ -372,9 +291,22 @@ impl<'a> Iterator for Messages<'a> {
     }
 }
 
+pub(super) fn absent_is_fine(outcome: io::Result<()>) -> io::Result<()> {
+    match outcome {
+        // Routes that are gone are "no such process" to the kernel.
+        Err(error) if error.raw_os_error() == Some(nix::libc::ESRCH) => Ok(()),
+        Err(error) if error.raw_os_error() == Some(nix::libc::ENODEV) || error.kind() == io::ErrorKind::NotFound => {
+            Ok(())
+        }
+        Err(error) if error.raw_os_error() == Some(nix::libc::EADDRNOTAVAIL) => Ok(()),
+        other => other,
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::nlattr::{attribute_list, attributes, be32, text};
 
     #[test]
     fn attributes_round_trip_with_padding_and_nesting() {

@@ -40,10 +40,10 @@ impl Namespace {
         Ok(is_foreign.then_some(namespace))
     }
 
-    /// What tells namespaces apart.
+    /// Returns the inode, which identifies the namespace.
     ///
     /// # Errors
-    /// What the kernel says.
+    /// A system call failed.
     pub fn inode(&self) -> io::Result<u64> {
         Ok(self.file.metadata()?.ino())
     }
@@ -51,7 +51,7 @@ impl Namespace {
     /// Makes a namespace that lives as long as the mount at `path`.
     ///
     /// # Errors
-    /// What the kernel says.
+    /// A system call failed.
     pub fn create(path: &Path) -> io::Result<Self> {
         if let Some(directory) = path.parent() {
             std::fs::create_dir_all(directory)?;
@@ -69,7 +69,7 @@ impl Namespace {
     /// Unmounts and removes `path`; absent is fine.
     ///
     /// # Errors
-    /// What the kernel says.
+    /// A system call failed.
     pub fn remove(path: &Path) -> io::Result<()> {
         match umount2(path, MntFlags::MNT_DETACH) {
             Ok(()) | Err(nix::errno::Errno::EINVAL | nix::errno::Errno::ENOENT) => {}
@@ -106,7 +106,7 @@ pub fn is_same(one: &Path, other: &Path) -> bool {
 /// Gives a namespace one more name.
 ///
 /// # Errors
-/// What the kernel says.
+/// A system call failed.
 pub fn bind(namespace: &Path, path: &Path) -> io::Result<()> {
     File::create(path)?;
     mount(Some(namespace), path, None::<&str>, MsFlags::MS_BIND, None::<&str>)?;

@@ -1,9 +1,10 @@
 //! nftables over netlink: applies a list of changes as one transaction and reads a
 //! table back.
 
-use crate::kernel::netlink::{APPEND, Answer, Attrs, CREATE, Request, Socket, attribute_list, attributes, be32, text};
+use crate::kernel::netlink::{APPEND, Answer, CREATE, Request, Socket};
 use crate::nft::expression::{Rule, Verdict};
 use crate::nft::table::{Chain, Change, DataType, Hook, Set, SetKind, Table, TableFamily, Value};
+use crate::nlattr::{Attrs, attribute_list, attributes, be32, text};
 use std::collections::BTreeMap;
 use std::io;
 
@@ -58,7 +59,7 @@ pub fn apply(socket: &mut Socket, family: TableFamily, changes: &[Change]) -> io
 /// Reads our table; `None` when there is none.
 ///
 /// # Errors
-/// What the kernel says.
+/// A system call failed.
 pub fn read_table(socket: &mut Socket, family: TableFamily) -> io::Result<Option<Table>> {
     let mut name = Attrs::new();
     name.text(1, TABLE);

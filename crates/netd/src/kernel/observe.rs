@@ -11,7 +11,7 @@ use std::io;
 /// One namespace as it is; only the sysctls that `want` names are read.
 ///
 /// # Errors
-/// What the kernel says.
+/// A system call failed.
 pub fn place(place: &mut Place, want: &WantedPlace) -> io::Result<SeenPlace> {
     let links = route::read_links(&place.route.dump(&route::dump_links())?);
     let names: BTreeMap<u32, &String> = links.iter().map(|(name, link)| (link.index, name)).collect();

@@ -1,6 +1,5 @@
 //! A namespace with the sockets to act in it.
 
-use crate::kernel::later::Flows;
 use crate::kernel::netlink::Socket;
 use crate::kernel::netns::Namespace;
 use crate::kernel::route;
@@ -52,7 +51,7 @@ impl Place {
     /// Runs code that depends on the thread's namespace.
     ///
     /// # Errors
-    /// What `work` returns, or the failure to enter.
+    /// `work` failed, or the namespace cannot be entered.
     pub fn run<T>(&self, work: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
         match &self.namespace {
             Some(namespace) => namespace.run(work),
@@ -100,8 +99,11 @@ fn open_sockets() -> io::Result<(Socket, Socket)> {
 /// Brings up the loopback of the calling thread's namespace.
 ///
 /// # Errors
-/// What the kernel says.
+/// A system call failed.
 pub fn loopback_up() -> io::Result<()> {
     let loopback = Link { kind: LinkKind::Existing, mtu: 0, alias: String::new(), port: None };
     Socket::open(NETLINK_ROUTE)?.send_one(&route::update_link("lo", &loopback, None))
 }
+
+/// Into one namespace.
+pub type Flows = Arc<Mutex<Socket>>;

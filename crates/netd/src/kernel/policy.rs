@@ -1,8 +1,9 @@
 //! Routing by mark: rules, and tables of one route each.
 
-use crate::kernel::netlink::{Answer, Attrs, CREATE, EXCLUSIVE, REPLACE, Request, attributes, ne32};
+use crate::kernel::netlink::{Answer, CREATE, EXCLUSIVE, REPLACE, Request};
 use crate::kernel::route::{family_number, ip};
 use crate::nft::expression::{Family, octets};
+use crate::nlattr::{Attrs, attributes, ne32};
 use crate::plan::{PolicyRule, RuleAction, TableRoute};
 use std::collections::BTreeMap;
 use std::net::Ipv6Addr;

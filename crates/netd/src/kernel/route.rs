@@ -1,6 +1,7 @@
 //! Routing netlink: requests for links, addresses and routes, and readers of their dumps.
 
-use crate::kernel::netlink::{Answer, Attrs, CREATE, EXCLUSIVE, REPLACE, Request, attributes, ne32, text};
+use crate::kernel::netlink::{Answer, CREATE, EXCLUSIVE, REPLACE, Request};
+use crate::nlattr::{Attrs, attributes, ne32, text};
 use crate::plan::{BridgePort, Link, LinkKind, SeenLink, Tunnel};
 use ipnet::IpNet;
 use skep_model::netstate::DirectMode;

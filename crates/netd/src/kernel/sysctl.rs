@@ -1,7 +1,6 @@
 //! `net.*` sysctls by `/proc/sys`; the calling thread's namespace is meant.
 
-use crate::plan::{FORWARDING_IPV4, FORWARDING_IPV6};
-use std::collections::BTreeMap;
+use crate::plan::{Changes, FORWARDING_IPV4, FORWARDING_IPV6};
 use std::io;
 
 /// The path of a sysctl: dots separate, except inside an interface name, where the
@@ -16,14 +15,11 @@ pub fn read(key: &str) -> Option<String> {
 }
 
 /// # Errors
-/// What the kernel says, with the key.
+/// The kernel's error, with the key.
 pub fn write(key: &str, value: &str) -> io::Result<()> {
     std::fs::write(path(key), value)
         .map_err(|error| io::Error::new(error.kind(), format!("sysctl {key}={value}: {error}")))
 }
-
-/// What a write sets: keys with their values before and after it.
-pub type Changes = BTreeMap<String, (String, String)>;
 
 /// All that writing a value to a key will set, also what is so already: writing the old value back
 /// sets it, too. `None` when the key itself has the value.
@@ -57,7 +53,7 @@ pub fn changes_by(key: &str, value: &str) -> Option<Changes> {
 /// Undoes the changes that a write to a key made; what others changed since then stays.
 ///
 /// # Errors
-/// What the kernel says.
+/// A system call failed.
 pub fn undo(key: &str, changes: &Changes) -> io::Result<()> {
     let target = |(key, (before, ours)): (&String, &(String, String))| {
         let present = read(key)?;
@@ -86,7 +82,7 @@ fn learns_routers(link: &str) -> bool {
 /// Links that learn their routers by advertisements would stop to, once they are a router's.
 ///
 /// # Errors
-/// What the kernel says of one of them.
+/// The setting of a link cannot be changed.
 pub fn keep_learning_routers() -> std::io::Result<()> {
     let links = match std::fs::read_dir("/proc/sys/net/ipv6/conf") {
         Ok(links) => links,

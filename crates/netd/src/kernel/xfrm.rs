@@ -1,7 +1,8 @@
 //! The host's IPsec over netlink: associations and policies of ours, told from others' by a number.
 
 use crate::encryption::{Association, Change, MARK, Policy, SeenEncryption};
-use crate::kernel::netlink::{Answer, Attrs, REPLACE, Request, Socket, attributes};
+use crate::kernel::netlink::{Answer, REPLACE, Request, Socket};
+use crate::nlattr::{Attrs, attributes};
 use netlink_packet_core::Emitable;
 use netlink_packet_xfrm::constants::{
     XFRM_MODE_TRANSPORT, XFRM_MSG_DELPOLICY, XFRM_MSG_DELSA, XFRM_MSG_GETPOLICY, XFRM_MSG_GETSA, XFRM_MSG_NEWSA,
@@ -26,7 +27,7 @@ const ALGORITHM: &str = "rfc4106(gcm(aes))";
 const CHECK_VALUE_BITS: u32 = 128;
 const PRIORITY_ENCRYPT: u32 = 100;
 const PRIORITY_DROP: u32 = 200;
-/// Of the ranges for documentation: nobody has them.
+/// Addresses from a documentation range (RFC 5737): nobody has them.
 const NOBODY: [IpAddr; 2] = [IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)), IpAddr::V4(Ipv4Addr::new(192, 0, 2, 2))];
 
 /// Whether the kernel can encrypt as we need it. Asking loads its modules.
@@ -39,10 +40,10 @@ pub fn is_usable() -> bool {
     tried.map_err(|error| tracing::debug!(%error, "the kernel has no IPsec")).is_ok()
 }
 
-/// What is there of ours; nothing where the kernel has no IPsec.
+/// Reads our associations and policies; nothing where the kernel has no IPsec.
 ///
 /// # Errors
-/// What the kernel says.
+/// A system call failed.
 pub fn read() -> io::Result<SeenEncryption> {
     let Ok(mut socket) = Socket::open(NETLINK_XFRM) else { return Ok(SeenEncryption::default()) };
     let dump = |kind| Request::new(kind, 0, &[], &Attrs::new());

@@ -12,7 +12,7 @@ const TABLE: &str = "filter";
 const NAME_LENGTH: usize = 32;
 /// `struct ipt_getinfo`: a name, valid hooks, five starts of chains, five ends, a count, a size.
 const INFO_LENGTH: usize = NAME_LENGTH + 4 * 13;
-/// Of the rules in `struct ipt_get_entries`, behind the name and the size.
+/// Offset of the rules in `struct ipt_get_entries`, after the name and the size.
 const ENTRIES_OFFSET: usize = 40;
 const VERDICT_DROP: i32 = -1;
 const VERDICT_ACCEPT: i32 = -2;
@@ -30,7 +30,7 @@ pub struct Way<'a> {
 /// accept; `None` where it refuses nothing in general. Of the calling thread's namespace.
 ///
 /// # Errors
-/// What the kernel says.
+/// A system call failed.
 pub fn closed<'a>(family: Family, hook: u32, ways: Vec<Way<'a>>) -> io::Result<Option<Vec<Way<'a>>>> {
     let list = if family == Family::V4 { "ip_tables_names" } else { "ip6_tables_names" };
     // To ask for a table would make it.
@@ -73,13 +73,13 @@ fn closed_in<'a>(entries: &[u8], start: usize, family: Family, mut ways: Vec<Way
     }
 }
 
-/// Where things are in a rule.
+/// Offsets of a rule's fields.
 struct Layout {
     /// Length of what it matches: `struct ipt_ip`.
     matches: usize,
     /// Length of all before extensions: `struct ipt_entry`.
     header: usize,
-    /// Of the names of both links; their masks follow.
+    /// Offset of the names of both links; their masks follow.
     links: usize,
 }
 

@@ -1,7 +1,7 @@
 //! Whether a rule that the kernel dumps is one that we sent.
 
-use crate::kernel::netlink::attribute_list;
 use crate::nft::expression::{EXPRESSION_DATA, EXPRESSION_NAME};
+use crate::nlattr::attribute_list;
 
 /// Whether the kernel's dump of a rule says everything that we sent. A dump adds
 /// defaults that were not sent, so each sent attribute must be there with its value,
@@ -41,8 +41,8 @@ fn nested_equal(ours: &[u8], theirs: &[u8]) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::kernel::netlink::Attrs;
     use crate::nft::expression::{LIST_ELEMENT, Rule};
+    use crate::nlattr::Attrs;
 
     #[test]
     fn a_rule_covers_itself_and_not_another() {

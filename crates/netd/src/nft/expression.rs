@@ -2,7 +2,7 @@
 //! takes. Registers are counted in 32-bit words from 0, so that a concatenated key
 //! is simply loaded word after word.
 
-use crate::kernel::netlink::Attrs;
+use crate::nlattr::Attrs;
 use ipnet::IpNet;
 use std::net::IpAddr;
 
@@ -18,7 +18,7 @@ const META_IIFNAME: u32 = 6;
 const META_NFPROTO: u32 = 15;
 const META_L4PROTO: u32 = 16;
 const META_DECRYPTED: u32 = 25;
-/// Of the network's identifier behind the UDP header.
+/// Offset of the VNI from the start of the UDP header.
 const VXLAN_IDENTIFIER_OFFSET: u32 = 8 + 4;
 
 pub(super) const BASE_LINK: u32 = 0;
@@ -93,7 +93,7 @@ impl Family {
     }
 }
 
-/// Where a packet goes.
+/// A rule's verdict on a packet.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Verdict {
     Accept,

@@ -1,7 +1,7 @@
 //! Expressions about frames on a bridge, counters, and zones of connections.
 
-use crate::kernel::netlink::{attribute_list, attributes};
 use crate::nft::expression::{BASE_LINK, BASE_NETWORK, BASE_TRANSPORT, Family, Rule, register};
+use crate::nlattr::{attribute_list, attributes};
 use ipnet::IpNet;
 
 /// Ethernet's numbers for what a frame carries.
@@ -15,7 +15,7 @@ const CT_ZONE: u32 = 17;
 const CT_DIRECTION_ORIGINAL: u8 = 0;
 const COUNTER: &[u8] = b"counter\0";
 
-/// What the kernel counted at a rule.
+/// The values of a rule's counter.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Counted {
     pub packets: u64,
@@ -101,7 +101,7 @@ impl Rule {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::kernel::netlink::Attrs;
+    use crate::nlattr::Attrs;
 
     #[test]
     fn counters_are_read_from_what_the_kernel_gives() {

@@ -58,7 +58,7 @@ impl DataType {
     }
 }
 
-/// What a set maps its keys to.
+/// A plain set, or a map with the type of its values.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SetKind {
     Set,
@@ -147,16 +147,16 @@ impl Table {
     }
 }
 
-/// Which packets a table of ours sees.
+/// The nftables family of a table of ours.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum TableFamily {
-    /// Those of both internet protocols, where they are routed.
+    /// Routed IPv4 and IPv6 packets.
     Inet,
     /// Frames, where they are bridged.
     Bridge,
 }
 
-/// What is in a table.
+/// The sets and chains of an nftables table.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Table {
     pub sets: BTreeMap<String, Set>,

@@ -1,17 +1,17 @@
-//! What tasks may send into an overlay's bridge: frames from their own station, with their own
-//! addresses. Whoever poses as another is not heard, and counted.
+//! Anti-spoofing on an overlay's bridge: a task may send only from its own MAC and IP addresses. Forged frames are
+//! dropped and counted.
 
 use super::PRIORITY_BRIDGE_FILTER;
 use crate::nft::expression::{Family, PROTOCOL_ICMPV6, Rule, Verdict, interface_name, octets};
 use crate::nft::frame::{PROTOCOL_ARP, PROTOCOL_IPV4, PROTOCOL_IPV6};
 use crate::nft::table::{Chain, DataType, HOOK_PREROUTING, Set, SetKind, Table, Value};
 use crate::plan::OVERLAY_TUNNEL;
-use crate::wanted::port_name;
+use crate::plan::port_name;
 use ipnet::{IpNet, Ipv6Net};
 use skep_model::netstate::DesiredEndpoint;
 use std::net::Ipv6Addr;
 
-/// Of ICMPv6 (RFC 4861).
+/// An ICMPv6 message type (RFC 4861).
 const ROUTER_ADVERTISEMENT: u8 = 134;
 const NEIGHBOUR_ADVERTISEMENT: u8 = 136;
 const REDIRECT: u8 = 137;

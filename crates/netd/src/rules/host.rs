@@ -1,18 +1,18 @@
 //! The host's table: isolation of bridges, masquerading, published ports, ingress.
 //!
 //! Per-network rules are few and change with networks only; what changes with every
-//! container is an element of a map, so that attaching costs the same however many
+//! container is an element of a map, so that connecting costs the same however many
 //! containers there are.
 
 use super::answers::{self, Astray};
-use super::encrypted;
-use super::ingress::{self, IngressPort};
-use super::marked;
+use super::loopback::{loopback, loopbacks};
 use super::tunnel::Tunnels;
 use super::{
-    PRIORITY_DESTINATION_NAT, PRIORITY_FILTER, PRIORITY_RAW, PRIORITY_SOURCE_NAT, address_of, address_port,
-    protocol_port_key,
+    PRIORITY_DESTINATION_NAT, PRIORITY_FILTER, PRIORITY_RAW, PRIORITY_SOURCE_NAT, address_of, address_port, encrypted,
+    ingress, marked, protocol_port_key,
 };
+use crate::ingress_port::IngressPort;
+use crate::mesh::Mesh;
 use crate::nft::expression::{
     CT_ESTABLISHED, CT_RELATED, CT_STATUS_DNAT, Family, Rule, Verdict, interface_name, octets,
 };
@@ -21,11 +21,8 @@ use crate::nft::table::{
     Value,
 };
 use crate::plan::MESH_TUNNEL;
-use crate::wanted::mesh::Mesh;
-use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use skep_model::netstate::{DesiredEndpoint, DesiredNetwork, DesiredPort, NetworkKind};
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{Ipv4Addr, Ipv6Addr};
 
 const BRIDGES: &str = "bridges";
 const OPEN_BRIDGES: &str = "open_bridges";
@@ -35,7 +32,7 @@ const RAW: &str = "raw";
 /// For each family.
 const ROUTED: [&str; 2] = ["routed4", "routed6"];
 
-/// What the host's table is made of besides its bridges.
+/// The inputs of the host's table besides its bridges.
 pub struct Facts<'a> {
     pub ingress: &'a [IngressPort],
     /// This node's view of the mesh, `None` when it is not on it.
@@ -48,7 +45,7 @@ pub struct Facts<'a> {
     pub marked: bool,
     /// Links of others that this host is a router for, for IPv4 and IPv6; `None`: for all of them.
     pub routed: [Option<BTreeSet<&'a str>>; 2],
-    /// Who would be answered by a way that does not lead back.
+    /// Clients whose replies would take a route that does not lead back to them.
     pub astray: Astray,
     /// Answers from containers to `::1` do not arrive: where bridged frames pass the rules for
     /// routed ones, they are translated back before the kernel looks for `::1` on the wire. The
@@ -229,15 +226,6 @@ fn add_base_chains(bridges: &[Bridge<'_>], facts: &Facts<'_>, table: &mut Table)
 /// `route_localnet` on a bridge would let a container reach the host's loopback.
 fn loopback_guard() -> Rule {
     Rule::new().iif_is_not("lo").destination_in(loopback()).verdict(&Verdict::Drop)
-}
-
-pub(super) fn loopback() -> IpNet {
-    Ipv4Net::new_assert(Ipv4Addr::new(127, 0, 0, 0), 8).into()
-}
-
-/// Of both families. The kernel itself guards the second.
-pub(super) fn loopbacks() -> [IpNet; 2] {
-    [loopback(), Ipv6Net::new_assert(Ipv6Addr::LOCALHOST, 128).into()]
 }
 
 fn publish_rules() -> Vec<Rule> {

@@ -3,14 +3,13 @@
 
 use super::spread::Spread;
 use super::{PRIORITY_MANGLE, PRIORITY_RAW, address_port, protocol_port_key};
+use crate::ingress_port::{IngressPort, Target};
+use crate::mesh::{MARK, MARK_MASK, Mesh};
 use crate::nft::expression::{
     CT_ESTABLISHED, CT_NEW, CT_RELATED, CT_STATUS_DNAT, Family, PROTOCOL_TCP, Rule, Verdict, octets,
 };
 use crate::nft::table::{Chain, DataType, HOOK_OUTPUT, HOOK_POSTROUTING, HOOK_PREROUTING, Set, SetKind, Table, Value};
 use crate::plan::MESH_TUNNEL;
-use crate::wanted::mesh::{MARK, MARK_MASK, Mesh};
-use skep_model::network::Protocol;
-use std::net::IpAddr;
 
 const INGRESS: &str = "ingress";
 const INGRESS_HERE: &str = "ingress_here";
@@ -19,32 +18,6 @@ const STATIONS: &str = "mesh_stations";
 const ZONES: &str = "mesh_zones";
 /// After the translation of sources.
 const PRIORITY_LAST: i32 = 300;
-
-/// Where a connection may be led.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Target {
-    pub address: IpAddr,
-    pub port: u16,
-}
-
-/// A port of the routing mesh with what is behind it.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct IngressPort {
-    pub published_port: u16,
-    pub protocol: Protocol,
-    /// All connections of one client go to one task.
-    pub by_source: bool,
-    /// Another program of this host serves the port: only what other nodes send is ours.
-    pub is_foreign: bool,
-    /// Tasks here, and other nodes, each as often as it has tasks; nobody where the port is foreign.
-    pub everywhere: Vec<Target>,
-    /// For what comes from other nodes: it ends here.
-    pub here: Vec<Target>,
-    /// Tasks here that are told to stop.
-    pub draining: Vec<Target>,
-    /// Tasks here of which no manager has said yet that they run.
-    pub fresh: Vec<Target>,
-}
 
 /// Adds the maps of all ports.
 pub(super) fn add_ports(ports: &[IngressPort], table: &mut Table) {
@@ -94,7 +67,7 @@ pub(super) fn publish_rule() -> Rule {
     Rule::new().destination_is_local().load_protocol(0).load_destination_port(1).map_verdict(INGRESS)
 }
 
-/// What came through the tunnel goes to a task here, or nowhere.
+/// Returns the rules that lead packets from the tunnel to a local task, or nowhere.
 pub(super) fn prerouting_rules() -> Vec<Rule> {
     let from_tunnel = || Rule::new().iif_is(MESH_TUNNEL);
     vec![
@@ -103,9 +76,9 @@ pub(super) fn prerouting_rules() -> Vec<Rule> {
     ]
 }
 
-/// What arrives here was not led to a task: a mesh port without a backend. The reserving
-/// socket would let the client wait; a refusal is better. Nothing else comes in by the tunnel
-/// but answers to what this host itself asked.
+/// Returns the rules for packets that were not led to a task: a mesh port without a backend. The reserving socket
+/// would let the client wait; a refusal is better. Nothing else comes in by the tunnel but answers to what this
+/// host itself asked.
 pub(super) fn input_rules(mesh: bool, marked: bool) -> Vec<Rule> {
     let reserved = || Rule::new().load_protocol(0).load_destination_port(1).in_set(INGRESS_PORTS);
     let mut rules: Vec<Rule> = marked.then(super::marked::input_rule).into_iter().collect();
@@ -185,7 +158,7 @@ pub(super) fn postrouting_rules(marked: bool) -> Vec<Rule> {
     let from_loopback = |net| Rule::new().source_in(net).oif_is(MESH_TUNNEL).masquerade();
     let families = [Family::V4, Family::V6];
     let translated = families.map(|family| from_node(family).ct_status_any(CT_STATUS_DNAT).masquerade());
-    let mut rules: Vec<Rule> = translated.into_iter().chain(super::host::loopbacks().map(from_loopback)).collect();
+    let mut rules: Vec<Rule> = translated.into_iter().chain(super::loopback::loopbacks().map(from_loopback)).collect();
     if marked {
         rules.extend(families.map(|family| super::marked::is_balanced(from_node(family)).masquerade()));
     }

@@ -2,9 +2,9 @@
 //! and IPVS has a service for each mark. What this host itself asks for stays with the
 //! packet rules: IPVS does not lead connections from the loopback elsewhere.
 
-use super::ingress::IngressPort;
 use super::{PRIORITY_MANGLE, protocol_port_key};
-use crate::balance::ipvs::mesh::{MARK, MARK_MASK, mark_of};
+use crate::ingress_port::IngressPort;
+use crate::ingress_port::{MARK, MARK_MASK, mark_of};
 use crate::nft::expression::{Family, Rule, Verdict};
 use crate::nft::table::{Chain, DataType, HOOK_INPUT, Set, SetKind, Table, Value};
 use crate::plan::MESH_TUNNEL;
@@ -31,8 +31,8 @@ pub(super) fn add(ports: &[IngressPort], table: &mut Table) {
     table.chains.insert("ingress_mark".into(), Chain::at("filter", HOOK_INPUT, PRIORITY_MANGLE, rules.into()));
 }
 
-/// What another node sent ends here or nowhere, and what this host asked for and still comes in was
-/// not led anywhere: IPVS would drop it without a word.
+/// Matches packets from neither the tunnel nor this host. The former end here or nowhere; the latter, if they still
+/// come in, were not led anywhere, and IPVS would drop them silently.
 fn from_others() -> Rule {
     Rule::new().iif_is_not(MESH_TUNNEL).iif_is_not("lo")
 }

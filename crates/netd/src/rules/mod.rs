@@ -5,6 +5,7 @@ pub mod encrypted;
 pub mod guard;
 pub mod host;
 pub mod ingress;
+mod loopback;
 mod marked;
 pub mod overlay;
 pub mod resolver;
@@ -21,7 +22,7 @@ const PRIORITY_MANGLE: i32 = -150;
 const PRIORITY_DESTINATION_NAT: i32 = -100;
 const PRIORITY_FILTER: i32 = 0;
 const PRIORITY_SOURCE_NAT: i32 = 100;
-/// Of frames, before the bridge learns from them.
+/// Filters frames before the bridge learns from them.
 const PRIORITY_BRIDGE_FILTER: i32 = -200;
 
 /// The protocol's number in an IP header.

@@ -11,7 +11,7 @@ use crate::nft::table::{Chain, HOOK_OUTPUT, Table};
 use ipnet::{IpNet, Ipv4Net};
 use std::net::Ipv4Addr;
 
-/// Where containers ask for names.
+/// The resolver's address inside containers.
 pub const ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 11);
 const PORT: u16 = 53;
 const DESTINATION_UNREACHABLE: u8 = 3;

@@ -1,11 +1,11 @@
 //! Which backends a published port's connections are spread over, on this node.
 
-use super::mesh::Mesh;
 use crate::desired::Desired;
+use crate::ingress_port::{IngressPort, Target};
+use crate::mesh::Mesh;
 use crate::nft::expression::Family;
 use crate::ports::PortNumber;
 use crate::rules::address_of;
-use crate::rules::ingress::{IngressPort, Target};
 use skep_model::id::{ContainerId, ServiceId};
 use skep_model::netstate::{DesiredEndpoint, DesiredIngress, IngressBackend, NetworkKind};
 use std::collections::{BTreeMap, BTreeSet};

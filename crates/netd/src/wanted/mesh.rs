@@ -9,117 +9,18 @@
 //! mesh's network is often the same as the one that the hosts are in.
 
 use super::{Circumstances, alias, mtu};
-use crate::desired::Desired;
+use crate::mesh::{MARK, MARK_MASK, Mesh, Peer, hop, own_hops};
 use crate::nft::expression::Family;
 use crate::plan::{
     FORWARDING_IPV4, FORWARDING_IPV6, Forwarding, Link, LinkKind, MESH_TUNNEL, PlaceId, PolicyRule, RuleAction,
     TableRoute, Tunnel, Wanted, WantedPlace,
 };
-use ipnet::{IpNet, Ipv4Net, Ipv6Net};
-use skep_model::netstate::{DesiredNetwork, NetworkKind};
 use skep_model::network::mac_of;
-use std::collections::BTreeSet;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-/// Of the range for measurements inside of networks (RFC 2544), which no network uses.
-const HOPS: Ipv4Addr = Ipv4Addr::new(198, 18, 0, 0);
-const HOPS_PREFIX: u8 = 16;
-
-/// A unique local range of ours (RFC 4193), made of the letters `skep-mesh`.
-const HOPS_IPV6: Ipv6Addr = Ipv6Addr::new(0xfd73, 0x6b65, 0x702d, 0x6d65, 0x7368, 0, 0, 0);
-const HOPS_PREFIX_IPV6: u8 = 112;
-
-/// Marks of connections from the tunnel; the lower half is the node's number.
-pub const MARK: u32 = 0x7946_0000;
-pub const MARK_MASK: u32 = 0xffff_0000;
 const TABLE: u32 = 79_460_000;
-const FAMILIES: [Family; 2] = [Family::V4, Family::V6];
 const PRIORITY_SKIP: u32 = 980;
 const PRIORITY_NODES: u32 = 981;
 const PRIORITY_END: u32 = 982;
-
-/// Another node of the mesh.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Peer {
-    pub number: u16,
-    pub mac: [u8; 6],
-    /// Where its end of the tunnel is.
-    pub node: IpAddr,
-}
-
-/// This node's view of the mesh.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Mesh<'a> {
-    network: &'a DesiredNetwork,
-    vni: u32,
-    port: u16,
-    own: IpAddr,
-    number: u16,
-    pub peers: BTreeSet<Peer>,
-    /// By which other nodes' own connections are known.
-    pub node_addresses: BTreeSet<IpAddr>,
-}
-
-impl<'a> Mesh<'a> {
-    /// The mesh, once this node has its address on it.
-    pub fn of(desired: &'a Desired) -> Option<Self> {
-        let networks = &desired.cluster.networks;
-        let (network, vni, port) = networks.iter().find_map(|network| match network.kind {
-            NetworkKind::Mesh { vni, vxlan_port } => Some((network, vni, vxlan_port)),
-            NetworkKind::Bridge { .. } | NetworkKind::Overlay { .. } | NetworkKind::Direct { .. } => None,
-        })?;
-        let own = desired.cluster.load_balancer_addresses.get(&network.id)?.addr();
-        let remotes = desired.cluster.remotes.get(&network.id).into_iter().flatten();
-        let peers = remotes.filter_map(|remote| {
-            let number = number_of(network, *remote.addresses.first()?)?;
-            Some(Peer { number, mac: remote.mac, node: remote.tunnel })
-        });
-        let peers: BTreeSet<Peer> = peers.collect();
-        let node_addresses = peers.iter().map(|peer| peer.node).chain(desired.cluster.node_addresses.clone()).collect();
-        Some(Self { network, vni, port, own, number: number_of(network, own)?, peers, node_addresses })
-    }
-
-    /// The hop addresses of all other nodes.
-    pub fn hops(&self) -> Vec<IpAddr> {
-        self.peers.iter().flat_map(|peer| FAMILIES.map(|family| hop(family, peer.number))).collect()
-    }
-
-    /// The hop address of the node with this address on the mesh's network, if it is known.
-    pub fn hop_of(&self, node_address: IpAddr, family: Family) -> Option<IpAddr> {
-        let number = number_of(self.network, node_address)?;
-        self.peers.iter().any(|peer| peer.number == number).then(|| hop(family, number))
-    }
-
-    /// Where the tunnel of the node with this address on the mesh's network ends.
-    pub fn node_of(&self, node_address: IpAddr) -> Option<IpAddr> {
-        let number = number_of(self.network, node_address)?;
-        self.peers.iter().find(|peer| peer.number == number).map(|peer| peer.node)
-    }
-}
-
-/// A node's number: the part of its address that tells it from others on the network.
-fn number_of(network: &DesiredNetwork, address: IpAddr) -> Option<u16> {
-    let subnet = network.subnets.iter().find(|subnet| subnet.net.contains(&address))?.net;
-    let (IpAddr::V4(address), IpNet::V4(subnet)) = (address, subnet) else { return None };
-    let [_, _, high, low] = (u32::from(address) - u32::from(subnet.network())).to_be_bytes();
-    Some(u16::from_be_bytes([high, low]))
-}
-
-fn hop(family: Family, number: u16) -> IpAddr {
-    match family {
-        Family::V4 => Ipv4Addr::from(u32::from(HOPS) | u32::from(number)).into(),
-        Family::V6 => Ipv6Addr::from(u128::from(HOPS_IPV6) | u128::from(number)).into(),
-    }
-}
-
-/// The tunnel's own addresses.
-fn own_hops(number: u16, families: &[Family]) -> impl Iterator<Item = IpNet> {
-    let net = move |family: &Family| match hop(*family, number) {
-        IpAddr::V4(hop) => Ipv4Net::new(hop, HOPS_PREFIX).ok().map(IpNet::V4),
-        IpAddr::V6(hop) => Ipv6Net::new(hop, HOPS_PREFIX_IPV6).ok().map(IpNet::V6),
-    };
-    families.iter().filter_map(net)
-}
 
 pub(super) fn add(mesh: &Mesh<'_>, circumstances: &Circumstances<'_>, wanted: &mut Wanted) {
     let local = circumstances.underlay.map(|underlay| underlay.address);

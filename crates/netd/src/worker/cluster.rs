@@ -31,7 +31,11 @@ impl Worker {
 
     /// Looks only at what the change is about, where that can be told apart from the rest.
     pub(super) fn change_cluster(&mut self, mut change: ClusterNetChange) -> Result<()> {
-        // What is noted on the disk has no keys.
+        if self.files.lost().cluster {
+            // The client answers a conflict with the whole section.
+            return Err(Error::conflict("the state that the change applies to is lost"));
+        }
+        // Keys never reach the disk.
         let keys = change.frame.as_mut().map(|frame| std::mem::take(&mut frame.keys));
         let change = &change;
         let is_apart = self.read(|desired| part::is_apart(desired, change, self.balancer.as_ref()));

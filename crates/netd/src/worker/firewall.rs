@@ -39,7 +39,7 @@ impl Worker {
         self.failing.filters = failing;
     }
 
-    /// Those that differ from what they must be, a line each.
+    /// Lists the host's filter tables that differ from their desired state, a line each.
     pub(super) fn closed_filters(&mut self) -> io::Result<Vec<String>> {
         let passage = self.passage();
         let tables = self.kernel.filters()?;
@@ -67,7 +67,7 @@ fn refused(table: &TableId, passage: Option<&Passage>, error: &io::Error) -> Str
     format!("the firewall's table {table} refuses packets of containers, and only its program may change it: {remedy}")
 }
 
-/// What the old packet filter refuses, with a remedy.
+/// Lists the chains of iptables-legacy that refuse our packets, each with a remedy.
 fn old_filters(passage: &Passage) -> Vec<String> {
     let mut lines = Vec::new();
     for (family, program) in [(Family::V4, "iptables-legacy"), (Family::V6, "ip6tables-legacy")] {

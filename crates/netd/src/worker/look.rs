@@ -28,6 +28,9 @@ impl Worker {
     }
 
     pub(super) fn verify(&mut self) -> Result<Vec<String>> {
+        if let Some(reason) = self.failing.hold {
+            return Ok(vec![reason.to_owned()]);
+        }
         let wanted = self.read(|desired| wanted(desired, &self.circumstances()));
         let seen = self.kernel.observe_all(&wanted)?;
         self.note_forged_frames(&seen);

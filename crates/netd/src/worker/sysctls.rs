@@ -2,7 +2,8 @@
 //! ours any more.
 
 use super::Worker;
-use crate::kernel::sysctl::{self, Changes};
+use crate::kernel::sysctl;
+use crate::plan::Changes;
 use crate::plan::{PlaceId, Wanted};
 use std::collections::BTreeMap;
 

@@ -2,7 +2,7 @@
 //! managers would tell them.
 
 use super::swarm::{container, gateway_bridge, legs, overlay, overlay_id, service_id};
-use super::{Lab, Namespace, attach};
+use super::{Lab, Namespace, connect_request};
 use skep_model::id::{NetworkId, TaskId};
 use skep_model::netstate::{
     Backend, ClusterNetState, DesiredIngress, DesiredNetwork, DesiredService, IngressBackend, NetworkKind,
@@ -54,7 +54,7 @@ pub fn remote(address: IpAddr, host: u8) -> RemoteEndpoint {
     RemoteEndpoint { addresses: vec![address], mac: mac_of(address), tunnel: host_address(host) }
 }
 
-/// What the managers would tell one of the hosts.
+/// Returns the state that managers would send one of the hosts.
 pub fn state(generation: u64, own: u8, hosts: u8, tasks: &[Task]) -> ClusterNetState {
     let others: Vec<u8> = (1..=hosts).filter(|host| *host != own).collect();
     let address = |task: &Task| -> IpAddr { format!("10.0.1.{}", task.last).parse().unwrap() };
@@ -136,7 +136,7 @@ impl Cluster {
         cluster.tell(&[]).await;
         for task in tasks {
             let namespace = Namespace::new();
-            cluster.host(task.host).client.attach(attach(legs(task.last, &namespace))).await.unwrap();
+            cluster.host(task.host).client.attach(connect_request(legs(task.last, &namespace))).await.unwrap();
             namespace.serve_tcp(80, &task.last.to_string());
             namespace.serve_tcp_echo(90, &task.last.to_string());
             namespace.serve_udp(53, &task.last.to_string());

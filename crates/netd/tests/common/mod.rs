@@ -136,7 +136,7 @@ impl Namespace {
         });
     }
 
-    /// What a TCP server says.
+    /// Returns a TCP server's greeting.
     pub fn get(&self, address: &str, port: u16) -> io::Result<String> {
         let address: IpAddr = address.parse().unwrap();
         self.enter(|| {
@@ -297,6 +297,15 @@ impl Lab {
             Command::new("nsenter").arg(format!("--net={}", path.display())).args(["sh", "-c", line]).output().unwrap();
         assert!(output.status.success(), "{line}: {}", String::from_utf8_lossy(&output.stderr));
         String::from_utf8_lossy(&output.stdout).into_owned()
+    }
+
+    /// Restarts netd with undecodable bytes in these state files; in the changes they form one whole record.
+    pub fn restart_netd_damaged(&mut self, files: &[&str]) {
+        self.kill_netd();
+        for file in files {
+            std::fs::write(self.directory.join(file), [1, 0, 0, 0, 0xc1]).unwrap();
+        }
+        self.start_netd();
     }
 
     pub fn start_netd(&mut self) {
@@ -480,6 +489,6 @@ pub fn port(host_ip: Option<&str>, host_port: u16, container_port: u16, protocol
     DesiredPort { host_ip: host_ip.map(|ip| ip.parse().unwrap()), host_port, container_port, protocol, relayed: false }
 }
 
-pub fn attach(endpoints: Vec<DesiredEndpoint>) -> AttachRequest {
+pub fn connect_request(endpoints: Vec<DesiredEndpoint>) -> AttachRequest {
     AttachRequest { endpoints, resolver: Some(ResolverConfig::default()) }
 }

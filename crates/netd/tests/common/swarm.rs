@@ -7,7 +7,7 @@ use skep_model::network::mac_of;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-/// Of the service that all tasks belong to.
+/// Returns the id of the service that all tasks belong to.
 pub fn service_id() -> ServiceId {
     ServiceId("service1".into())
 }

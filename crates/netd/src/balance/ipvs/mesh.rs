@@ -1,30 +1,11 @@
 //! The routing mesh's ports as services of IPVS on the host.
 
-use super::table::{Balanced, Destination, Service, Services};
+use crate::ingress_port::{IngressPort, mark_of};
+use crate::ipvs::table::{Balanced, Destination, Service, Services};
 use crate::nft::expression::Family;
-use crate::rules::ingress::IngressPort;
 use skep_model::network::Protocol;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
-
-/// Marks of the mesh's ports; on the host other marks are not ours.
-pub const MARK: u32 = 0x5ce0_0000;
-pub const MARK_MASK: u32 = 0xfffc_0000;
-
-/// Whether this is a port of the mesh.
-pub fn is_mesh(service: &Service) -> bool {
-    service.mark & MARK_MASK == MARK
-}
-
-/// The mark of a port: its protocol and number, so that there is nothing to remember.
-pub fn mark_of(port: &IngressPort) -> u32 {
-    let protocol: u32 = match port.protocol {
-        Protocol::Tcp => 0,
-        Protocol::Udp => 1,
-        Protocol::Sctp => 2,
-    };
-    MARK | protocol << 16 | u32::from(port.published_port)
-}
 
 /// All ports with their targets, in each of the host's `families`; a target that is named several
 /// times weighs as much. `hops` lead to the other nodes of the mesh.
@@ -61,7 +42,8 @@ fn destinations(port: &IngressPort, hops: &[IpAddr], family: Family) -> BTreeMap
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::rules::ingress::Target;
+    use crate::ingress_port::Target;
+    use crate::ingress_port::is_mesh;
 
     fn target(text: &str) -> Target {
         let (address, port) = text.split_once(':').unwrap();

@@ -3,16 +3,14 @@
 //! address, so that the answer comes back this way wherever the backend runs.
 
 pub mod mesh;
-pub mod message;
-pub mod table;
 
 use super::Balancer;
+use crate::ingress_port::IngressPort;
+use crate::ipvs::table::{Balanced, Destination, Service, Services};
 use crate::nft::expression::{Family, Rule, octets};
 use crate::nft::table::{Chain, DataType, HOOK_INPUT, HOOK_POSTROUTING, Set, SetKind, Table, Value};
-use crate::rules::ingress::IngressPort;
 use skep_model::netstate::DesiredService;
 use std::net::IpAddr;
-use table::{Balanced, Destination, Service, Services};
 
 /// Before IPVS, which looks where packets come in.
 const PRIORITY_MANGLE: i32 = -150;
@@ -20,7 +18,7 @@ const PRIORITY_SOURCE_NAT: i32 = 100;
 /// Behind everything that may ask for the mark.
 const PRIORITY_LAST: i32 = 300;
 
-/// How IPVS has to behave in a namespace where we balance.
+/// IPVS sysctls for a namespace where we balance.
 const SETTINGS: [(&str, &str); 4] = [
     // Its connections are the packet filter's as well: else their source could not be translated.
     ("net/ipv4/vs/conntrack", "1"),

@@ -2,8 +2,8 @@
 //! its answers read back.
 
 use super::table::{Change, Destination, Service, Timeouts};
-use crate::kernel::netlink::{Attrs, attributes, ne32, text};
 use crate::nft::expression::{Family, octets};
+use crate::nlattr::{Attrs, attributes, ne32, text};
 use std::net::{Ipv4Addr, Ipv6Addr};
 
 const VERSION: u8 = 1;

@@ -13,14 +13,14 @@ pub struct Service {
     pub family: Family,
 }
 
-/// Where connections go; port 0 keeps the one that the client asked for.
+/// A destination of connections; port 0 keeps the one that the client asked for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Destination {
     pub address: IpAddr,
     pub port: u16,
 }
 
-/// Who takes a service's connections.
+/// The scheduler and destinations of a virtual service.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Balanced {
     /// All connections of one client go to one destination.
@@ -42,7 +42,7 @@ pub struct Timeouts {
 }
 
 impl Timeouts {
-    /// Of the kernel's connection tracking, unless the machine's owner chose others.
+    /// The default timeouts of conntrack.
     pub const CONNTRACK: Self = Self { tcp_s: 432_000, tcp_end_s: 120, udp_s: 120 };
     /// IPVS' own.
     pub const IPVS: Self = Self { tcp_s: 900, tcp_end_s: 120, udp_s: 300 };
@@ -56,15 +56,14 @@ impl Timeouts {
     }
 }
 
-/// What the kernel has in one namespace.
+/// The observed IPVS state of one namespace.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SeenBalancing {
     pub services: Services,
     /// Services that somebody gave another scheduler or other flags.
     pub altered: BTreeSet<Service>,
     pub timeouts: Timeouts,
-    /// Those of connection tracking, which must not outlive ours: a connection that only
-    /// one of the two remembers is cut.
+    /// Timeouts of conntrack, which must not outlive ours: a connection that only one of the two remembers is cut.
     pub conntrack: Timeouts,
 }
 
@@ -104,8 +103,8 @@ impl fmt::Display for Change {
     }
 }
 
-/// What turns the kernel's table into the wanted one. `is_ours` says which services we
-/// may remove: on the host others may balance, too.
+/// Returns the changes that turn the kernel's table into the wanted one. `is_ours` says which services we may
+/// remove: on the host others may balance, too.
 pub fn difference(want: Option<&Services>, have: &SeenBalancing, is_ours: impl Fn(&Service) -> bool) -> Vec<Change> {
     let mut changes = Vec::new();
     let nothing = Balanced::default();

@@ -1,15 +1,14 @@
-//! Attaching and detaching containers: the frequent commands, which touch only what
+//! Connecting and disconnecting containers: the frequent commands, which touch only what
 //! they are about.
 
 use super::{Cause, Scope, Worker};
-use crate::balance::ipvs::table::Services;
 use crate::diff::{self, Op};
+use crate::ipvs::table::Services;
 use crate::kernel::conntrack::Stale;
 use crate::nft::table::{self, TableFamily};
-use crate::plan::{Flows, PlaceId, SeenPlace, WantedPlace};
-use crate::ports;
-use crate::rules;
+use crate::plan::{self, Flows, PlaceId, SeenPlace, WantedPlace};
 use crate::wanted::{self, HostRules};
+use crate::{ports, rules};
 use skep_model::error::{Error, Result};
 use skep_model::id::{EndpointId, NetworkId};
 use skep_model::netstate::{AttachRequest, DesiredEndpoint, DesiredNetwork, EndpointNames, NetworkKind};
@@ -19,21 +18,24 @@ use std::path::PathBuf;
 
 impl Worker {
     /// All legs of one container or none.
-    pub(super) fn attach(&mut self, request: &AttachRequest) -> Result<()> {
+    pub(super) fn connect(&mut self, request: &AttachRequest) -> Result<()> {
+        if let Some(reason) = self.failing.hold {
+            return Err(Error::unavailable(reason));
+        }
         // An endpoint with new settings is a new endpoint.
         let is_replaced = |old: &DesiredEndpoint| request.endpoints.iter().any(|new| new.id == old.id && new != old);
-        self.detach(is_replaced)?;
+        self.disconnect(is_replaced)?;
         self.check_encryption(request)?;
         self.check_mtu(request)?;
         let ports: Vec<_> = request.endpoints.iter().flat_map(ports::of_endpoint).collect();
         self.ports.take(&ports)?;
         let outcome = self
-            .edit(|desired| desired.attach(request))
-            .and_then(|()| self.attach_in_kernel(request))
+            .edit(|desired| desired.connect(request))
+            .and_then(|()| self.connect_in_kernel(request))
             .and_then(|()| self.save());
         if let Err(error) = outcome {
             let ids: BTreeSet<&EndpointId> = request.endpoints.iter().map(|endpoint| &endpoint.id).collect();
-            if let Err(undo) = self.detach(|endpoint| ids.contains(&endpoint.id)) {
+            if let Err(undo) = self.disconnect(|endpoint| ids.contains(&endpoint.id)) {
                 tracing::warn!(error = %undo.message, "cannot undo a failed attachment completely");
             }
             self.ports.release(|holder| holder.endpoint().is_some_and(|id| ids.contains(id)));
@@ -80,7 +82,7 @@ impl Worker {
         refusal.map_or(Ok(()), |reason| Err(Error::invalid(reason)))
     }
 
-    fn attach_in_kernel(&mut self, request: &AttachRequest) -> Result<()> {
+    fn connect_in_kernel(&mut self, request: &AttachRequest) -> Result<()> {
         let namespaces: BTreeSet<PathBuf> = request.endpoints.iter().map(|endpoint| endpoint.netns.clone()).collect();
         for path in &namespaces {
             let missing = || Error::not_found(format!("network namespace {} does not exist", path.display()));
@@ -96,7 +98,7 @@ impl Worker {
             return Err(Error::internal(format!("cannot attach: {reason}")));
         }
         self.update_guards(request.endpoints.iter())?;
-        let ops = diff::attachment(&wanted, &seen);
+        let ops = diff::connection(&wanted, &seen);
         let failed = self.kernel.apply(&ops);
         if let Some((op, error)) = failed.first() {
             return Err(Error::internal(format!("cannot attach: {op}: {error}")));
@@ -109,12 +111,17 @@ impl Worker {
     }
 
     /// Removes the endpoints that `gone` names.
-    pub(super) fn detach(&mut self, gone: impl Fn(&DesiredEndpoint) -> bool) -> Result<()> {
-        let removed = self.edit(|desired| Ok(desired.detach(&gone)))?;
+    pub(super) fn disconnect(&mut self, gone: impl Fn(&DesiredEndpoint) -> bool) -> Result<()> {
+        let removed = self.edit(|desired| Ok(desired.disconnect(&gone)))?;
         if removed.is_empty() {
             return Ok(());
         }
         self.save()?;
+        if self.failing.hold.is_some() {
+            // Their links and rules go when the hold ends, which may be now.
+            self.converge(Scope::Everything, Cause::Edit);
+            return Ok(());
+        }
         let removed_ids: BTreeSet<&EndpointId> = removed.iter().map(|endpoint| &endpoint.id).collect();
         let had_rules = removed.iter().any(|endpoint| !endpoint.ports.is_empty());
         if had_rules || self.read(|desired| !desired.cluster.ingress.is_empty()) {
@@ -210,7 +217,7 @@ impl Worker {
         Ok(())
     }
 
-    /// What IPVS has on the host is read each time: it is a handful of services.
+    /// Updates the host's IPVS table, reading it each time: it is a handful of services.
     fn update_balanced(&mut self, balanced: Option<Services>) -> Result<()> {
         if balanced.is_none() {
             return Ok(());
@@ -237,5 +244,5 @@ fn delete_port(endpoint: &DesiredEndpoint, network: &DesiredNetwork) -> Op {
         NetworkKind::Overlay { .. } => PlaceId::Overlay(network.id.clone()),
         NetworkKind::Mesh { .. } => PlaceId::Host,
     };
-    Op::DeleteLink { place, name: wanted::port_name(endpoint) }
+    Op::DeleteLink { place, name: plan::port_name(endpoint) }
 }

@@ -1,0 +1,86 @@
+//! Encodes and decodes netlink attributes. Pure.
+
+use netlink_packet_core::{NlaBuffer, NlasIterator};
+use std::collections::BTreeMap;
+
+const NESTED: u16 = 0x8000;
+const TYPE_MASK: u16 = 0x3fff;
+
+/// Writes netlink attributes.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Attrs(pub Vec<u8>);
+
+impl Attrs {
+    pub fn new() -> Self {
+        Self::default()
+    }
+
+    pub fn bytes(&mut self, kind: u16, value: &[u8]) -> &mut Self {
+        let length = u16::try_from(value.len() + 4).unwrap_or(u16::MAX);
+        self.0.extend_from_slice(&length.to_ne_bytes());
+        self.0.extend_from_slice(&kind.to_ne_bytes());
+        self.0.extend_from_slice(value);
+        self.0.resize(self.0.len().next_multiple_of(4), 0);
+        self
+    }
+
+    /// A NUL-terminated string.
+    pub fn text(&mut self, kind: u16, value: &str) -> &mut Self {
+        let mut bytes = value.as_bytes().to_vec();
+        bytes.push(0);
+        self.bytes(kind, &bytes)
+    }
+
+    pub fn u8(&mut self, kind: u16, value: u8) -> &mut Self {
+        self.bytes(kind, &[value])
+    }
+
+    /// In the machine's byte order, as routing messages have it.
+    pub fn u32(&mut self, kind: u16, value: u32) -> &mut Self {
+        self.bytes(kind, &value.to_ne_bytes())
+    }
+
+    /// In network byte order, as netfilter messages have it.
+    pub fn be32(&mut self, kind: u16, value: u32) -> &mut Self {
+        self.bytes(kind, &value.to_be_bytes())
+    }
+
+    pub fn nest(&mut self, kind: u16, fill: impl FnOnce(&mut Self)) -> &mut Self {
+        let mut inner = Self::new();
+        fill(&mut inner);
+        self.bytes(kind | NESTED, &inner.0)
+    }
+}
+
+/// The attributes behind a header of `skip` bytes, by kind; the last one wins.
+pub fn attributes(body: &[u8], skip: usize) -> BTreeMap<u16, &[u8]> {
+    attribute_list(body.get(skip..).unwrap_or_default()).into_iter().collect()
+}
+
+/// The attributes in order; reading stops at the first malformed one.
+pub fn attribute_list(bytes: &[u8]) -> Vec<(u16, &[u8])> {
+    let mut list = Vec::new();
+    let mut position = 0;
+    for attribute in NlasIterator::new(bytes) {
+        let Ok(attribute) = attribute else { break };
+        let attribute: NlaBuffer<&[u8]> = attribute;
+        let length = usize::from(attribute.length());
+        let Some(value) = bytes.get(position + 4..position + length) else { break };
+        list.push((attribute.kind() & TYPE_MASK, value));
+        position += length.next_multiple_of(4);
+    }
+    list
+}
+
+/// A string attribute without its terminator.
+pub fn text(value: &[u8]) -> String {
+    String::from_utf8_lossy(value.split(|byte| *byte == 0).next().unwrap_or_default()).into_owned()
+}
+
+pub fn be32(value: &[u8]) -> Option<u32> {
+    Some(u32::from_be_bytes(value.get(..4)?.try_into().ok()?))
+}
+
+pub fn ne32(value: &[u8]) -> Option<u32> {
+    Some(u32::from_ne_bytes(value.get(..4)?.try_into().ok()?))
+}

@@ -1,0 +1,13 @@
+//! The loopback ranges.
+
+use ipnet::{IpNet, Ipv4Net, Ipv6Net};
+use std::net::{Ipv4Addr, Ipv6Addr};
+
+pub(super) fn loopback() -> IpNet {
+    Ipv4Net::new_assert(Ipv4Addr::new(127, 0, 0, 0), 8).into()
+}
+
+/// Returns the IPv4 and IPv6 loopback ranges. The kernel itself guards the second.
+pub(super) fn loopbacks() -> [IpNet; 2] {
+    [loopback(), Ipv6Net::new_assert(Ipv6Addr::LOCALHOST, 128).into()]
+}

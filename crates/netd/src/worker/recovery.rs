@@ -1,0 +1,39 @@
+//! Takes up the stored state. A section that cannot be decoded is unknown, not empty: converging on it would
+//! cut running containers off, so the kernel stays as it is until the section's owner has sent it again.
+
+use super::Worker;
+use crate::desired::Desired;
+use crate::kernel::netns::Namespace;
+use skep_model::netstate::DesiredEndpoint;
+use std::path::{Path, PathBuf};
+
+const ENGINE_AWAITED: &str =
+    "the stored network state is unreadable: networks stay as they are until the daemon is restarted";
+const AGENT_AWAITED: &str =
+    "the swarm's stored network state is unreadable: networks stay as they are until the swarm sends it again";
+
+impl Worker {
+    /// Returns the reason for leaving the kernel alone, if there is one.
+    pub(super) fn hold(&self) -> Option<&'static str> {
+        let lost = self.files.lost();
+        if lost.local {
+            return Some(ENGINE_AWAITED);
+        }
+        // Outside a swarm no agent would ever end the wait.
+        (lost.cluster && self.read(has_swarm_endpoints)).then_some(AGENT_AWAITED)
+    }
+}
+
+fn has_swarm_endpoints(desired: &Desired) -> bool {
+    let is_local =
+        |endpoint: &DesiredEndpoint| desired.local.networks.iter().any(|network| network.id == endpoint.network);
+    desired.local.endpoints.iter().any(|endpoint| endpoint.service.is_some() || !is_local(endpoint))
+}
+
+/// Drops endpoints whose namespace is gone: after a reboot a path may lead to another process's, or to none.
+pub(super) fn drop_dead_endpoints(desired: &mut Desired) {
+    let inode_of = |path: &Path| Namespace::open(path).ok()??.inode().ok();
+    let alive = desired.namespaces.iter().filter(|(path, inode)| inode_of(path) == Some(**inode));
+    let alive: Vec<PathBuf> = alive.map(|(path, _)| path.clone()).collect();
+    desired.disconnect(|endpoint| !alive.contains(&endpoint.netns));
+}
