@@ -1,0 +1,248 @@
+//! Connecting and disconnecting containers: the frequent commands, which touch only what
+//! they are about.
+
+use super::{Cause, Scope, Worker};
+use crate::diff::{self, Op};
+use crate::ipvs::table::Services;
+use crate::kernel::conntrack::Stale;
+use crate::nft::table::{self, TableFamily};
+use crate::plan::{self, Flows, PlaceId, SeenPlace, WantedPlace};
+use crate::wanted::{self, HostRules};
+use crate::{ports, rules};
+use skep_model::error::{Error, Result};
+use skep_model::id::{EndpointId, NetworkId};
+use skep_model::netstate::{AttachRequest, DesiredEndpoint, DesiredNetwork, EndpointNames, NetworkKind};
+use skep_model::network::Protocol;
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+
+impl Worker {
+    /// All legs of one container or none.
+    pub(super) fn connect(&mut self, request: &AttachRequest) -> Result<()> {
+        if let Some(reason) = self.failing.hold {
+            return Err(Error::unavailable(reason));
+        }
+        // An endpoint with new settings is a new endpoint.
+        let is_replaced = |old: &DesiredEndpoint| request.endpoints.iter().any(|new| new.id == old.id && new != old);
+        self.disconnect(is_replaced)?;
+        self.check_encryption(request)?;
+        self.check_mtu(request)?;
+        let ports: Vec<_> = request.endpoints.iter().flat_map(ports::of_endpoint).collect();
+        self.ports.take(&ports)?;
+        let outcome = self
+            .edit(|desired| desired.connect(request))
+            .and_then(|()| self.connect_in_kernel(request))
+            .and_then(|()| self.save());
+        if let Err(error) = outcome {
+            let ids: BTreeSet<&EndpointId> = request.endpoints.iter().map(|endpoint| &endpoint.id).collect();
+            if let Err(undo) = self.disconnect(|endpoint| ids.contains(&endpoint.id)) {
+                tracing::warn!(error = %undo.message, "cannot undo a failed attachment completely");
+            }
+            self.ports.release(|holder| holder.endpoint().is_some_and(|id| ids.contains(id)));
+            return Err(error);
+        }
+        Ok(())
+    }
+
+    /// The resolver finds the new names from here on; the kernel knows none.
+    pub(super) fn rename(&mut self, names: &EndpointNames) -> Result<()> {
+        self.edit(|desired| {
+            for endpoint in &mut desired.local.endpoints {
+                if let Some(names) = names.get(&endpoint.id) {
+                    endpoint.dns_names.clone_from(names);
+                }
+            }
+            Ok(())
+        })?;
+        self.save()
+    }
+
+    /// Nothing may leave in clear instead.
+    fn check_encryption(&self, request: &AttachRequest) -> Result<()> {
+        let is_encrypted = |network: &&DesiredNetwork| network.encrypted;
+        let networks = request.endpoints.iter().map(|endpoint| &endpoint.network);
+        let encrypted = self.read(|desired| {
+            networks.filter_map(|id| desired.network(id)).find(is_encrypted).map(|network| network.name.clone())
+        });
+        match encrypted.filter(|_| !self.encrypts()) {
+            Some(name) => Err(Error::unavailable(format!(
+                "network {name} is encrypted, and the kernel of this node has no IPsec (ESP) for that"
+            ))),
+            None => Ok(()),
+        }
+    }
+
+    /// Large packets would vanish, and nobody would know why.
+    fn check_mtu(&self, request: &AttachRequest) -> Result<()> {
+        let Some(underlay) = self.underlay else { return Ok(()) };
+        let refusal = self.read(|desired| {
+            let mut networks = request.endpoints.iter().filter_map(|endpoint| desired.network(&endpoint.network));
+            networks.find_map(|network| underlay.refuses(network))
+        });
+        refusal.map_or(Ok(()), |reason| Err(Error::invalid(reason)))
+    }
+
+    fn connect_in_kernel(&mut self, request: &AttachRequest) -> Result<()> {
+        let namespaces: BTreeSet<PathBuf> = request.endpoints.iter().map(|endpoint| endpoint.netns.clone()).collect();
+        for path in &namespaces {
+            let missing = || Error::not_found(format!("network namespace {} does not exist", path.display()));
+            let inode = self.kernel.namespace_inode(path)?.ok_or_else(missing)?;
+            self.write(|desired| desired.namespaces.insert(path.clone(), inode));
+            self.open_resolver(path).map_err(|error| Error::internal(format!("resolver: {error}")))?;
+        }
+        let wanted = self.read(|desired| wanted::containers(desired, &self.circumstances(), &namespaces));
+        let mut containers = wanted.clone();
+        containers.places.retain(|place, _| matches!(place, PlaceId::Container(_)));
+        let seen = self.kernel.observe(&containers)?;
+        if let Some(reason) = seen.unreadable.first() {
+            return Err(Error::internal(format!("cannot attach: {reason}")));
+        }
+        self.update_guards(request.endpoints.iter())?;
+        let ops = diff::connection(&wanted, &seen);
+        let failed = self.kernel.apply(&ops);
+        if let Some((op, error)) = failed.first() {
+            return Err(Error::internal(format!("cannot attach: {op}: {error}")));
+        }
+        let needs_rules = request.endpoints.iter().any(|endpoint| !endpoint.ports.is_empty());
+        if needs_rules || self.read(|desired| !desired.cluster.ingress.is_empty()) {
+            self.update_host_rules()?;
+        }
+        Ok(())
+    }
+
+    /// Removes the endpoints that `gone` names.
+    pub(super) fn disconnect(&mut self, gone: impl Fn(&DesiredEndpoint) -> bool) -> Result<()> {
+        let removed = self.edit(|desired| Ok(desired.disconnect(&gone)))?;
+        if removed.is_empty() {
+            return Ok(());
+        }
+        self.save()?;
+        if self.failing.hold.is_some() {
+            // Their links and rules go when the hold ends, which may be now.
+            self.converge(Scope::Everything, Cause::Edit);
+            return Ok(());
+        }
+        let removed_ids: BTreeSet<&EndpointId> = removed.iter().map(|endpoint| &endpoint.id).collect();
+        let had_rules = removed.iter().any(|endpoint| !endpoint.ports.is_empty());
+        if had_rules || self.read(|desired| !desired.cluster.ingress.is_empty()) {
+            self.update_host_rules()?;
+        }
+        self.update_guards(removed.iter())?;
+        self.forget_flows(&removed);
+        self.ports.release(|holder| holder.endpoint().is_some_and(|id| removed_ids.contains(id)));
+        // The redirection inside the container stays: it harms nobody there, dies with
+        // the namespace, and taking it out costs a grace period of the kernel.
+        let resolvers = self.read(|desired| desired.local.resolvers.keys().cloned().collect());
+        self.resolvers.retain(&resolvers);
+        let ops: Vec<Op> = self.read(|desired| {
+            removed
+                .iter()
+                .filter_map(|endpoint| Some(delete_port(endpoint, desired.network(&endpoint.network)?)))
+                .collect()
+        });
+        for (op, error) in self.kernel.apply(&ops) {
+            // A dead container's namespace takes its rules with it; a link that stays is found by the next check.
+            tracing::warn!(%op, %error, "cannot detach completely, trying again");
+            self.failing.ops.insert(op.to_string(), error.to_string());
+        }
+        Ok(())
+    }
+
+    /// UDP has no end of connection: a client would go on talking to the old address.
+    fn forget_flows(&mut self, removed: &[DesiredEndpoint]) {
+        let publishes_udp = |endpoint: &&DesiredEndpoint| {
+            endpoint.ports.iter().any(|port| port.protocol == Protocol::Udp)
+                || self.read(|desired| desired.cluster.ingress.iter().any(|port| port.protocol == Protocol::Udp))
+        };
+        let addresses = removed.iter().filter(publishes_udp).flat_map(|endpoint| &endpoint.addresses);
+        let gone: Flows = addresses.map(|net| (PlaceId::Host, net.addr(), None)).collect();
+        self.forget(gone.iter(), Stale::LedTo);
+    }
+
+    /// Makes the host's table right by the difference to what it was left at, or, when
+    /// somebody changed it, to what it is.
+    fn update_host_rules(&mut self) -> Result<()> {
+        let HostRules { table: want, balanced, entrances } =
+            self.read(|desired| wanted::host_rules(desired, &self.circumstances()));
+        self.update_balanced(balanced)?;
+        let host = (PlaceId::Host, TableFamily::Inet);
+        let changes = table::difference(want.as_ref(), self.tables.get(&host));
+        if changes.is_empty() {
+            return Ok(());
+        }
+        let failed = self.kernel.apply(&[Op::Rules { place: PlaceId::Host, family: TableFamily::Inet, changes }]);
+        if failed.is_empty() {
+            match want {
+                Some(table) => self.tables.insert(host, table),
+                None => self.tables.remove(&host),
+            };
+            let of_host = self.entrances.iter().filter(|(place, ..)| *place == PlaceId::Host).cloned().collect();
+            self.replace_entrances(&of_host, entrances);
+            return Ok(());
+        }
+        let failures = self.converge(Scope::Networks, Cause::Drift);
+        match failures.into_iter().find(|(op, _)| matches!(op, Op::Rules { place: PlaceId::Host, .. })) {
+            Some((op, reason)) => Err(Error::internal(format!("{op}: {reason}"))),
+            None => Ok(()),
+        }
+    }
+}
+
+impl Worker {
+    /// Makes the overlays' bridges let exactly these and their neighbours through.
+    fn update_guards<'a>(&mut self, endpoints: impl Iterator<Item = &'a DesiredEndpoint>) -> Result<()> {
+        let networks: BTreeSet<NetworkId> = endpoints.map(|endpoint| endpoint.network.clone()).collect();
+        for network in networks {
+            let key = (PlaceId::Overlay(network.clone()), TableFamily::Bridge);
+            // What has no such table is no overlay, or is not there yet, or any more.
+            let Some(have) = self.tables.get(&key) else { continue };
+            let on_network = |endpoint: &&DesiredEndpoint| endpoint.network == network;
+            let want = self.read(|desired| rules::guard::table(desired.local.endpoints.iter().filter(on_network)));
+            let changes = table::difference(Some(&want), Some(have));
+            if changes.is_empty() {
+                continue;
+            }
+            let failed = self.kernel.apply(&[Op::Rules { place: key.0.clone(), family: key.1, changes }]);
+            if failed.is_empty() {
+                self.tables.insert(key, want);
+                continue;
+            }
+            // Somebody changed it: all of it is looked at.
+            let failures = self.converge(Scope::Networks, Cause::Drift);
+            let is_it = |op: &Op| matches!(op, Op::Rules { place, family, .. } if (place, family) == (&key.0, &key.1));
+            if let Some((op, reason)) = failures.into_iter().find(|(op, _)| is_it(op)) {
+                return Err(Error::internal(format!("{op}: {reason}")));
+            }
+        }
+        Ok(())
+    }
+
+    /// Updates the host's IPVS table, reading it each time: it is a handful of services.
+    fn update_balanced(&mut self, balanced: Option<Services>) -> Result<()> {
+        if balanced.is_none() {
+            return Ok(());
+        }
+        let have = SeenPlace { balanced: self.kernel.balanced(&PlaceId::Host)?, ..SeenPlace::default() };
+        let want = WantedPlace { balanced, ..WantedPlace::default() };
+        let ops = diff::balancing(&PlaceId::Host, &want, &have);
+        match self.kernel.apply(&ops).into_iter().next() {
+            Some((op, error)) => Err(Error::internal(format!("{op}: {error}"))),
+            None => Ok(()),
+        }
+    }
+}
+
+fn delete_port(endpoint: &DesiredEndpoint, network: &DesiredNetwork) -> Op {
+    let place = match network.kind {
+        NetworkKind::Direct { .. } => {
+            return Op::DeleteLink {
+                place: PlaceId::Container(endpoint.netns.clone()),
+                name: endpoint.interface.clone(),
+            };
+        }
+        NetworkKind::Bridge { .. } => PlaceId::Host,
+        NetworkKind::Overlay { .. } => PlaceId::Overlay(network.id.clone()),
+        NetworkKind::Mesh { .. } => PlaceId::Host,
+    };
+    Op::DeleteLink { place, name: plan::port_name(endpoint) }
+}
