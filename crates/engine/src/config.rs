@@ -127,6 +127,11 @@ impl Default for DefaultBridge {
 }
 
 impl Defaults {
+    /// The users of a container that has its own.
+    pub(crate) fn user_range(&self, host: &HostConfig) -> Option<UserRange> {
+        self.users.filter(|_| host.userns_mode != "host")
+    }
+
     /// Fills in what a new container leaves open.
     pub(crate) fn complete(&self, host: &mut HostConfig) {
         let says = |option: &String| option.starts_with("no-new-privileges");

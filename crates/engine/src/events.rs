@@ -1,6 +1,8 @@
 //! What happened, for `docker events` and for the agent.
 
 use skep_model::Timestamp;
+use skep_model::container::ContainerInfo;
+use skep_os::now;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Mutex;
 use tokio::sync::broadcast;
@@ -56,6 +58,40 @@ impl Events {
         }
         // An error only says that nobody listens.
         let _ = self.sender.send(event);
+    }
+
+    /// Tells about a container, with its name, image and labels.
+    pub(crate) fn emit_container(&self, info: &ContainerInfo, action: &str, extra: &[(&str, &str)]) {
+        if !info.plugin.is_empty() {
+            // What plugins do is told in their own events.
+            return;
+        }
+        let mut attributes: BTreeMap<String, String> = info.config.labels.clone();
+        attributes.insert("image".into(), info.config.image.clone());
+        attributes.insert("name".into(), info.name.clone());
+        for (key, value) in extra {
+            attributes.insert((*key).to_owned(), (*value).to_owned());
+        }
+        self.emit(Event {
+            kind: "container",
+            action: action.to_owned(),
+            id: info.id.0.clone(),
+            attributes,
+            at: now(),
+            scope: Scope::Local,
+        });
+    }
+
+    /// Tells about a network or a volume.
+    pub(crate) fn emit_object(&self, kind: &'static str, action: &str, id: &str, attributes: &[(&str, &str)]) {
+        let attributes = attributes.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect();
+        let (action, id) = (action.to_owned(), id.to_owned());
+        self.emit(Event { kind, action, id, attributes, at: now(), scope: Scope::Local });
+    }
+
+    /// What happened to an image. Some are told of by their id, some by the name that was asked for.
+    pub(crate) fn emit_image(&self, action: &str, id: &str, name: &str) {
+        self.emit_object("image", action, id, &[("name", name)]);
     }
 
     /// Events from now on, and those kept since `since`.

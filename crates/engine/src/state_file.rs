@@ -5,10 +5,11 @@
 
 use serde::de::{DeserializeOwned, Deserializer as _, MapAccess, SeqAccess, Visitor};
 use serde_json::{Map, Value};
+use skep_os::{AtomicFile, Durability};
 use std::ffi::OsString;
 use std::fs::{File, OpenOptions, Permissions};
-use std::io::{self, ErrorKind, Read, Write};
-use std::os::unix::fs::{FileExt, OpenOptionsExt, PermissionsExt};
+use std::io::{self, ErrorKind, Read};
+use std::os::unix::fs::{FileExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 /// Only root reads what users set: variables and options hold passwords.
@@ -151,49 +152,25 @@ fn aside(path: &Path, number: u32) -> PathBuf {
     name.into()
 }
 
-/// What of a new file must outlive a power cut when it is written.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Sync {
-    /// The file may be empty then.
-    Nothing,
-    /// It is the old one or the new one.
-    Content,
-    /// It is the new one.
-    Name,
-}
-
-/// Writes a file by way of `temporary`, so that it is there whole or not at all.
-///
-/// # Errors
-/// What the disk says.
-pub(crate) fn replace(path: &Path, temporary: &Path, bytes: &[u8], sync: Sync) -> io::Result<()> {
-    let write = || -> io::Result<()> {
-        let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(MODE).open(temporary)?;
-        file.write_all(bytes)?;
-        if sync != Sync::Nothing {
-            file.sync_data()?;
-        }
-        std::fs::rename(temporary, path)
-    };
-    if let Err(error) = write() {
-        let _ = std::fs::remove_file(temporary);
-        return Err(error);
-    }
-    match path.parent() {
-        Some(folder) if sync == Sync::Name => File::open(folder)?.sync_all(),
-        _ => Ok(()),
-    }
-}
-
-/// As [`replace`], for JSON. On a full disk a text that is no longer than the present one is
-/// written over it: who removes something must not need room for saying so.
-pub(crate) fn replace_json(path: &Path, temporary: &Path, bytes: &[u8], sync: Sync) -> io::Result<()> {
-    match replace(path, temporary, bytes, sync) {
+/// Replaces a JSON file atomically. On a full disk a text that is no longer than the present one is
+/// written over it: recording a removal must not need free space.
+pub(crate) fn replace_json(path: &Path, bytes: &[u8], durability: Durability) -> io::Result<()> {
+    match AtomicFile::new(path).durability(durability).write(bytes) {
         Err(error) if matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) => {
             if overwrite(path, bytes)? { Ok(()) } else { Err(error) }
         }
         other => other,
     }
+}
+
+/// As [`replace_json`], with the path in the error.
+pub(crate) fn write(path: &Path, bytes: &[u8], durability: Durability) -> skep_model::Result<()> {
+    replace_json(path, bytes, durability).map_err(|error| skep_model::Error::from(error).context(path.display()))
+}
+
+/// Returns the names that an interrupted write of `name` may leave, by this version or an older one.
+pub(crate) fn temporary_names(name: &str) -> [String; 2] {
+    [format!(".{name}.tmp"), format!("{name}.tmp")]
 }
 
 /// Returns whether it fits.
@@ -264,13 +241,13 @@ mod tests {
     #[test]
     fn a_file_is_replaced_whole_and_for_root_alone() {
         let folder = tempfile::tempdir().unwrap();
-        let (path, temporary) = (folder.path().join("a.json"), folder.path().join("a.json.tmp"));
+        let (path, temporary) = (folder.path().join("a.json"), folder.path().join(".a.json.tmp"));
         std::fs::write(&path, "{}").unwrap();
         std::fs::set_permissions(&path, Permissions::from_mode(0o644)).unwrap();
         assert!(read::<Words>(&path).unwrap().is_some());
         let mode = || std::fs::metadata(&path).unwrap().permissions().mode() & 0o777;
         assert_eq!(mode(), 0o600, "a file of an older version is closed");
-        replace(&path, &temporary, b"{\"a\":1}", Sync::Name).unwrap();
+        replace_json(&path, b"{\"a\":1}", Durability::Durable).unwrap();
         assert_eq!((std::fs::read(&path).unwrap(), mode()), (b"{\"a\":1}".to_vec(), 0o600));
         assert!(!temporary.exists());
     }

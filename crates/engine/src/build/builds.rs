@@ -2,18 +2,24 @@
 
 use super::cache;
 use super::cache_mounts::{CacheMounts, CacheRecord};
-use crate::Engine;
+use crate::build::StepContainers;
+use crate::image::ImageStore;
+use crate::image_usage::Images;
+use crate::shared::Shared;
+use crate::tasks::Tasks;
 use skep_model::{Error, Result, Timestamp};
-use std::path::Path;
 use std::sync::Arc;
 
 /// Directory below the data root.
 const DIRECTORY: &str = "build/cache";
 
-/// The caches of builds. Cheap to clone.
-#[derive(Debug, Clone)]
+/// The builder: its caches, and the images and containers that it works with. Cheap to clone.
+#[derive(Clone)]
 pub struct Builds {
     caches: Arc<CacheMounts>,
+    images: Arc<Images>,
+    containers: Arc<StepContainers>,
+    tasks: Arc<Tasks>,
 }
 
 /// What a prune spares.
@@ -38,11 +44,32 @@ pub struct Pruned {
 
 impl Builds {
     /// Blocking, shortly.
-    pub(crate) fn open(data_root: &Path) -> Self {
-        Self { caches: Arc::new(CacheMounts::open(data_root.join(DIRECTORY))) }
+    pub(crate) fn open(shared: &Shared, images: Arc<Images>, containers: Arc<StepContainers>) -> Self {
+        Self {
+            caches: Arc::new(CacheMounts::open(shared.config.data_root.join(DIRECTORY))),
+            images,
+            containers,
+            tasks: shared.tasks.clone(),
+        }
     }
 
-    pub(crate) fn caches(&self) -> &Arc<CacheMounts> {
+    pub(super) fn images(&self) -> &ImageStore {
+        self.images.store()
+    }
+
+    pub(super) fn tag(&self, image: &str, name: &str) -> Result<()> {
+        self.images.tag(image, name)
+    }
+
+    pub(super) fn containers(&self) -> &StepContainers {
+        &self.containers
+    }
+
+    pub(super) fn runtime(&self) -> &tokio::runtime::Handle {
+        self.tasks.runtime()
+    }
+
+    pub(super) fn caches(&self) -> &Arc<CacheMounts> {
         &self.caches
     }
 
@@ -60,12 +87,12 @@ impl Builds {
 ///
 /// # Errors
 /// A cache could not be removed; those before it are gone.
-pub async fn prune(engine: &Engine, options: PruneOptions) -> Result<Pruned> {
-    let engine = engine.clone();
+pub async fn prune(builds: &(dyn AsRef<Builds> + Sync), options: PruneOptions) -> Result<Pruned> {
+    let builds = builds.as_ref().clone();
     tokio::task::spawn_blocking(move || {
-        let mut pruned = prune_caches(&engine.builds().caches, &options)?;
+        let mut pruned = prune_caches(&builds.caches, &options)?;
         if options.all && options.id.is_none() && options.unused_since.is_none() {
-            let steps = prune_steps(&engine)?;
+            let steps = prune_steps(&builds)?;
             pruned.ids.extend(steps.ids);
             pruned.bytes += steps.bytes;
         }
@@ -107,19 +134,19 @@ fn chosen<'a>(records: &'a [CacheRecord], options: &PruneOptions) -> Vec<&'a Cac
 }
 
 /// Forgets all results of steps; images that have no name and no user go.
-fn prune_steps(engine: &Engine) -> Result<Pruned> {
-    let images = engine.images();
+fn prune_steps(builds: &Builds) -> Result<Pruned> {
+    let images = builds.images();
     let known = cache::forget(images.root()).map_err(Error::from)?;
     let before = images.layer_bytes();
     let mut pruned = Pruned::default();
     for id in known {
         let Ok(image) = images.resolve(&id) else { continue };
-        let is_used = engine.list().iter().any(|container| container.image_id == image.id);
+        let is_used = builds.containers().registry().visible().iter().any(|container| container.image_id == image.id);
         // What others build on stays, and is no failure.
         if image.repo_tags.is_empty()
             && image.repo_digests.is_empty()
             && !is_used
-            && engine.image_remove_blocking(&image.id, false).is_ok()
+            && builds.images.remove(&image.id, false).is_ok()
         {
             pruned.ids.push(id);
         }

@@ -5,10 +5,11 @@
 //! file is only a help: a lost or damaged one costs time, never correctness.
 
 use super::error::{BuildError, BuildResult};
-use crate::state_file::{self, Sync, Unreadable};
+use crate::state_file::{self, Unreadable};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use skep_model::container::ContainerConfig;
+use skep_os::Durability;
 use std::collections::{BTreeSet, HashMap};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -113,7 +114,7 @@ fn write(path: &Path, mut file: File) -> BuildResult<()> {
     let doing = || format!("write {}", path.display());
     file.version = FORMAT_VERSION;
     let bytes = serde_json::to_vec(&file).map_err(|error| BuildError::io(doing())(std::io::Error::other(error)))?;
-    let written = state_file::replace_json(path, &path.with_extension("json.tmp"), &bytes, Sync::Content);
+    let written = state_file::replace_json(path, &bytes, Durability::Whole);
     written.map_err(BuildError::io(doing()))
 }
 

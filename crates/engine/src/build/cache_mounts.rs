@@ -7,10 +7,12 @@
 use super::error::{BuildError, BuildResult};
 use super::layered;
 use super::parse::Sharing;
-use crate::state_file::{self, Sync};
+use crate::mutex::lock;
+use crate::state_file;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use skep_model::Timestamp;
+use skep_os::{Durability, now};
 use std::collections::{BTreeSet, HashMap};
 use std::fs::Permissions;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
@@ -172,7 +174,7 @@ impl CacheMounts {
     fn prepare(&self, name: &str, id: &str, wish: &CacheWish, beginning: Option<Beginning>) -> BuildResult<()> {
         let directory = self.root.join(name);
         let failed = || format!("prepare the cache {id}");
-        let now = Timestamp::from_chrono(chrono::Utc::now());
+        let now = now();
         let record = Record { id: id.to_owned(), target: wish.target.clone(), created: now, last_used: now, uses: 1 };
         if directory.exists() {
             // One whose record is damaged gets a new one.
@@ -274,8 +276,9 @@ fn write(directory: &Path, record: &Record) -> std::io::Result<()> {
         state_file::put_aside(&path)?;
     }
     // Several steps may use it at a time.
-    let next = directory.join(format!("{RECORD_FILE}.{}", rand::random::<u32>()));
-    state_file::replace_json(&path, &next, &serde_json::to_vec(record)?, Sync::Nothing)
+    static WRITER: Mutex<()> = Mutex::new(());
+    let _writer = lock(&WRITER);
+    state_file::replace_json(&path, &serde_json::to_vec(record)?, Durability::Volatile)
 }
 
 /// Bytes on disk below a directory; what vanishes meanwhile counts nothing.

@@ -2,6 +2,7 @@
 
 use super::copy::SourceTree;
 use super::error::{BuildError, BuildResult};
+use super::limited::Limited;
 use super::parse::DOCKERFILE_BYTES_MAX;
 use crate::image::{compress, unpack};
 use crate::own_thread;
@@ -93,27 +94,4 @@ fn read_text(tree: &SourceTree, name: &str, bytes_max: u64) -> BuildResult<Optio
     }
     // A name in a comment or a label may be in an old encoding.
     Ok(Some(String::from_utf8_lossy(&bytes).into_owned()))
-}
-
-/// Fails, rather than ends, after so many bytes.
-pub(crate) struct Limited<R> {
-    inner: R,
-    left: u64,
-}
-
-impl<R> Limited<R> {
-    pub(crate) fn new(inner: R, bytes_max: u64) -> Self {
-        Self { inner, left: bytes_max }
-    }
-}
-
-impl<R: Read> Read for Limited<R> {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let count = self.inner.read(buffer)?;
-        self.left = self
-            .left
-            .checked_sub(count as u64)
-            .ok_or_else(|| io::Error::other("the archive is larger than allowed"))?;
-        Ok(count)
-    }
 }

@@ -14,7 +14,6 @@ mod client;
 mod context;
 mod copy;
 mod error;
-mod event;
 mod execute;
 mod expand;
 mod fetch;
@@ -22,20 +21,21 @@ mod forward;
 mod git;
 mod given;
 mod layered;
+mod limited;
 mod output;
 mod parse;
 mod space;
 mod stages;
+mod step_containers;
 
-use crate::Engine;
 use crate::image::{ImageStore, Platform, Temporary, foreign_platform};
+pub use crate::progress::BuildEvent;
 use crate::progress::ProgressSender;
 pub use builds::{Builds, PruneOptions, Pruned, prune};
 pub use cache_mounts::CacheRecord;
 pub use check::{Checked, Target, Warning, check, targets};
 pub use client::{AgentStream, BuildClient, Given, SECRET_BYTES_MAX};
 use error::{BuildError, BuildResult};
-pub use event::BuildEvent;
 use execute::Files;
 pub(crate) use execute::run::remove_leftovers;
 pub use execute::settings::change_config;
@@ -50,6 +50,7 @@ use std::collections::BTreeMap;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 use std::sync::Arc;
+pub(crate) use step_containers::StepContainers;
 use tokio::io::AsyncRead;
 
 /// What a build is made of.
@@ -132,17 +133,18 @@ pub struct Built {
 /// `InvalidArgument` for a bad Dockerfile, context or tag, `NotImplemented` for what this
 /// builder cannot do, else what went wrong in the step; tags are untouched then.
 pub fn build(
-    engine: &Engine,
+    builds: &(dyn AsRef<Builds> + Sync),
     input: BuildInput,
     options: BuildOptions,
     progress: ProgressSender,
 ) -> BoxFuture<'_, Result<Built>> {
     Box::pin(async move {
-        let (runtime, engine) = (engine.runtime().clone(), engine.clone());
+        let builds = builds.as_ref().clone();
+        let runtime = builds.runtime().clone();
         // A task of its own: a caller that goes away must not leave a container behind.
         let task = runtime.spawn(async move {
             let mut printer = Printer::new(progress, options.style);
-            let result = build_in_temporary(engine, input, options, &mut printer).await;
+            let result = build_in_temporary(builds, input, options, &mut printer).await;
             if result.is_err() {
                 printer.reveal().await;
             }
@@ -153,18 +155,18 @@ pub fn build(
 }
 
 async fn build_in_temporary(
-    engine: Engine,
+    builds: Builds,
     input: BuildInput,
     options: BuildOptions,
     printer: &mut Printer,
 ) -> BuildResult<Built> {
     let tags = options.tags.iter().map(|tag| tag_name(tag)).collect::<BuildResult<Vec<_>>>()?;
-    let temporary = engine.images().temporary();
+    let temporary = builds.images().temporary();
     let result = async {
-        let built = receive_and_run(&engine, input, options, &temporary, printer).await?;
+        let built = receive_and_run(&builds, input, options, &temporary, printer).await?;
         for tag in tags {
             let name = tag.familiar();
-            engine.image_tag(&built.image, &name)?;
+            builds.tag(&built.image, &name)?;
             printer.print(format!("Successfully tagged {name}\n")).await?;
         }
         printer.result(&built.image).await?;
@@ -180,7 +182,7 @@ async fn build_in_temporary(
 }
 
 async fn receive_and_run(
-    engine: &Engine,
+    builds: &Builds,
     input: BuildInput,
     options: BuildOptions,
     temporary: &Temporary,
@@ -191,7 +193,7 @@ async fn receive_and_run(
     std::fs::DirBuilder::new().mode(0o700).create(directory).map_err(BuildError::io("create a build directory"))?;
     let client = input.client.clone();
     let platforms = platforms(&options.platform)?;
-    let (dockerfile, files) = receive(engine, input, &options, directory).await?;
+    let (dockerfile, files) = receive(builds, input, &options, directory).await?;
     let (files, mut images, mut runs_here) = (Arc::new(files), Vec::new(), 0);
     for (number, platform) in platforms.iter().enumerate() {
         if platforms.len() > 1 {
@@ -205,7 +207,7 @@ async fn receive_and_run(
         std::fs::create_dir(directory).map_err(BuildError::io("create a build directory"))?;
         let options = BuildOptions { platform: platform.clone(), ..options.clone() };
         let (client, dockerfile, files) = (client.clone(), dockerfile.clone(), files.clone());
-        let build = execute::Build::new(engine.clone(), options, client, dockerfile, files, directory)?;
+        let build = execute::Build::new(builds.clone(), options, client, dockerfile, files, directory)?;
         images.push(build.run(printer).await?);
     }
     Ok(Built { image: images[runs_here].clone(), images })
@@ -235,7 +237,7 @@ fn platforms(list: &str) -> Result<Vec<String>> {
 }
 
 async fn receive(
-    engine: &Engine,
+    builds: &Builds,
     input: BuildInput,
     options: &BuildOptions,
     directory: &Path,
@@ -243,7 +245,7 @@ async fn receive(
     let name = if options.dockerfile.is_empty() { DEFAULT_DOCKERFILE.to_owned() } else { options.dockerfile.clone() };
     // What cannot be built need not be sent.
     let strict =
-        Strict { images: engine.images().clone(), arguments: options.build_args.clone(), rules: options.rules };
+        Strict { images: builds.images().clone(), arguments: options.build_args.clone(), rules: options.rules };
     let dockerfile = input.dockerfile.map(|text| strict.parse(&text, &name)).transpose()?;
     let received = given::receive(input.context, &directory.join("context")).await?;
     let named = given::receive_named(input.named, &received.tree, directory).await?;

@@ -5,10 +5,9 @@
 //! events each is told at once, with the number of its step.
 
 use super::error::{BuildError, BuildResult};
-use super::event::BuildEvent;
-use crate::progress::{Progress, ProgressSender};
+use crate::progress::{BuildEvent, Progress, ProgressSender};
 use futures_util::stream::{self, StreamExt, select_all};
-use skep_model::Timestamp;
+use skep_os::now;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -291,10 +290,6 @@ impl Output {
     async fn send(&self, progress: Progress) -> BuildResult<()> {
         self.sender.send(progress).await.map_err(|_| BuildError::Cancelled)
     }
-}
-
-fn now() -> Timestamp {
-    Timestamp::from_chrono(chrono::Utc::now())
 }
 
 /// `sha256:0123…` as `0123456789ab`.

@@ -1,8 +1,12 @@
 //! Clients at a process's standard streams.
 
-use crate::container::inner::Inner;
-use crate::container::registry::{Container, lock};
-use crate::container::{AttachOptions, Attached, Chunk, LogLine, LogOptions, Stream, shim};
+use crate::container::channels::{PendingAttach, channels};
+use crate::container::registry::Container;
+use crate::container::{AttachOptions, Attached, Chunk, LogLine, LogOptions, Logs, Registry, Stream, shim};
+use crate::events::Events;
+use crate::mutex::lock;
+use crate::paths::Paths;
+use crate::shared::Shared;
 use bytes::{Bytes, BytesMut};
 use skep_model::container::ContainerStatus;
 use skep_model::shim::{ShimReply, ShimRequest};
@@ -14,44 +18,25 @@ use tokio::net::UnixStream;
 use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::sync::mpsc;
 
-/// Chunks between a shim and a client; a chunk is at most 32 KiB.
-const CHUNKS_MAX: usize = 16;
 /// Clients waiting for one container to start.
 const PENDING_MAX: usize = 64;
 /// A frame larger than this is no frame of a shim.
 const FRAME_LENGTH_MAX: usize = 1024 * 1024;
 
-/// A client that attached before there is a process.
-#[derive(Debug)]
-pub(crate) struct PendingAttach {
-    options: AttachOptions,
-    output: mpsc::Sender<Chunk>,
-    input: Option<mpsc::Receiver<Bytes>>,
+/// Attaches clients to containers' standard streams.
+pub(crate) struct Stdio {
+    registry: Arc<Registry>,
+    logs: Arc<Logs>,
+    paths: Arc<Paths>,
+    events: Arc<Events>,
 }
 
-impl PendingAttach {
-    /// Held by whoever must finish before the client may see the end of the output.
-    pub(crate) fn hold(&self) -> mpsc::Sender<Chunk> {
-        self.output.clone()
+impl Stdio {
+    pub(crate) fn new(shared: &Shared, registry: Arc<Registry>, logs: Arc<Logs>) -> Self {
+        Self { registry, logs, paths: shared.paths.clone(), events: shared.events.clone() }
     }
-}
 
-/// A client's end and the process's.
-pub(crate) fn channels(tty: bool, options: AttachOptions) -> (Attached, PendingAttach) {
-    let (output_sender, output) = mpsc::channel(CHUNKS_MAX);
-    let (input, input_receiver) = match options.stdin {
-        true => {
-            let (sender, receiver) = mpsc::channel(CHUNKS_MAX);
-            (Some(sender), Some(receiver))
-        }
-        false => (None, None),
-    };
-    let pending = PendingAttach { options, output: output_sender, input: input_receiver };
-    (Attached { tty, output, input }, pending)
-}
-
-impl Inner {
-    pub(crate) async fn attach(self: &Arc<Self>, name: &str, mut options: AttachOptions) -> Result<Attached> {
+    pub(crate) async fn attach(&self, name: &str, mut options: AttachOptions) -> Result<Attached> {
         let container = self.registry.find(name)?;
         let info = container.info();
         match info.state.status {
@@ -71,14 +56,14 @@ impl Inner {
         }
         options.stdin &= info.config.open_stdin && options.stream;
         let (attached, pending) = channels(info.config.tty, options);
-        self.emit(&info, "attach", &[]);
+        self.events.emit_container(&info, "attach", &[]);
         let replay = if options.logs {
             let wanted = LogOptions { stdout: options.stdout, stderr: options.stderr, ..Default::default() };
-            Some(self.logs(name, wanted).await?)
+            Some(self.logs.read(name, wanted).await?)
         } else {
             None
         };
-        let run_dir = self.run_dir(&info.id);
+        let run_dir = self.paths.run_dir(&info.id);
         // Nobody may start it between our look and our place in the queue.
         let guard = container.lock().await;
         let running = guard.running.is_some();
@@ -96,7 +81,7 @@ impl Inner {
             let (behind, waiting) = channels(info.config.tty, options);
             queue.push(PendingAttach { input: pending.input, ..waiting });
             drop(queue);
-            self.tasks.spawn(async move {
+            tokio::spawn(async move {
                 if replay_lines(replay, &pending.output).await {
                     pass_on(behind.output, &pending.output).await;
                 }
@@ -108,7 +93,7 @@ impl Inner {
             _ => None,
         };
         drop(guard);
-        self.tasks.spawn(async move {
+        tokio::spawn(async move {
             if let Some(lines) = replay
                 && !replay_lines(lines, &pending.output).await
             {
@@ -121,30 +106,30 @@ impl Inner {
         Ok(attached)
     }
 
-    /// Connects those who wait, before the process runs.
-    pub(crate) async fn connect_pending(&self, container: &Arc<Container>, run_dir: &Path) -> Result<()> {
-        for pending in container.take_pending() {
-            if pending.output.is_closed() {
-                continue;
-            }
-            let PendingAttach { options, .. } = pending;
-            let stream = shim::attach(run_dir, options.stdin, options.stdout, options.stderr).await?;
-            let container = Arc::clone(container);
-            self.tasks.spawn(async move { bridge_to_the_end(&container, stream, pending).await });
-        }
-        Ok(())
-    }
-
     pub(crate) async fn resize(&self, name: &str, height: u16, width: u16) -> Result<()> {
         let container = self.registry.find(name)?;
         let info = container.info();
         if !info.state.status.is_running() {
             return Err(Error::conflict(format!("Container {} is not running", info.id)));
         }
-        resize_process(&self.run_dir(&info.id), height, width).await?;
-        self.emit(&info, "resize", &[("height", &height.to_string()), ("width", &width.to_string())]);
+        resize_process(&self.paths.run_dir(&info.id), height, width).await?;
+        self.events.emit_container(&info, "resize", &[("height", &height.to_string()), ("width", &width.to_string())]);
         Ok(())
     }
+}
+
+/// Connects those who wait, before the process runs.
+pub(crate) async fn connect_pending(container: &Arc<Container>, run_dir: &Path) -> Result<()> {
+    for pending in container.take_pending() {
+        if pending.output.is_closed() {
+            continue;
+        }
+        let PendingAttach { options, .. } = pending;
+        let stream = shim::attach(run_dir, options.stdin, options.stdout, options.stderr).await?;
+        let container = Arc::clone(container);
+        tokio::spawn(async move { bridge_to_the_end(&container, stream, pending).await });
+    }
+    Ok(())
 }
 
 /// Tells a shim the new size of its terminal.

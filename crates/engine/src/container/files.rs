@@ -2,6 +2,7 @@
 //! is never swapped out: a tmpfs that says so, or a ramfs where the kernel has no such tmpfs.
 
 use crate::container::spec::BindFile;
+use crate::paths::clean;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use skep_model::container::InjectedFile;
 use skep_model::{Error, Result};
@@ -31,7 +32,7 @@ pub(crate) fn inject(run_dir: &Path, files: &[InjectedFile]) -> Result<Vec<BindF
         fchown(&open, Some(file.uid), Some(file.gid))?;
         open.set_permissions(Permissions::from_mode(file.mode))?;
         let source = path.to_string_lossy().into_owned();
-        out.push(BindFile { source, target: super::mounts::clean(&file.target), readonly: true });
+        out.push(BindFile { source, target: clean(&file.target), readonly: true });
     }
     Ok(out)
 }

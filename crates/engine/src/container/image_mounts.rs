@@ -1,8 +1,8 @@
 //! Images that a container mounts beside its own. Its shim mounts their layers in the run directory, where
 //! nobody else sees them, and from there they are bound into the container.
 
-use super::inner::Inner;
-use super::mounts::Wish;
+use crate::container::mounts::Wish;
+use crate::image::ImageStore;
 use crate::sys::mounts::Tree;
 use skep_model::container::{ContainerInfo, ImagePart, MountKind, MountPoint};
 use skep_model::shim::ImageMount;
@@ -10,41 +10,38 @@ use skep_model::{Error, Result};
 use std::borrow::Cow;
 use std::path::{Path, PathBuf};
 
-impl Inner {
-    /// A mount of an image that is here.
-    ///
-    /// # Errors
-    /// There is no such image, or nothing at the path in it.
-    pub(super) fn image_point(&self, wish: Wish) -> Result<MountPoint> {
-        let image = self.images.resolve(&wish.source)?;
-        let tree = Tree::of_layers(&self.images.layer_dirs(&image.id)?)?;
-        let path = tree.real_path(&wish.subpath).map_err(|error| {
-            Error::invalid(format!("cannot mount {} of image {}: {error}", wish.subpath, wish.source))
-        })?;
-        Ok(MountPoint {
-            kind: MountKind::Image,
-            source: wish.source,
-            destination: wish.target,
-            image: Some(ImagePart { id: image.id, path }),
-            ..MountPoint::default()
-        })
-    }
+/// A mount of an image that is here.
+///
+/// # Errors
+/// There is no such image, or nothing at the path in it.
+pub(super) fn image_point(store: &ImageStore, wish: Wish) -> Result<MountPoint> {
+    let image = store.resolve(&wish.source)?;
+    let tree = Tree::of_layers(&store.layer_dirs(&image.id)?)?;
+    let path = tree
+        .real_path(&wish.subpath)
+        .map_err(|error| Error::invalid(format!("cannot mount {} of image {}: {error}", wish.subpath, wish.source)))?;
+    Ok(MountPoint {
+        kind: MountKind::Image,
+        source: wish.source,
+        destination: wish.target,
+        image: Some(ImagePart { id: image.id, path }),
+        ..MountPoint::default()
+    })
+}
 
-    /// What the shim mounts, and the directories for it.
-    pub(super) fn image_mounts(&self, info: &ContainerInfo) -> Result<Vec<ImageMount>> {
-        let run_dir = self.run_dir(&info.id);
-        let mut mounts = Vec::new();
-        for (number, (point, image)) in images(info).enumerate() {
-            let lower = self.images.layer_dirs(&image.id);
-            let mut lower = lower.map_err(|error| error.context(format!("mount image {}", point.source)))?;
-            let target = directory(&run_dir, number);
-            std::fs::create_dir_all(&target)?;
-            // Overlayfs wants a second one; nothing is in it.
-            lower.push(target.clone());
-            mounts.push(ImageMount { lower, target });
-        }
-        Ok(mounts)
+/// What the shim mounts, and the directories for it.
+pub(super) fn prepare(store: &ImageStore, info: &ContainerInfo, run_dir: &Path) -> Result<Vec<ImageMount>> {
+    let mut mounts = Vec::new();
+    for (number, (point, image)) in images(info).enumerate() {
+        let lower = store.layer_dirs(&image.id);
+        let mut lower = lower.map_err(|error| error.context(format!("mount image {}", point.source)))?;
+        let target = directory(run_dir, number);
+        std::fs::create_dir_all(&target)?;
+        // Overlayfs wants a second one; nothing is in it.
+        lower.push(target.clone());
+        mounts.push(ImageMount { lower, target });
     }
+    Ok(mounts)
 }
 
 /// The record as the container's specification needs it: images are directories of the shim's.

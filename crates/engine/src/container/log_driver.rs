@@ -1,10 +1,10 @@
 //! Log drivers: what their options mean. All but `none` keep a file, which `logs` reads; log services
 //! get each line too, from the shim where they take datagrams, else by `shipping`.
 
+use super::log_options::{chosen, facility, option, pattern, short_id, split_address, syslog_format, tag};
 use super::shipping::Service;
-use regex::Regex;
 use skep_model::container::{ContainerInfo, HostConfig, LogConfig};
-use skep_model::shim::{LogAddress, LogForward, SyslogFormat};
+use skep_model::shim::{LogAddress, LogForward};
 use skep_model::{Error, Result};
 use std::collections::BTreeMap;
 use std::os::unix::net::UnixDatagram;
@@ -20,14 +20,6 @@ const JOURNAL_SOCKET: &str = "/run/systemd/journal/socket";
 /// Where syslog listens on this machine, the first that is there.
 const SYSLOG_SOCKETS: [&str; 3] = ["/dev/log", "/var/run/syslog", "/var/run/log"];
 const SYSLOG_PORT: u16 = 514;
-/// Names of syslog's facilities by number.
-const FACILITIES: [&str; 24] = [
-    "kern", "user", "mail", "daemon", "auth", "syslog", "lpr", "news", "uucp", "cron", "authpriv", "ftp", "", "", "",
-    "", "local0", "local1", "local2", "local3", "local4", "local5", "local6", "local7",
-];
-const FACILITY_DEFAULT: u8 = 3;
-/// Letters of an id that people see.
-const SHORT_ID_LETTERS: usize = 12;
 
 /// # Errors
 /// A driver that is not there, or options that it does not know.
@@ -175,96 +167,10 @@ pub fn log_details(info: &ContainerInfo) -> BTreeMap<String, String> {
     details
 }
 
-/// Labels and variables that the log's options name, one by one or by a pattern.
-pub(super) fn chosen(info: &ContainerInfo) -> BTreeMap<String, String> {
-    let options = &info.host.log_config;
-    let wanted = |list: &str, regex: &str| {
-        let names: Vec<String> = option(options, list).split(',').map(|name| name.trim().to_owned()).collect();
-        let pattern = pattern(option(options, regex)).ok().flatten();
-        move |name: &str| {
-            names.iter().any(|known| known == name) || pattern.as_ref().is_some_and(|pattern| pattern.is_match(name))
-        }
-    };
-    let (label, variable) = (wanted("labels", "labels-regex"), wanted("env", "env-regex"));
-    let labels = info.config.labels.iter().map(|(name, value)| (name.as_str(), value.as_str()));
-    let variables = info.config.env.iter().filter_map(|line| line.split_once('='));
-    let all = labels.filter(|(name, _)| label(name)).chain(variables.filter(|(name, _)| variable(name)));
-    all.map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
-}
-
-fn pattern(text: &str) -> Result<Option<Regex>> {
-    if text.is_empty() {
-        return Ok(None);
-    }
-    let bad = |_| Error::invalid(format!("log option with an invalid pattern: {text}"));
-    Regex::new(text).map(Some).map_err(bad)
-}
-
 /// The journal takes capital letters, digits and underscores, and no underscore in front.
 fn field_name(name: &str) -> String {
     let letter = |c: char| if c.is_ascii_alphanumeric() { c.to_ascii_uppercase() } else { '_' };
     name.chars().map(letter).collect::<String>().trim_start_matches('_').to_owned()
-}
-
-pub(super) fn option<'c>(config: &'c LogConfig, key: &str) -> &'c str {
-    config.options.get(key).map(String::as_str).unwrap_or_default()
-}
-
-fn short_id(info: &ContainerInfo) -> String {
-    info.id.0.chars().take(SHORT_ID_LETTERS).collect()
-}
-
-/// `{{.Name}}/{{.ID}}`; the short id where there is none.
-pub(super) fn tag(template: &str, info: &ContainerInfo) -> Result<String> {
-    if template.is_empty() {
-        return Ok(short_id(info));
-    }
-    let image_id = info.image_id.trim_start_matches("sha256:");
-    let mut tag = template.to_owned();
-    for (name, value) in [
-        ("ID", short_id(info)),
-        ("FullID", info.id.0.clone()),
-        ("Name", info.name.trim_start_matches('/').to_owned()),
-        ("ImageID", image_id.chars().take(SHORT_ID_LETTERS).collect()),
-        ("ImageFullID", image_id.to_owned()),
-        ("ImageName", info.config.image.clone()),
-        ("DaemonName", "skep".to_owned()),
-    ] {
-        tag = tag.replace(&format!("{{{{.{name}}}}}"), &value);
-    }
-    if tag.contains("{{") {
-        return Err(Error::invalid(format!(
-            "log opt tag \"{template}\": only the fields ID, FullID, Name, ImageID, ImageFullID, ImageName and DaemonName are known"
-        )));
-    }
-    Ok(tag)
-}
-
-pub(super) fn facility(name: &str) -> Result<u8> {
-    if name.is_empty() {
-        return Ok(FACILITY_DEFAULT);
-    }
-    let by_name = FACILITIES.iter().position(|known| *known == name).and_then(|number| u8::try_from(number).ok());
-    let number = by_name.or_else(|| name.parse().ok().filter(|number| usize::from(*number) < FACILITIES.len()));
-    number.ok_or_else(|| Error::invalid("invalid syslog facility"))
-}
-
-pub(super) fn syslog_format(name: &str, is_local: bool) -> Result<SyslogFormat> {
-    match (name, is_local) {
-        ("", true) => Ok(SyslogFormat::Local),
-        ("" | "rfc3164", _) => Ok(SyslogFormat::Rfc3164),
-        ("rfc5424" | "rfc5424micro", _) => Ok(SyslogFormat::Rfc5424),
-        _ => Err(Error::invalid("Invalid syslog format")),
-    }
-}
-
-/// The kind of an address, and the rest of it.
-pub(super) fn split_address(given: &str) -> Result<(&str, &str)> {
-    match given.split_once("://") {
-        None if given.is_empty() => Ok(("unix", "")),
-        Some((kind @ ("udp" | "unixgram" | "unix" | "tcp" | "tcp+tls"), rest)) => Ok((kind, rest)),
-        _ => Err(Error::invalid(format!("syslog-address should be in form proto://address, got {given}"))),
-    }
 }
 
 async fn syslog_address(given: &str) -> Result<LogAddress> {
@@ -289,16 +195,9 @@ fn parse_files(text: &str) -> Result<u32> {
 
 /// `10m`, `1g`, `512k`, `100`.
 fn parse_size(text: &str) -> Result<u64> {
-    let lower = text.to_ascii_lowercase();
-    let number = lower.trim_end_matches('b').trim_end_matches(['k', 'm', 'g']);
-    let unit = match lower.trim_end_matches('b').chars().last() {
-        Some('k') => 1024,
-        Some('m') => 1024 * 1024,
-        Some('g') => 1024 * 1024 * 1024,
-        _ => 1,
-    };
-    let number: u64 = number.parse().map_err(|_| Error::invalid(format!("invalid size: '{text}'")))?;
-    Ok(number.saturating_mul(unit))
+    skep_units::size::parse(text)
+        .map(i64::unsigned_abs)
+        .ok_or_else(|| Error::invalid(format!("invalid size: '{text}'")))
 }
 
 #[cfg(test)]

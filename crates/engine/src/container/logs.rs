@@ -1,39 +1,30 @@
-//! Reading a container's json-file log: the end first if only that is wanted, rotated
-//! files included, and what is being written if followed.
+//! `logs`: streams a container's log to a client.
 
-use crate::container::inner::Inner;
-use crate::container::{LogLine, LogOptions, Stream};
-use crate::own_thread;
-use bytes::Bytes;
-use serde::Deserialize;
-use skep_model::{Error, Result, Timestamp};
-use std::fs::File;
-use std::io::{BufRead, BufReader, Read, Seek, SeekFrom};
-use std::ops::Range;
-use std::os::fd::AsFd;
-use std::os::unix::fs::MetadataExt;
-use std::path::{Path, PathBuf};
+use crate::container::log_file::{follow, read_present};
+use crate::container::{LogLine, LogOptions, Registry};
+use crate::paths::Paths;
+use crate::shared::Shared;
+use crate::tasks::Tasks;
+use skep_model::{Error, Result};
 use std::sync::Arc;
 use tokio::sync::mpsc;
 
 /// Lines between reader and client.
 const LINES_MAX: usize = 256;
-/// Rotated files looked for.
-const ROTATED_MAX: u32 = 100;
-/// Read backwards in pieces of this size.
-const BLOCK_LENGTH: u64 = 64 * 1024;
-/// An entry is a line of at most 16 KiB, escaped at worst sixfold.
-const ENTRY_LENGTH_MAX: usize = 256 * 1024;
 
-#[derive(Deserialize)]
-struct Entry {
-    log: String,
-    stream: String,
-    time: String,
+/// Opens containers' logs.
+pub(crate) struct Logs {
+    registry: Arc<Registry>,
+    paths: Arc<Paths>,
+    tasks: Arc<Tasks>,
 }
 
-impl Inner {
-    pub(crate) async fn logs(self: &Arc<Self>, name: &str, options: LogOptions) -> Result<mpsc::Receiver<LogLine>> {
+impl Logs {
+    pub(crate) fn new(shared: &Shared, registry: Arc<Registry>) -> Self {
+        Self { registry, paths: shared.paths.clone(), tasks: shared.tasks.clone() }
+    }
+
+    pub(crate) async fn read(&self, name: &str, options: LogOptions) -> Result<mpsc::Receiver<LogLine>> {
         if !options.stdout && !options.stderr {
             return Err(Error::invalid("You must choose at least one stream"));
         }
@@ -42,11 +33,10 @@ impl Inner {
         if info.host.log_config.driver == "none" {
             return Err(Error::not_implemented("configured logging driver does not support reading"));
         }
-        let path = self.log_path(&info);
+        let path = self.paths.log_path(&info);
         let (sender, receiver) = mpsc::channel(LINES_MAX);
         let mut snapshots = container.subscribe();
-        let closing = self.closing.clone();
-        self.watch(async move {
+        self.tasks.watch(async move {
             let position = match read_present(&path, options, &sender).await {
                 Ok(Some(position)) if options.follow => position,
                 Ok(_) => return,
@@ -56,11 +46,10 @@ impl Inner {
                 }
             };
             let ended = async move {
-                let over = |s: &super::registry::Snapshot| s.removed || !s.info.state.status.is_running();
+                let over = |s: &crate::container::registry::Snapshot| s.removed || !s.info.state.status.is_running();
                 let _ = snapshots.wait_for(over).await;
             };
             tokio::select! {
-                () = closing.cancelled() => {}
                 () = sender.closed() => {}
                 result = follow(&path, position, options, &sender, ended) => {
                     if let Err(error) = result {
@@ -70,429 +59,5 @@ impl Inner {
             }
         });
         Ok(receiver)
-    }
-}
-
-/// Where reading goes on: an open file, and what follows its last whole line.
-struct Position {
-    file: File,
-    rest: Vec<u8>,
-}
-
-/// Sends what is there. `None` if the client left or the end of the wanted time was passed.
-async fn read_present(
-    path: &Path,
-    options: LogOptions,
-    sender: &mpsc::Sender<LogLine>,
-) -> std::io::Result<Option<Position>> {
-    let path = path.to_owned();
-    let sender = sender.clone();
-    let work = move || {
-        let mut current = open_log(&path)?;
-        let mut files: Vec<PathBuf> = (1..ROTATED_MAX)
-            .map(|number| PathBuf::from(format!("{}.{number}", path.display())))
-            .take_while(|path| path.exists())
-            .collect();
-        files.reverse();
-        // What is written from here on is no part of it: a container may write faster than anyone reads.
-        let end = current.metadata()?.len();
-        let skip = match options.since {
-            Some(since) => skip_until(&files, &mut current, end, since)?,
-            None => (0, 0),
-        };
-        let skip = match options.tail {
-            Some(count) => skip_for_tail(&files, &mut current, end, count, skip, options)?,
-            None => skip,
-        };
-        send_from(&files, current, end, skip, options, &sender)
-    };
-    own_thread::start("log", work)?.await.map_err(std::io::Error::other)?
-}
-
-/// A log nobody has written yet is an empty one.
-fn open_log(path: &Path) -> std::io::Result<File> {
-    std::fs::OpenOptions::new().read(true).append(true).create(true).open(path)
-}
-
-/// A place in the log: index into the rotated files (their number is the current one) and offset.
-type Place = (usize, u64);
-
-/// Where the lines from `since` on begin: times only grow.
-fn skip_until(files: &[PathBuf], current: &mut File, end: u64, since: Timestamp) -> std::io::Result<Place> {
-    let mut place = (files.len(), offset_of(current, end, since)?);
-    for (index, path) in files.iter().enumerate().rev() {
-        if place.1 > 0 {
-            break;
-        }
-        let mut file = File::open(path)?;
-        let end = file.metadata()?.len();
-        let offset = offset_of(&mut file, end, since)?;
-        if offset == end {
-            break;
-        }
-        place = (index, offset);
-    }
-    Ok(place)
-}
-
-/// Offset of the first line before `end` that is not older than `since`; `end` without any.
-fn offset_of(file: &mut File, end: u64, since: Timestamp) -> std::io::Result<u64> {
-    // Lines that begin before `low` are older, those from `high` on are not.
-    let (mut low, mut high) = (0, end);
-    while low < high {
-        let middle = low + (high - low) / 2;
-        file.seek(SeekFrom::Start(middle.saturating_sub(1)))?;
-        let mut reader = BufReader::new(file.take(end - middle.saturating_sub(1)));
-        let mut line = Vec::new();
-        let mut start = middle;
-        if middle > 0 {
-            start = middle - 1 + reader.read_until(b'\n', &mut line)? as u64;
-        }
-        let found = loop {
-            line.clear();
-            let length = reader.read_until(b'\n', &mut line)? as u64;
-            match parse(&line) {
-                _ if length == 0 || start >= high => break None,
-                Some(found) => break Some((found.at, start + length)),
-                None => start += length,
-            }
-        };
-        match found {
-            Some((at, next)) if at < since => low = next,
-            _ => high = middle,
-        }
-    }
-    Ok(low)
-}
-
-/// Where the last `count` wanted lines begin, but not before `first`. The current file is read to `end`.
-fn skip_for_tail(
-    files: &[PathBuf],
-    current: &mut File,
-    end: u64,
-    count: u64,
-    first: Place,
-    options: LogOptions,
-) -> std::io::Result<Place> {
-    let mut missing = count;
-    if missing == 0 {
-        return Ok((files.len(), end));
-    }
-    for index in (first.0..=files.len()).rev() {
-        let begin = if index == first.0 { first.1 } else { 0 };
-        let found = match files.get(index) {
-            Some(path) => {
-                let mut file = File::open(path)?;
-                let end = file.metadata()?.len();
-                tail_offset(&mut file, begin..end, missing, options)?
-            }
-            None => tail_offset(current, begin..end, missing, options)?,
-        };
-        if found.1 >= missing {
-            return Ok((index, found.0));
-        }
-        missing -= found.1;
-    }
-    Ok(first)
-}
-
-/// Offset at which the last `count` wanted lines of a part of the file begin, and how many there are.
-fn tail_offset(file: &mut File, part: Range<u64>, count: u64, options: LogOptions) -> std::io::Result<(u64, u64)> {
-    let Range { start: begin, mut end } = part;
-    let mut carried: Vec<u8> = Vec::new();
-    let mut found = 0;
-    while end > begin {
-        let start = end.saturating_sub(BLOCK_LENGTH).max(begin);
-        file.seek(SeekFrom::Start(start))?;
-        let mut block = vec![0; usize::try_from(end - start).unwrap_or(0)];
-        file.read_exact(&mut block)?;
-        block.append(&mut carried);
-        let first = if start == begin {
-            0
-        } else {
-            block.iter().position(|&b| b == b'\n').map_or_else(|| block.len(), |i| i + 1)
-        };
-        let mut line_end = block.len();
-        while line_end > first {
-            let before = &block[first..line_end - 1];
-            let line_start = before.iter().rposition(|&b| b == b'\n').map_or(first, |i| first + i + 1);
-            if parse(&block[line_start..line_end]).is_some_and(|line| is_wanted(&line, options)) {
-                found += 1;
-                if found == count {
-                    return Ok((start + line_start as u64, found));
-                }
-            }
-            line_end = line_start;
-        }
-        block.truncate(first);
-        carried = block;
-        end = start;
-        if carried.len() > ENTRY_LENGTH_MAX {
-            carried.clear();
-        }
-    }
-    Ok((begin, found))
-}
-
-fn send_from(
-    files: &[PathBuf],
-    current: File,
-    end: u64,
-    (first, offset): (usize, u64),
-    options: LogOptions,
-    sender: &mpsc::Sender<LogLine>,
-) -> std::io::Result<Option<Position>> {
-    for (index, path) in files.iter().enumerate().skip(first) {
-        let mut file = File::open(path)?;
-        file.seek(SeekFrom::Start(if index == first { offset } else { 0 }))?;
-        if send_lines(&mut BufReader::new(file), &mut Vec::new(), options, &mut Lines::all(sender))? == Sent::Enough {
-            return Ok(None);
-        }
-    }
-    let mut file = current;
-    let begin = file.seek(SeekFrom::Start(if first == files.len() { offset } else { 0 }))?;
-    let mut rest = Vec::new();
-    let mut reader = BufReader::new(file.take(end.saturating_sub(begin)));
-    if send_lines(&mut reader, &mut rest, options, &mut Lines::all(sender))? == Sent::Enough {
-        return Ok(None);
-    }
-    Ok(Some(Position { file: reader.into_inner().into_inner(), rest }))
-}
-
-/// Takes lines for the client.
-struct Lines<'a> {
-    sender: &'a mpsc::Sender<LogLine>,
-    /// How many may be sent without waiting for the client; `None` to wait.
-    room: Option<usize>,
-}
-
-impl<'a> Lines<'a> {
-    fn all(sender: &'a mpsc::Sender<LogLine>) -> Self {
-        Self { sender, room: None }
-    }
-}
-
-/// Why sending stopped.
-#[derive(PartialEq, Eq)]
-enum Sent {
-    /// All that is there was sent.
-    All,
-    /// The client has no room for more.
-    Full,
-    /// The client left, or the end of the wanted time was passed.
-    Enough,
-}
-
-/// Sends whole lines to the end of the file; what is unfinished stays in `rest`.
-fn send_lines(
-    reader: &mut impl BufRead,
-    rest: &mut Vec<u8>,
-    options: LogOptions,
-    lines: &mut Lines<'_>,
-) -> std::io::Result<Sent> {
-    loop {
-        if lines.room == Some(0) {
-            return Ok(Sent::Full);
-        }
-        if reader.read_until(b'\n', rest)? == 0 || !rest.ends_with(b"\n") {
-            return Ok(Sent::All);
-        }
-        if let Some(line) = parse(rest) {
-            if options.until.is_some_and(|until| line.at > until) {
-                return Ok(Sent::Enough);
-            }
-            if is_wanted(&line, options) {
-                if lines.sender.blocking_send(line).is_err() {
-                    return Ok(Sent::Enough);
-                }
-                lines.room = lines.room.map(|room| room - 1);
-            }
-        }
-        rest.clear();
-    }
-}
-
-fn parse(bytes: &[u8]) -> Option<LogLine> {
-    let entry: Entry = serde_json::from_slice(bytes).ok()?;
-    let stream = if entry.stream == "stderr" { Stream::Stderr } else { Stream::Stdout };
-    Some(LogLine { stream, at: Timestamp::parse_rfc3339(&entry.time)?, data: Bytes::from(entry.log) })
-}
-
-fn is_wanted(line: &LogLine, options: LogOptions) -> bool {
-    let stream = match line.stream {
-        Stream::Stdout => options.stdout,
-        Stream::Stderr => options.stderr,
-    };
-    stream && options.since.is_none_or(|since| line.at >= since) && options.until.is_none_or(|until| line.at <= until)
-}
-
-/// Sends what is appended, over rotations, until the container has ended.
-async fn follow(
-    path: &Path,
-    mut position: Position,
-    options: LogOptions,
-    sender: &mpsc::Sender<LogLine>,
-    ended: impl Future<Output = ()>,
-) -> std::io::Result<()> {
-    use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify};
-    let inotify = Inotify::init(InitFlags::IN_NONBLOCK | InitFlags::IN_CLOEXEC)?;
-    let dir = path.parent().unwrap_or(path);
-    // The directory, so that a rotation is seen as well as a write.
-    inotify.add_watch(dir, AddWatchFlags::IN_MODIFY | AddWatchFlags::IN_CREATE | AddWatchFlags::IN_MOVED_TO)?;
-    let events = crate::sys::process::watch(inotify.as_fd().try_clone_to_owned()?, tokio::io::Interest::READABLE)?;
-    tokio::pin!(ended);
-    let mut over = false;
-    loop {
-        // Threads for file work do not wait for clients: only what there is room for is read.
-        if sender.reserve().await.is_err() {
-            return Ok(());
-        }
-        let (moved, options_now, sender_now) = (path.to_owned(), options, sender.clone());
-        let step = tokio::task::spawn_blocking(move || {
-            let room = Some(sender_now.capacity());
-            catch_up(&moved, position, options_now, &mut Lines { sender: &sender_now, room })
-        });
-        let Some((reached, is_all)) = step.await.map_err(std::io::Error::other)?? else { return Ok(()) };
-        position = reached;
-        if !is_all {
-            continue;
-        }
-        if over {
-            return Ok(());
-        }
-        tokio::select! {
-            // One more round after the end: the last lines were written before it.
-            () = &mut ended => over = true,
-            ready = events.readable() => {
-                let _ = inotify.read_events();
-                ready?.clear_ready();
-            }
-        }
-    }
-}
-
-/// Sends what there is room for. Gives where it stopped, and whether that is the end.
-fn catch_up(
-    path: &Path,
-    mut position: Position,
-    options: LogOptions,
-    lines: &mut Lines<'_>,
-) -> std::io::Result<Option<(Position, bool)>> {
-    if position.file.metadata()?.len() < position.file.stream_position()? {
-        // Truncated: the log keeps a single file.
-        position.file.seek(SeekFrom::Start(0))?;
-        position.rest.clear();
-    }
-    let Some((position, is_all)) = advance(position, options, lines)? else { return Ok(None) };
-    let is_rotated =
-        std::fs::metadata(path).is_ok_and(|now| position.file.metadata().is_ok_and(|ours| ours.ino() != now.ino()));
-    if !is_all || !is_rotated {
-        return Ok(Some((position, is_all)));
-    }
-    advance(Position { file: File::open(path)?, rest: Vec::new() }, options, lines)
-}
-
-fn advance(
-    position: Position,
-    options: LogOptions,
-    lines: &mut Lines<'_>,
-) -> std::io::Result<Option<(Position, bool)>> {
-    let Position { file, mut rest } = position;
-    let mut reader = BufReader::new(file);
-    let sent = send_lines(&mut reader, &mut rest, options, lines)?;
-    // Without what the reader has read ahead.
-    let at = reader.stream_position()?;
-    let mut file = reader.into_inner();
-    file.seek(SeekFrom::Start(at))?;
-    Ok((sent != Sent::Enough).then_some((Position { file, rest }, sent == Sent::All)))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use std::io::Write;
-
-    fn write_log(path: &Path, numbers: std::ops::Range<u32>) {
-        let mut file = File::create(path).unwrap();
-        for number in numbers {
-            let stream = if number % 2 == 0 { "stdout" } else { "stderr" };
-            writeln!(
-                file,
-                "{{\"log\":\"{number}\\n\",\"stream\":\"{stream}\",\"time\":\"2017-07-14T02:40:{:02}Z\"}}",
-                number % 60
-            )
-            .unwrap();
-        }
-    }
-
-    async fn read(path: &Path, options: LogOptions) -> String {
-        let (sender, mut receiver) = mpsc::channel(LINES_MAX);
-        let path = path.to_owned();
-        tokio::spawn(async move { read_present(&path, options, &sender).await.unwrap() });
-        let mut out = Vec::new();
-        while let Some(line) = receiver.recv().await {
-            out.extend_from_slice(&line.data);
-        }
-        String::from_utf8(out).unwrap().replace('\n', " ").trim().to_owned()
-    }
-
-    const BOTH: LogOptions =
-        LogOptions { stdout: true, stderr: true, follow: false, since: None, until: None, tail: None };
-
-    #[tokio::test]
-    async fn tail_counts_wanted_lines_over_rotated_files() {
-        let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().join("x.log");
-        write_log(&path, 6..9);
-        write_log(&dir.path().join("x.log.1"), 3..6);
-        write_log(&dir.path().join("x.log.2"), 0..3);
-        let check = |options, expect: &str| {
-            let expect = expect.to_owned();
-            let path = path.clone();
-            async move { assert_eq!(read(&path, options).await, expect, "{options:?}") }
-        };
-        check(BOTH, "0 1 2 3 4 5 6 7 8").await;
-        check(LogOptions { tail: Some(4), ..BOTH }, "5 6 7 8").await;
-        check(LogOptions { tail: Some(2), stdout: false, ..BOTH }, "5 7").await;
-        check(LogOptions { tail: Some(0), ..BOTH }, "").await;
-        check(LogOptions { tail: Some(99), ..BOTH }, "0 1 2 3 4 5 6 7 8").await;
-        let at = |text: &str| Timestamp::parse_rfc3339(text);
-        check(LogOptions { since: at("2017-07-14T02:40:07Z"), ..BOTH }, "7 8").await;
-        check(LogOptions { until: at("2017-07-14T02:40:01Z"), ..BOTH }, "0 1").await;
-        for (since, expect) in [(0, "0 1 2 3 4 5 6 7 8"), (3, "3 4 5 6 7 8"), (5, "5 6 7 8"), (6, "6 7 8"), (9, "")] {
-            let options = LogOptions { since: at(&format!("2017-07-14T02:40:{since:02}Z")), ..BOTH };
-            check(options, expect).await;
-            check(LogOptions { tail: Some(99), ..options }, expect).await;
-            let last: Vec<&str> = expect.split(' ').rev().take(2).collect();
-            let last = last.into_iter().rev().collect::<Vec<_>>().join(" ");
-            check(LogOptions { tail: Some(2), ..options }, &last).await;
-        }
-    }
-
-    #[tokio::test]
-    async fn a_long_log_is_tailed_from_its_end() {
-        let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().join("x.log");
-        write_log(&path, 0..5000);
-        assert_eq!(read(&path, LogOptions { tail: Some(3), ..BOTH }).await, "4997 4998 4999");
-        assert_eq!(read(&path, LogOptions { tail: Some(2000), ..BOTH }).await.split(' ').count(), 2000);
-    }
-
-    #[tokio::test]
-    async fn what_is_written_while_somebody_reads_is_left_out() {
-        let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().join("x.log");
-        // More than there is room for on the way: the reader has not reached the end when the first line comes.
-        write_log(&path, 0..1000);
-        let (sender, mut receiver) = mpsc::channel(LINES_MAX);
-        let reading = tokio::spawn(async move { read_present(&path, BOTH, &sender).await.unwrap().is_some() });
-        assert!(receiver.recv().await.is_some());
-        let mut log = File::options().append(true).open(dir.path().join("x.log")).unwrap();
-        log.write_all(&std::fs::read(dir.path().join("x.log")).unwrap()).unwrap();
-        let mut count = 1;
-        while receiver.recv().await.is_some() {
-            count += 1;
-        }
-        assert_eq!((count, reading.await.unwrap()), (1000, true));
     }
 }

@@ -1,54 +1,59 @@
-//! Containers from wish to exit record, and the [`Engine`] that owns them all.
+//! Containers from wish to exit record.
+//!
+//! `Registry` holds them and `Containers` moves them through their states. `Execs`, `Archives`, `Logs` and `Stdio`
+//! serve clients beside it, and cannot start, stop or remove a container.
 
-mod adopt;
-pub(crate) mod archive;
+mod archive;
 mod attach;
 mod cdi;
-mod change;
-pub(crate) mod create;
-mod engine;
-pub(crate) mod exec;
-mod extract;
+mod channels;
+mod exec;
 mod files;
 mod freezer;
-mod health;
 mod image_mounts;
-pub(crate) mod inner;
+mod launcher;
+mod lifecycle;
 mod log_driver;
+mod log_file;
+mod log_options;
 mod logs;
-mod memory;
 mod merge;
-mod monitor;
+mod mount_targets;
 pub(crate) mod mounts;
 mod names;
-mod places;
-pub(crate) mod record;
-pub(crate) mod registry;
-pub(crate) mod remove;
-pub(crate) mod shim;
+mod overlays;
+mod record;
+mod registry;
+mod shim;
 mod shipping;
 mod sources;
 mod spec;
-mod start;
 mod stats;
-mod stop;
-pub(crate) mod sweep;
 mod sysctls;
 mod top;
-mod unreadable;
 mod user;
 mod users;
-mod view;
 mod wait;
 
-pub use archive::{ArchiveStream, Change, ChangeKind, PathStat};
+pub use crate::image::archive_stream::ArchiveStream;
+pub(crate) use archive::Archives;
+pub use archive::{Change, ChangeKind, PathStat, PutOptions};
+pub(crate) use attach::Stdio;
 #[cfg(fuzzing)]
 pub(crate) use cdi::fuzz as fuzz_devices;
-pub use engine::Engine;
-pub use extract::PutOptions;
+pub(crate) use exec::Execs;
+pub(crate) use launcher::Launcher;
+pub(crate) use lifecycle::{Containers, Processes};
 pub use log_driver::{LOG_DRIVERS, log_details};
+pub(crate) use logs::Logs;
+pub(crate) use overlays::Overlays;
+pub(crate) use registry::Registry;
+pub(crate) use shipping::Shipper;
 pub use spec::{MASKED_PATHS, READONLY_PATHS};
+pub(crate) use stats::stats;
 pub use stats::{BlockCounters, CpuCounters, InterfaceCounters, MemoryCounters, Stats};
+pub(crate) use top::top;
+pub(crate) use wait::wait;
 
 use bytes::Bytes;
 use skep_model::Timestamp;

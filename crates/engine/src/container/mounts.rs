@@ -1,7 +1,9 @@
 //! What the user wants mounted: parsing and checking, before any effect.
 
+use crate::paths::clean;
+use crate::volume::driver::check_volume_name;
 use skep_model::container::{BindReach, ContainerConfig, HostConfig, Mount, MountKind};
-use skep_model::{Error, Result, validate};
+use skep_model::{Error, Result};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// One mount, checked.
@@ -156,15 +158,6 @@ fn check_target(kind: &str, target: &str) -> Result<()> {
     )))
 }
 
-/// Names of volumes, with the hint for those who meant a directory.
-pub(crate) fn check_volume_name(name: &str) -> Result<()> {
-    validate::object_name("volume", name).map_err(|_| {
-        Error::invalid(format!(
-            "create {name}: \"{name}\" includes invalid characters for a local volume name, only \"[a-zA-Z0-9][a-zA-Z0-9_.-]\" are allowed. If you intended to pass a host directory, use absolute path"
-        ))
-    })
-}
-
 fn kind_name(kind: MountKind) -> &'static str {
     match kind {
         MountKind::Bind => "bind",
@@ -176,19 +169,6 @@ fn kind_name(kind: MountKind) -> &'static str {
 
 pub(crate) fn is_propagation(text: &str) -> bool {
     matches!(text, "private" | "rprivate" | "shared" | "rshared" | "slave" | "rslave")
-}
-
-/// Without `.`, `..` and doubled slashes; what it names is not looked at.
-pub(crate) fn clean(path: &str) -> String {
-    let mut parts: Vec<&str> = Vec::new();
-    for part in path.split('/') {
-        match part {
-            "" | "." => {}
-            ".." => drop(parts.pop()),
-            part => parts.push(part),
-        }
-    }
-    format!("/{}", parts.join("/"))
 }
 
 #[cfg(test)]

@@ -1,8 +1,9 @@
 //! A container's record on disk.
 
-use crate::state_file::{self, Sync, Unreadable};
+use crate::state_file::{self, Unreadable};
 use skep_model::container::{ContainerInfo, ContainerStatus};
 use skep_model::{Error, Result};
+use skep_os::Durability;
 use std::fs::{self, File};
 use std::path::Path;
 
@@ -17,9 +18,9 @@ pub(crate) fn save(dir: &Path, info: &ContainerInfo, durable: bool) -> Result<()
     let bytes = serde_json::to_vec(info).map_err(|e| Error::internal(e.to_string()))?;
     let path = dir.join(RECORD);
     if !durable {
-        return write(&path, &bytes, Sync::Nothing);
+        return state_file::write(&path, &bytes, Durability::Volatile);
     }
-    write(&path, &bytes, Sync::Content)?;
+    state_file::write(&path, &bytes, Durability::Whole)?;
     let kept = keep(dir).and_then(|()| File::open(dir)?.sync_all());
     kept.map_err(|error| Error::from(error).context(path.display()))
 }
@@ -49,16 +50,6 @@ pub(crate) fn load(dir: &Path) -> Result<Option<ContainerInfo>, Unreadable> {
         }
         _ => found,
     }
-}
-
-/// Writes JSON by way of another name, so that it is there whole or not at all.
-pub(crate) fn write_atomically(path: &Path, bytes: &[u8], durable: bool) -> Result<()> {
-    write(path, bytes, if durable { Sync::Name } else { Sync::Content })
-}
-
-fn write(path: &Path, bytes: &[u8], sync: Sync) -> Result<()> {
-    let written = state_file::replace_json(path, &path.with_extension("json.tmp"), bytes, sync);
-    written.map_err(|error| Error::from(error).context(path.display()))
 }
 
 #[cfg(test)]

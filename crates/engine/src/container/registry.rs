@@ -1,14 +1,16 @@
 //! All containers of this machine, by id and by name.
 
-use crate::container::attach::PendingAttach;
-use crate::container::unreadable;
-use skep_model::container::{ContainerInfo, InjectedFile};
+use crate::container::channels::PendingAttach;
+use crate::mutex::lock;
+use crate::volume::VolumeUsers;
+use skep_model::container::{ContainerInfo, InjectedFile, MountKind};
 use skep_model::id::ContainerId;
 use skep_model::shim::Started;
 use skep_model::{Error, Result};
+use skep_recurring::Backoff;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, RwLock};
+use std::sync::{Arc, Mutex, RwLock};
 use tokio::sync::{OwnedMutexGuard, watch};
 use tokio_util::sync::CancellationToken;
 
@@ -53,7 +55,7 @@ pub(crate) struct Owned {
     pub(crate) running: Option<Started>,
     /// Stops the health probes of the present run.
     pub(crate) run_ended: CancellationToken,
-    pub(crate) backoff: Option<std::time::Duration>,
+    pub(crate) backoff: Option<Backoff>,
     /// The shim of the last run, which may still hold the root filesystem.
     pub(crate) last_shim: Option<(u32, u64)>,
 }
@@ -165,11 +167,6 @@ impl Container {
     }
 }
 
-/// A poisoned lock guards plain data that is always whole between statements.
-pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
-}
-
 #[derive(Debug, Default)]
 struct Index {
     by_id: BTreeMap<String, Arc<Container>>,
@@ -205,7 +202,7 @@ impl Registry {
     /// Also when its record cannot be read.
     pub(crate) fn find(&self, name: &str) -> Result<Arc<Container>> {
         let container = self.find_any(name)?;
-        match unreadable::refusal(&container.info()) {
+        match refusal(&container.info()) {
             Some(refusal) => Err(refusal),
             None => Ok(container),
         }
@@ -235,6 +232,21 @@ impl Registry {
         let mut all: Vec<_> = self.read().by_id.values().cloned().collect();
         all.sort_by_key(|container| std::cmp::Reverse(container.info().created));
         all
+    }
+
+    /// Returns the present state of the container that [`Registry::find`] finds.
+    pub(crate) fn info(&self, name: &str) -> Result<Arc<ContainerInfo>> {
+        Ok(self.find(name)?.info())
+    }
+
+    /// Returns the present state of all, newest first.
+    pub(crate) fn infos(&self) -> Vec<Arc<ContainerInfo>> {
+        self.all().iter().map(|container| container.info()).collect()
+    }
+
+    /// As [`Registry::infos`], without the containers of plugins.
+    pub(crate) fn visible(&self) -> Vec<Arc<ContainerInfo>> {
+        self.infos().into_iter().filter(|info| info.plugin.is_empty()).collect()
     }
 
     /// Takes a name.
@@ -284,6 +296,26 @@ impl Drop for NameReservation<'_> {
             self.registry.forget_name(&self.name);
         }
     }
+}
+
+impl VolumeUsers for Registry {
+    fn volume_users(&self, name: &str) -> Vec<String> {
+        let all = self.all();
+        let using = all.iter().map(|container| container.info()).filter(|info| {
+            info.unreadable.as_ref().is_some_and(|unreadable| !unreadable.knows_mounts)
+                || info.mounts.iter().any(|point| point.kind == MountKind::Volume && point.name == name)
+        });
+        using.map(|info| info.id.0.clone()).collect()
+    }
+}
+
+/// What everybody is told who wants more than to look at it.
+pub(crate) fn refusal(info: &ContainerInfo) -> Option<Error> {
+    let unreadable = info.unreadable.as_ref()?;
+    Some(Error::conflict(format!(
+        "container {}: {}. It is kept as it is, with its data. Put a whole record in that place and start the daemon again, or remove the container with `rm --force`",
+        info.name, unreadable.reason
+    )))
 }
 
 #[cfg(test)]

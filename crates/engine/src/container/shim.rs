@@ -3,7 +3,8 @@
 use crate::state_file::{self, Unreadable};
 use crate::sys::process::{self, Program};
 use skep_model::shim::{ExitRecord, ShimConfig, ShimReply, ShimRequest, StartCommand, StartReport, Started};
-use skep_model::{Error, Result, Timestamp};
+use skep_model::{Error, Result};
+use skep_os::{AtomicFile, Durability, now};
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::Stdio;
@@ -95,9 +96,7 @@ fn complaint(run_dir: &Path) -> String {
 /// nothing is synced.
 pub(crate) fn write_json(path: &Path, value: &impl serde::Serialize) -> Result<()> {
     let bytes = serde_json::to_vec(value).map_err(|e| Error::internal(e.to_string()))?;
-    let temporary = path.with_extension("tmp");
-    std::fs::write(&temporary, bytes)?;
-    Ok(std::fs::rename(&temporary, path)?)
+    Ok(AtomicFile::new(path).mode(0o666).durability(Durability::Volatile).write(&bytes)?)
 }
 
 async fn connect(run_dir: &Path, request: &ShimRequest) -> std::io::Result<BufReader<UnixStream>> {
@@ -189,9 +188,4 @@ pub(crate) fn read_exit(run_dir: &Path) -> Option<ExitRecord> {
 /// It is there and cannot be read: then nobody knows whether the process runs.
 pub(crate) fn read_started(run_dir: &Path) -> Result<Option<Started>, Unreadable> {
     state_file::read(&run_dir.join(STARTED_RECORD))
-}
-
-/// The wall clock.
-pub(crate) fn now() -> Timestamp {
-    Timestamp::from_chrono(chrono::Utc::now())
 }

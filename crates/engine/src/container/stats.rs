@@ -1,8 +1,10 @@
 //! What the kernel counted of a container.
 
-use crate::container::inner::Inner;
-use crate::container::shim::now;
-use skep_model::{Result, Timestamp};
+use crate::paths::Paths;
+use crate::sys::kernel::Kernel;
+use skep_model::Timestamp;
+use skep_model::container::ContainerInfo;
+use skep_os::now;
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
@@ -65,29 +67,26 @@ pub struct InterfaceCounters {
 
 const NANOSECONDS_PER_TICK: u64 = 10_000_000;
 
-impl Inner {
-    pub(crate) fn stats(&self, name: &str) -> Result<Stats> {
-        let (_, info) = self.container_of(name)?;
-        let mut stats = Stats { at: now(), ..Stats::default() };
-        if !info.state.status.is_running() || info.state.pid == 0 {
-            return Ok(stats);
-        }
-        let path = self.cgroup_path(&info);
-        let dir = |controller: &str| self.kernel.cgroup_dir(controller, &path);
-        if self.kernel.cgroup_v2 {
-            read_v2(&dir("cpu"), &mut stats);
-        } else {
-            read_v1(&dir, &mut stats);
-        }
-        let machine = self.kernel.memory_bytes;
-        if stats.memory.limit_bytes == 0 || stats.memory.limit_bytes > machine {
-            stats.memory.limit_bytes = machine;
-        }
-        stats.cpu.machine_ns = machine_cpu_ns(&text(Path::new("/proc/stat")));
-        stats.cpu.online = u32::try_from(self.kernel.cpus).unwrap_or(u32::MAX);
-        stats.interfaces = parse_interfaces(&text(Path::new(&format!("/proc/{}/net/dev", info.state.pid))));
-        Ok(stats)
+pub(crate) fn stats(info: &ContainerInfo, kernel: &Kernel, paths: &Paths) -> Stats {
+    let mut stats = Stats { at: now(), ..Stats::default() };
+    if !info.state.status.is_running() || info.state.pid == 0 {
+        return stats;
     }
+    let path = paths.cgroup_path(info);
+    let dir = |controller: &str| kernel.cgroup_dir(controller, &path);
+    if kernel.cgroup_v2 {
+        read_v2(&dir("cpu"), &mut stats);
+    } else {
+        read_v1(&dir, &mut stats);
+    }
+    let machine = kernel.memory_bytes;
+    if stats.memory.limit_bytes == 0 || stats.memory.limit_bytes > machine {
+        stats.memory.limit_bytes = machine;
+    }
+    stats.cpu.machine_ns = machine_cpu_ns(&text(Path::new("/proc/stat")));
+    stats.cpu.online = u32::try_from(kernel.cpus).unwrap_or(u32::MAX);
+    stats.interfaces = parse_interfaces(&text(Path::new(&format!("/proc/{}/net/dev", info.state.pid))));
+    stats
 }
 
 fn text(path: &Path) -> String {

@@ -1,7 +1,10 @@
 //! `top`: what `ps` would print of a container's processes.
 
-use crate::container::inner::Inner;
+use crate::events::Events;
+use crate::paths::Paths;
+use crate::sys::kernel::Kernel;
 use chrono::{Local, TimeZone};
+use skep_model::container::ContainerInfo;
 use skep_model::{Error, Result};
 use std::collections::BTreeMap;
 use std::fs;
@@ -26,36 +29,38 @@ struct Row {
     state: char,
 }
 
-impl Inner {
-    pub(crate) fn top(&self, name: &str, ps_args: &str) -> Result<(Vec<String>, Vec<Vec<String>>)> {
-        let info = self.registry.find(name)?.info();
-        if !info.state.status.is_running() || info.state.pid == 0 {
-            return Err(Error::conflict(format!("Container {} is not running", info.id)));
-        }
-        let columns = columns(ps_args)?;
-        self.emit(&info, "top", &[]);
-        let users = users();
-        let boot_s = boot_time_s();
-        let rows = self.pids_of(&self.cgroup_path(&info)).into_iter().filter_map(|pid| read_row(pid, boot_s));
-        let rows = rows.map(|row| columns.iter().map(|column| cell(&row, column, &users)).collect()).collect();
-        Ok((columns.iter().map(|column| title(column)).collect(), rows))
+pub(crate) fn top(
+    info: &ContainerInfo,
+    ps_args: &str,
+    kernel: &Kernel,
+    paths: &Paths,
+    events: &Events,
+) -> Result<(Vec<String>, Vec<Vec<String>>)> {
+    if !info.state.status.is_running() || info.state.pid == 0 {
+        return Err(Error::conflict(format!("Container {} is not running", info.id)));
     }
+    let columns = columns(ps_args)?;
+    events.emit_container(info, "top", &[]);
+    let users = users();
+    let boot_s = boot_time_s();
+    let rows = pids_of(kernel, &paths.cgroup_path(info)).into_iter().filter_map(|pid| read_row(pid, boot_s));
+    let rows = rows.map(|row| columns.iter().map(|column| cell(&row, column, &users)).collect()).collect();
+    Ok((columns.iter().map(|column| title(column)).collect(), rows))
+}
 
-    /// Processes in a control group, children of it included.
-    pub(crate) fn pids_of(&self, cgroup_path: &str) -> Vec<u32> {
-        let controller =
-            ["pids", "memory", "cpu", "freezer"].iter().find(|name| self.kernel.controllers.contains(**name));
-        let dir = self.kernel.cgroup_dir(controller.unwrap_or(&"pids"), cgroup_path);
-        let mut pids: Vec<u32> = walkdir::WalkDir::new(dir)
-            .into_iter()
-            .flatten()
-            .filter(|entry| entry.file_name() == "cgroup.procs")
-            .filter_map(|entry| fs::read_to_string(entry.path()).ok())
-            .flat_map(|text| text.lines().filter_map(|line| line.parse().ok()).collect::<Vec<u32>>())
-            .collect();
-        pids.sort_unstable();
-        pids
-    }
+/// Processes in a control group, children of it included.
+fn pids_of(kernel: &Kernel, cgroup_path: &str) -> Vec<u32> {
+    let controller = ["pids", "memory", "cpu", "freezer"].iter().find(|name| kernel.controllers.contains(**name));
+    let dir = kernel.cgroup_dir(controller.unwrap_or(&"pids"), cgroup_path);
+    let mut pids: Vec<u32> = walkdir::WalkDir::new(dir)
+        .into_iter()
+        .flatten()
+        .filter(|entry| entry.file_name() == "cgroup.procs")
+        .filter_map(|entry| fs::read_to_string(entry.path()).ok())
+        .flat_map(|text| text.lines().filter_map(|line| line.parse().ok()).collect::<Vec<u32>>())
+        .collect();
+    pids.sort_unstable();
+    pids
 }
 
 /// Columns for the arguments of `ps` people use: `-ef` (the default), `aux`, `-o a,b`.

@@ -1,23 +1,20 @@
 //! Waiting for what becomes of a container.
 
-use crate::container::inner::Inner;
 use crate::container::registry::Snapshot;
-use crate::container::{WaitCondition, WaitResult};
+use crate::container::{Registry, WaitCondition, WaitResult};
 use skep_model::Result;
 use tokio::sync::watch;
 
-impl Inner {
-    /// Registers now, so that nothing between the call and the first poll is missed.
-    pub(crate) fn wait(
-        &self,
-        name: &str,
-        condition: WaitCondition,
-    ) -> Result<impl Future<Output = WaitResult> + Send + 'static + use<>> {
-        let container = self.registry.find(name)?;
-        let snapshots = container.subscribe();
-        let exits = snapshots.borrow().exits;
-        Ok(wait_for(snapshots, condition, exits))
-    }
+/// Registers now, so that nothing between the call and the first poll is missed.
+pub(crate) fn wait(
+    registry: &Registry,
+    name: &str,
+    condition: WaitCondition,
+) -> Result<impl Future<Output = WaitResult> + Send + 'static + use<>> {
+    let container = registry.find(name)?;
+    let snapshots = container.subscribe();
+    let exits = snapshots.borrow().exits;
+    Ok(wait_for(snapshots, condition, exits))
 }
 
 async fn wait_for(mut snapshots: watch::Receiver<Snapshot>, condition: WaitCondition, exits: u64) -> WaitResult {

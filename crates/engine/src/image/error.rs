@@ -1,6 +1,5 @@
 //! What can go wrong with images, before it becomes a user-visible error.
 
-use super::digest::Digest;
 use skep_model::{Error, ErrorKind};
 use std::path::{Path, PathBuf};
 
@@ -23,7 +22,7 @@ pub(crate) enum ImageError {
     #[error("invalid tar: \"{name}\": {why}")]
     BadEntry { name: String, why: &'static str },
     #[error("the content does not match its digest: expected {expected}, got {actual}")]
-    DigestMismatch { expected: Digest, actual: Digest },
+    DigestMismatch { expected: String, actual: String },
     #[error("invalid digest \"{0}\"")]
     BadDigest(String),
     #[error("invalid image config: {0}")]

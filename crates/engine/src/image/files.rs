@@ -1,9 +1,9 @@
 //! An image's files, as its containers see them.
 
 use super::ImageStore;
+use super::archive_stream::{ArchiveStream, stream};
 use super::manifest::Platform;
 use super::pack::{Files, pack_trees};
-use crate::container::archive::{ArchiveStream, stream};
 use crate::sys::mounts::Tree;
 use rustix::fd::{AsRawFd, OwnedFd};
 use rustix::fs::OFlags;

@@ -3,21 +3,17 @@
 use super::compress::{self, Compression};
 use super::digest::{Digest, Hashing};
 use super::error::{ImageError, ImageResult};
+use super::gzip::{Gzip, encoder};
 use super::index::{BlobRecord, LayerRecord};
-use super::pack;
 use super::store::{self, Pin, Store, Temporary};
 use super::tar_split::{self, Recorder, WHOLE_FILE_NAME};
-use super::unpack;
-use flate2::write::GzEncoder;
+use super::{pack, unpack};
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, BufWriter, Read, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::thread::ScopedJoinHandle;
-
-/// Fast rather than small: layers are compressed while somebody waits.
-pub(crate) const GZIP_LEVEL: u32 = 1;
 
 const PIPE_BUFFER_BYTES: usize = 64 * 1024;
 
@@ -99,7 +95,7 @@ impl Store {
     ) -> ImageResult<(Arc<LayerRecord>, Pin)> {
         let Unpacked { directory, diff_id, tar_size, size, kept } = unpacked;
         if let Some(expected) = expected.filter(|expected| **expected != diff_id) {
-            return Err(ImageError::DigestMismatch { expected: expected.clone(), actual: diff_id });
+            return Err(ImageError::DigestMismatch { expected: expected.to_string(), actual: diff_id.to_string() });
         }
         let chain_id = Digest::chain(parent, &diff_id);
         let mut blob_pin = None;
@@ -236,7 +232,7 @@ fn check_unchanged(layer: &LayerRecord, actual: Digest) -> ImageResult<()> {
     if actual == layer.diff_id {
         return Ok(());
     }
-    Err(ImageError::DigestMismatch { expected: layer.diff_id.clone(), actual })
+    Err(ImageError::DigestMismatch { expected: layer.diff_id.to_string(), actual: actual.to_string() })
 }
 
 /// Gives a reader what another thread writes meanwhile.
@@ -281,12 +277,4 @@ impl Read for Packed<'_> {
             Some(Err(_)) => Err(io::Error::other("the packing thread panicked")),
         }
     }
-}
-
-/// A gzip file being written, hashed as it goes.
-pub(crate) type Gzip = GzEncoder<Hashing<BufWriter<File>>>;
-
-pub(crate) fn encoder(path: &Path) -> ImageResult<Gzip> {
-    let file = File::create(path).map_err(ImageError::file("making", path))?;
-    Ok(GzEncoder::new(Hashing::new(BufWriter::new(file)), flate2::Compression::new(GZIP_LEVEL)))
 }

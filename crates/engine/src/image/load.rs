@@ -373,7 +373,7 @@ impl Work<'_> {
     /// A layer that the store has on top of other layers.
     fn copy(&self, actual: &Digest, expected: &Digest, parent: Option<&Digest>) -> ImageResult<Added> {
         if actual != expected {
-            return Err(ImageError::DigestMismatch { expected: expected.clone(), actual: actual.clone() });
+            return Err(ImageError::DigestMismatch { expected: expected.to_string(), actual: actual.to_string() });
         }
         let found = self.store.find_content(actual);
         let (layer, _pins) = found.ok_or_else(|| ImageError::Archive(format!("the layer {actual} disappeared")))?;

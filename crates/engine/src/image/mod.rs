@@ -5,6 +5,7 @@
 //! `tar-split.zst` beside it (what else is in the tar of a loaded layer), `tmp/` (never
 //! referenced, emptied at start), `repositories.json`.
 
+pub(crate) mod archive_stream;
 pub(crate) mod attributes;
 pub(crate) mod compress;
 mod config;
@@ -12,6 +13,7 @@ mod create;
 mod digest;
 mod error;
 mod files;
+mod gzip;
 mod history;
 mod index;
 mod layer;
@@ -45,6 +47,7 @@ pub use remove::InUse;
 use skep_model::container::ContainerConfig;
 use skep_model::image::{HistoryEntry, ImageInfo, Reference};
 use skep_model::{Error, Result, Timestamp};
+use skep_os::now;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -423,10 +426,6 @@ async fn blocking<T: Send + 'static>(work: impl FnOnce() -> ImageResult<T> + Sen
         Ok(outcome) => outcome.map_err(Error::from),
         Err(e) => Err(Error::internal(format!("the image store's work was stopped: {e}"))),
     }
-}
-
-fn now() -> Timestamp {
-    Timestamp::from_chrono(chrono::Utc::now())
 }
 
 /// What a registry says of a reference.

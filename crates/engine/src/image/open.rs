@@ -6,14 +6,14 @@
 
 use super::compress::{self, Compression};
 use super::config::ImageConfig;
-use super::digest::{Digest, Hashing};
+use super::digest::{self, Digest, Hashing};
 use super::error::{ImageError, ImageResult};
 use super::index::{BlobRecord, ImageRecord, Index, IndexFile, LayerRecord};
 use super::store::{JSON_BYTES_MAX, LAYER_FILE, Store, open_to_all, write_layer_file};
-use super::{create, digest, partial, tar_split, tree};
-use crate::rootfs;
-use crate::state_file::{self, Sync, Unreadable, take};
+use super::{create, partial, tar_split, tree};
+use crate::state_file::{self, Unreadable, take};
 use serde_json::{Map, Value};
+use skep_os::Durability;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -121,8 +121,7 @@ impl Store {
              pull them again, or name them with `tag`"
         );
         let written = serde_json::to_vec_pretty(&index.to_file()).map_err(std::io::Error::from);
-        let next = self.temporary();
-        let written = written.and_then(|bytes| state_file::replace_json(&error.path, next.path(), &bytes, Sync::Name));
+        let written = written.and_then(|bytes| state_file::replace_json(&error.path, &bytes, Durability::Durable));
         if let Err(error) = written {
             // The next start finds them again.
             tracing::error!(%error, "cannot write the list of images");
@@ -171,7 +170,7 @@ impl Store {
 
     fn mend_layer(&self, index: &Index, path: &Path, chain_id: Digest, diff_id: Digest) -> ImageResult<LayerRecord> {
         tracing::warn!(path = %path.display(), "the record of a layer is damaged, and is made anew");
-        let size = rootfs::size(&self.diff_path(&chain_id))?;
+        let size = tree::size(&self.diff_path(&chain_id))?;
         let tar_split = tar_split::is_in(path);
         let mut layer = LayerRecord { chain_id, diff_id, size, tar_size: 0, blob: None, tar_split };
         let mut tar = Hashing::new(std::io::sink());

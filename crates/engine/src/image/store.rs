@@ -10,16 +10,18 @@ use super::digest::{Digest, Hashing};
 use super::error::{ImageError, ImageResult};
 use super::index::{ImageRecord, Index, LayerRecord};
 use super::tree;
-use crate::state_file::{self, Sync};
+use crate::mutex::lock;
+use crate::state_file;
 use skep_model::Timestamp;
 use skep_model::image::Reference;
+use skep_os::{AtomicFile, Durability};
 use std::collections::{BTreeSet, HashMap};
 use std::fs::File;
 use std::io::Read;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, Weak};
+use std::sync::{Arc, Mutex, PoisonError, RwLock, Weak};
 
 /// Configs and manifests are read into memory whole.
 pub(crate) const JSON_BYTES_MAX: u64 = 8 * 1024 * 1024;
@@ -72,11 +74,6 @@ impl Drop for Temporary {
             tracing::warn!(%error, "a temporary file of the image store stays");
         }
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    // What the locks protect is replaced whole, so a panic elsewhere leaves nothing half done.
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Store {
@@ -145,7 +142,7 @@ impl Store {
         let outcome = change(&mut next)?;
         let bytes = serde_json::to_vec_pretty(&next.to_file()).map_err(|e| ImageError::Archive(e.to_string()))?;
         let path = self.index_path();
-        let written = state_file::replace_json(&path, self.temporary().path(), &bytes, Sync::Name);
+        let written = state_file::replace_json(&path, &bytes, Durability::Durable);
         written.map_err(ImageError::file("writing", &path))?;
         self.swap(next);
         Ok(outcome)
@@ -220,7 +217,10 @@ impl Store {
     /// A blob whose content is durable, but not yet its name.
     fn put_blob_unlinked(&self, bytes: &[u8], digest: &Digest) -> ImageResult<()> {
         let path = self.blob_path(digest);
-        let written = state_file::replace(&path, self.temporary().path(), bytes, Sync::Content);
+        // Staged under a name of its own: two pulls may store one blob at once.
+        let staged = self.temporary();
+        let written = AtomicFile::new(staged.path()).durability(Durability::Whole).write(bytes);
+        let written = written.and_then(|()| std::fs::rename(staged.path(), &path));
         written.map_err(ImageError::file("storing", &path))
     }
 
@@ -234,8 +234,9 @@ impl Store {
     pub(crate) fn put_blob(&self, bytes: &[u8]) -> ImageResult<Digest> {
         let digest = Digest::of(bytes);
         let path = self.blob_path(&digest);
-        let written = state_file::replace(&path, self.temporary().path(), bytes, Sync::Name);
-        written.map_err(ImageError::file("storing", &path))?;
+        self.put_blob_unlinked(bytes, &digest)?;
+        let synced = std::fs::File::open(path.with_file_name(".")).and_then(|folder| folder.sync_all());
+        synced.map_err(ImageError::file("storing", &path))?;
         Ok(digest)
     }
 
@@ -255,7 +256,7 @@ impl Store {
         let bytes = read_limited(&mut reader, JSON_BYTES_MAX).map_err(ImageError::file("reading", &path))?;
         let (_, actual, _) = reader.finish();
         if actual != *digest {
-            return Err(ImageError::DigestMismatch { expected: digest.clone(), actual });
+            return Err(ImageError::DigestMismatch { expected: digest.to_string(), actual: actual.to_string() });
         }
         Ok(bytes)
     }
@@ -379,9 +380,9 @@ fn check_layers(index: &Index, config: Option<&ImageConfig>) -> ImageResult<()> 
 /// Replaces `layer.json` in one step. Not synced: the next image that uses the layer does.
 pub(super) fn write_layer_file(directory: &Path, layer: &LayerRecord) -> ImageResult<()> {
     let bytes = serde_json::to_vec(layer).map_err(|e| ImageError::Archive(e.to_string()))?;
-    let (next, path) = (directory.join("layer.json.next"), directory.join(LAYER_FILE));
-    std::fs::write(&next, bytes).map_err(ImageError::file("writing", &next))?;
-    std::fs::rename(&next, &path).map_err(ImageError::file("writing", &path))
+    let path = directory.join(LAYER_FILE);
+    let file = AtomicFile::new(&path).mode(0o666).durability(Durability::Volatile);
+    file.write(&bytes).map_err(ImageError::file("writing", &path))
 }
 
 /// Makes a directory that containers may see, whatever our umask.

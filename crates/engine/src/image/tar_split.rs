@@ -6,8 +6,8 @@
 //! It is far less work than compressing the tar, and takes no room twice.
 
 use super::error::{ImageError, ImageResult};
-use super::layer::{self, Gzip};
-use super::unpack;
+use super::gzip::{self, Gzip};
+use super::tree;
 use rustix::fs::{Mode, OFlags};
 use std::cell::RefCell;
 use std::ffi::OsStr;
@@ -53,7 +53,7 @@ impl Recorder {
 
     /// Compresses all of it.
     pub(crate) fn whole(directory: &Path) -> ImageResult<Self> {
-        let whole = layer::encoder(&directory.join(WHOLE_FILE_NAME))?;
+        let whole = gzip::encoder(&directory.join(WHOLE_FILE_NAME))?;
         Ok(Self { directory: directory.to_owned(), split: RefCell::default(), whole: RefCell::new(Some(whole)) })
     }
 
@@ -79,7 +79,7 @@ impl Recorder {
     pub(crate) fn expect_removal(&self) -> io::Result<()> {
         let Some(split) = self.split.take() else { return Ok(()) };
         split.finish()?;
-        let mut whole = layer::encoder(&self.directory.join(WHOLE_FILE_NAME)).map_err(io::Error::other)?;
+        let mut whole = gzip::encoder(&self.directory.join(WHOLE_FILE_NAME)).map_err(io::Error::other)?;
         write_again(&self.directory, &mut whole)?;
         std::fs::remove_file(self.directory.join(FILE_NAME))?;
         self.whole.replace(Some(whole));
@@ -156,7 +156,7 @@ pub(crate) fn write_again(directory: &Path, out: &mut impl Write) -> io::Result<
         let mut name = vec![0; name_length as usize];
         records.read_exact(&mut name)?;
         let path = Path::new(OsStr::from_bytes(&name));
-        let parent = unpack::open_in_root(&diff, path.parent().unwrap_or_else(|| Path::new("")))?;
+        let parent = tree::open_in_root(&diff, path.parent().unwrap_or_else(|| Path::new("")))?;
         let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
         let file = rustix::fs::openat(&parent, path.file_name().unwrap_or_default(), flags, Mode::empty())?;
         copy_exactly(&mut File::from(file), length, out)?;

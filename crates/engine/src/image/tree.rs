@@ -5,6 +5,7 @@ use super::error::{ImageError, ImageResult};
 use rustix::fd::{AsFd, BorrowedFd, OwnedFd};
 use rustix::fs::{AtFlags, Dir, FileType, Mode, OFlags, RenameFlags, ResolveFlags, Stat};
 use rustix::io::Errno;
+use std::collections::BTreeSet;
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStringExt;
 use std::path::{Path, PathBuf};
@@ -172,6 +173,32 @@ pub(crate) fn remove_path(path: &Path) -> ImageResult<()> {
         Err(Errno::NOENT) => Ok(()),
         Err(e) => Err(ImageError::file("opening", parent)(e.into())),
     }
+}
+
+/// Opens a directory as a container with this root would.
+pub(crate) fn open_in_root(root: &OwnedFd, path: &Path) -> rustix::io::Result<OwnedFd> {
+    let path = if path.as_os_str().is_empty() { Path::new(".") } else { path };
+    let how = ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS;
+    crate::sys::resolve::openat2(root, path, OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC, how)
+}
+
+/// Bytes in files below a directory; a file with several names counts once. Blocking.
+pub fn size(directory: &Path) -> skep_model::Result<u64> {
+    let root = open_root(directory)?;
+    let mut seen = BTreeSet::new();
+    let mut total = 0_u64;
+    walk(
+        root.as_fd(),
+        |_, _| Ok::<bool, skep_model::Error>(true),
+        |node| {
+            let counts = matches!(node.file_type(), FileType::RegularFile | FileType::Symlink);
+            if counts && (node.stat.st_nlink == 1 || seen.insert((node.stat.st_dev, node.stat.st_ino))) {
+                total += u64::try_from(node.stat.st_size).unwrap_or(0);
+            }
+            Ok(())
+        },
+    )?;
+    Ok(total)
 }
 
 #[cfg(test)]

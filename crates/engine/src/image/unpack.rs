@@ -10,10 +10,10 @@ use super::error::{ImageError, ImageResult};
 use super::meter::Metered;
 use super::sparse::Sparse;
 use super::tar_split::{Recorded, Recorder};
-use super::tree;
+use super::tree::{self, open_in_root};
 use super::whiteout::{self, Mark};
 use rustix::fd::{AsFd, BorrowedFd, OwnedFd};
-use rustix::fs::{AtFlags, FileType, Mode, OFlags, ResolveFlags, Timespec, XattrFlags};
+use rustix::fs::{AtFlags, FileType, Mode, OFlags, Timespec, XattrFlags};
 use rustix::io::Errno;
 use std::ffi::OsStr;
 use std::io::{self, Read, Seek, SeekFrom, Write};
@@ -377,13 +377,6 @@ fn clean_name(name: &[u8]) -> ImageResult<PathBuf> {
 
 fn display(path: &Path) -> String {
     path.display().to_string()
-}
-
-/// Opens a directory as a container with this root would.
-pub(crate) fn open_in_root(root: &OwnedFd, path: &Path) -> rustix::io::Result<OwnedFd> {
-    let path = if path.as_os_str().is_empty() { Path::new(".") } else { path };
-    let how = ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS;
-    crate::sys::resolve::openat2(root, path, OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC, how)
 }
 
 fn open_nofollow(parent: BorrowedFd<'_>, base: &OsStr) -> io::Result<OwnedFd> {

@@ -1,52 +1,52 @@
 //! `network create`, `rm`, and the networks made without being asked for.
 
 use crate::config::{AddressPool, Defaults};
-use crate::container::inner::{Inner, new_id};
-use crate::container::shim::now;
+use crate::id::new_id;
 use crate::network::{
-    GATEWAY_NETWORK, INTERFACE_NAME_LENGTH_MAX, OPTION_BRIDGE_NAME, OPTION_GATEWAY_MODE, OPTION_GATEWAY_MODE_IPV6,
-    OPTION_INTER_CONTAINER, OPTION_MASQUERADE, OPTION_MTU, OPTION_PARENT, PREDEFINED, State, desired, direct_mode,
-    ipam,
+    GATEWAY_NETWORK, INTERFACE_NAME_LENGTH_MAX, Networks, OPTION_BRIDGE_NAME, OPTION_GATEWAY_MODE,
+    OPTION_GATEWAY_MODE_IPV6, OPTION_INTER_CONTAINER, OPTION_MASQUERADE, OPTION_MTU, OPTION_PARENT, PREDEFINED, State,
+    desired, direct_mode, ipam,
 };
 use ipnet::IpNet;
 use skep_model::id::NetworkId;
 use skep_model::network::{IpamConfig, NetworkInfo, NetworkScope, NetworkSpec};
 use skep_model::{Error, Result, validate};
+use skep_os::now;
 use std::collections::BTreeMap;
-use std::sync::{Arc, OnceLock};
+use std::sync::OnceLock;
 
 /// Digits of the id in a bridge's name.
 const BRIDGE_ID_LENGTH: usize = 12;
 
-impl Inner {
-    pub(crate) async fn network_create(self: &Arc<Self>, spec: NetworkSpec) -> Result<NetworkId> {
+impl Networks {
+    pub(crate) async fn create(&self, spec: NetworkSpec) -> Result<NetworkId> {
         let spec = if spec.config_from.is_empty() { spec } else { self.configured(spec)? };
         let spec = check(with_defaults(spec, &self.config.defaults))?;
         let (routes, pools) = (host_routes(), &self.config.defaults.address_pools);
         let id = NetworkId(new_id());
         let info = {
-            let mut state = self.networks.lock();
+            let mut state = self.lock();
             let info = complete(spec, id.clone(), &state, &routes, pools)?;
             state.insert(info.clone());
-            if let Err(error) = self.networks.save(&state) {
+            if let Err(error) = self.save(&state) {
                 state.remove(&id);
                 return Err(error);
             }
             info
         };
         if let Some(network) = desired(&info)
-            && let Err(error) = self.attach.put_network(network).await
+            && let Err(error) = self.netd.put_network(network).await
         {
             self.forget_network(&id)?;
             return Err(error);
         }
-        self.emit_object("network", "create", &id.0, &[("name", &info.spec.name), ("type", &info.spec.driver)]);
+        self.events.emit_object("network", "create", &id.0, &[("name", &info.spec.name), ("type", &info.spec.driver)]);
         Ok(id)
     }
 
     /// What another network holds for this one.
     fn configured(&self, spec: NetworkSpec) -> Result<NetworkSpec> {
-        let from = self.networks.find(&spec.config_from)?.spec;
+        let from = self.find(&spec.config_from)?.spec;
         if !from.config_only {
             return Err(Error::invalid(format!("{} is no configuration for other networks", from.name)));
         }
@@ -62,18 +62,18 @@ impl Inner {
     }
 
     fn forget_network(&self, id: &NetworkId) -> Result<()> {
-        let mut state = self.networks.lock();
+        let mut state = self.lock();
         state.remove(id);
-        self.networks.save(&state)
+        self.save(&state)
     }
 
-    pub(crate) async fn network_remove(self: &Arc<Self>, name: &str) -> Result<()> {
-        let info = self.networks.find(name)?;
+    pub(crate) async fn remove(&self, name: &str) -> Result<()> {
+        let info = self.find(name)?;
         if PREDEFINED.contains(&info.spec.name.as_str()) {
             return Err(Error::forbidden(format!("{name} is a pre-defined network and cannot be removed")));
         }
         {
-            let mut state = self.networks.lock();
+            let mut state = self.lock();
             if let Some(user) = state.local_records().find(|other| other.spec.config_from == info.spec.name) {
                 return Err(Error::forbidden(format!(
                     "configuration network {} is in use by {}",
@@ -88,22 +88,27 @@ impl Inner {
                 )));
             }
             state.remove(&info.id);
-            self.networks.save(&state)?;
+            self.save(&state)?;
         }
         if desired(&info).is_some() {
-            self.attach.remove_network(&info.id).await?;
+            self.netd.remove_network(&info.id).await?;
         }
-        self.emit_object("network", "destroy", &info.id.0, &[("name", &info.spec.name), ("type", &info.spec.driver)]);
+        self.events.emit_object(
+            "network",
+            "destroy",
+            &info.id.0,
+            &[("name", &info.spec.name), ("type", &info.spec.driver)],
+        );
         Ok(())
     }
 
-    pub(crate) fn network_adopt(&self, info: NetworkInfo) {
-        self.networks.lock().adopt(info);
-        self.networks.note_adopted();
+    pub(crate) fn adopt(&self, info: NetworkInfo) {
+        self.lock().adopt(info);
+        self.note_adopted();
     }
 
-    pub(crate) async fn gateway_network(self: &Arc<Self>) -> Result<NetworkInfo> {
-        if let Ok(info) = self.networks.find(GATEWAY_NETWORK) {
+    pub(crate) async fn gateway(&self) -> Result<NetworkInfo> {
+        if let Ok(info) = self.find(GATEWAY_NETWORK) {
             return Ok(info);
         }
         let options =
@@ -116,13 +121,13 @@ impl Inner {
             enable_ipv6: host_has_ipv6(),
             ..NetworkSpec::default()
         };
-        match self.network_create(spec).await {
+        match self.create(spec).await {
             Ok(_) => {}
             // Somebody else was faster.
             Err(error) if error.kind == skep_model::ErrorKind::Conflict => {}
             Err(error) => return Err(error),
         }
-        self.networks.find(GATEWAY_NETWORK)
+        self.find(GATEWAY_NETWORK)
     }
 }
 

@@ -1,8 +1,7 @@
 //! The network of containers that name none: as the daemon's configuration has it at each start.
 
 use crate::config::{DefaultBridge, EngineConfig};
-use crate::container::inner::new_id;
-use crate::container::shim::now;
+use crate::id::new_id;
 use crate::network::create::{host_routes, local_ipv6, open_config};
 use crate::network::{
     OPTION_BRIDGE_NAME, OPTION_INTER_CONTAINER, OPTION_MASQUERADE, OPTION_MTU, OPTION_PUBLISH_ADDRESS, State, ipam,
@@ -11,6 +10,7 @@ use ipnet::IpNet;
 use skep_model::id::NetworkId;
 use skep_model::network::{IpamConfig, NetworkInfo, NetworkSpec};
 use skep_model::{Error, Result};
+use skep_os::now;
 use std::path::Path;
 
 pub(super) const NAME: &str = "bridge";

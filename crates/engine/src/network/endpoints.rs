@@ -1,11 +1,11 @@
-//! A container's legs: planned before its shim exists, attached before its process
+//! A container's legs: planned before its shim exists, connected before its process
 //! runs, released when it ended.
 
-use crate::container::inner::Inner;
-use crate::container::registry::Container;
 use crate::network::legs::{has_legs, interface_of};
 use crate::network::text::{self, Standpoint, Wishes};
-use crate::network::{GATEWAY_NETWORK, OPTION_PUBLISH_ADDRESS, State, direct_mode, host_resolv_conf, links};
+use crate::network::{
+    FindContainer, GATEWAY_NETWORK, Networks, OPTION_PUBLISH_ADDRESS, State, direct_mode, host_resolv_conf, links,
+};
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 use skep_model::container::{ContainerInfo, EndpointInfo};
@@ -17,7 +17,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::path::Path;
-use std::sync::{Arc, Once};
+use std::sync::Once;
 
 /// What a start needs of the network, all reserved.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
@@ -31,9 +31,9 @@ pub(crate) struct Plan {
     pub(crate) hosts: String,
 }
 
-impl Inner {
+impl Networks {
     /// Reserves addresses and ports, and writes the texts that name them.
-    pub(crate) fn plan_network(&self, info: &ContainerInfo) -> Result<Plan> {
+    pub(crate) fn plan(&self, info: &ContainerInfo, find: FindContainer<'_>) -> Result<Plan> {
         let mode = info.host.network_mode.as_str();
         let mut plan = Plan { new_namespace: mode != "host" && !mode.starts_with("container:"), ..Plan::default() };
         if has_legs(mode) && !info.config.network_disabled {
@@ -57,10 +57,10 @@ impl Inner {
             }
             text::resolv_conf_of_host(&host_file, &wishes, from)
         };
-        plan.hosts = self.hosts_of(info, &plan);
+        plan.hosts = self.hosts_of(info, &plan, find);
         if let Some(other) = mode.strip_prefix("container:") {
             // One namespace, one set of names.
-            let other = self.registry.find(other)?.info();
+            let other = find(other)?;
             // A comment may be in an old encoding.
             let text = |path: &str| std::fs::read(path).ok().map(|text| String::from_utf8_lossy(&text).into_owned());
             plan.resolv_conf = text(&other.resolv_conf_path).unwrap_or(plan.resolv_conf);
@@ -75,7 +75,7 @@ impl Inner {
     }
 
     fn reserve(&self, info: &ContainerInfo, plan: &mut Plan) -> Result<()> {
-        let mut state = self.networks.lock();
+        let mut state = self.lock();
         let mut reserve_all = || -> Result<()> {
             for (name, wish) in &info.endpoints {
                 let leg = state.reserve_leg(info, name, wish)?;
@@ -133,17 +133,16 @@ impl Inner {
         if !self.config.defaults.host_gateways.is_empty() {
             return self.config.defaults.host_gateways.clone();
         }
-        let bridge = self.networks.find("bridge").unwrap_or_default();
+        let bridge = self.find("bridge").unwrap_or_default();
         bridge.spec.ipam.first().and_then(|config| config.gateway).into_iter().collect()
     }
 
-    fn hosts_of(&self, info: &ContainerInfo, plan: &Plan) -> String {
+    fn hosts_of(&self, info: &ContainerInfo, plan: &Plan, find: FindContainer<'_>) -> String {
         let mut extra = text::extra_hosts(&info.host, &self.host_gateways());
         for leg in info.endpoints.values() {
             for link in &leg.config.links {
                 let (name, alias) = links::parts(link);
-                let Ok(other) = self.registry.find(name) else { continue };
-                let other = other.info();
+                let Ok(other) = find(name) else { continue };
                 let address =
                     other.endpoints.values().find(|l| l.network_id == leg.network_id).and_then(|l| l.ip_address);
                 if let Some(address) = address {
@@ -156,16 +155,16 @@ impl Inner {
         text::hosts(&extra, &own, &info.config.hostname, &info.config.domainname)
     }
 
-    /// Attaches the planned legs to the shim's namespace.
-    pub(crate) async fn attach_network(&self, info: &ContainerInfo, plan: &Plan, shim_pid: u32) -> Result<()> {
+    /// Connects the planned legs to the shim's namespace.
+    pub(crate) async fn connect(&self, info: &ContainerInfo, plan: &Plan, shim_pid: u32) -> Result<()> {
         if plan.endpoints.is_empty() {
             return Ok(());
         }
         let mut with_plan = info.clone();
         with_plan.endpoints.clone_from(&plan.endpoints);
         with_plan.ports.clone_from(&plan.ports);
-        let request = self.attach_request(&with_plan, Path::new(&namespace_of(shim_pid)));
-        self.attach.attach(request).await.map_err(|error| match error.kind {
+        let request = self.connect_request(&with_plan, Path::new(&namespace_of(shim_pid)));
+        self.netd.attach(request).await.map_err(|error| match error.kind {
             ErrorKind::Conflict => {
                 let endpoint = main_leg(info, &plan.endpoints).map(|(_, leg)| leg.endpoint_id.0.clone());
                 Error::internal(format!(
@@ -178,23 +177,23 @@ impl Inner {
             _ => error,
         })?;
         for leg in plan.endpoints.values() {
-            self.emit_network("connect", info, leg);
+            self.emit("connect", info, leg);
         }
         Ok(())
     }
 
-    pub(crate) fn emit_network(&self, action: &str, info: &ContainerInfo, leg: &EndpointInfo) {
-        let network = self.networks.find(&leg.network_id.0).unwrap_or_default();
+    pub(crate) fn emit(&self, action: &str, info: &ContainerInfo, leg: &EndpointInfo) {
+        let network = self.find(&leg.network_id.0).unwrap_or_default();
         let attributes = [
             ("container", info.id.0.as_str()),
             ("name", network.spec.name.as_str()),
             ("type", network.spec.driver.as_str()),
         ];
-        self.emit_object("network", action, &leg.network_id.0, &attributes);
+        self.events.emit_object("network", action, &leg.network_id.0, &attributes);
     }
 
     /// Legs, in the order of their interfaces, as netd wants them.
-    pub(crate) fn attach_request(&self, info: &ContainerInfo, netns: &Path) -> AttachRequest {
+    pub(crate) fn connect_request(&self, info: &ContainerInfo, netns: &Path) -> AttachRequest {
         let order = leg_order(info, &info.endpoints);
         let main = main_leg(info, &info.endpoints).map(|(name, _)| name.to_owned());
         let endpoints: Vec<DesiredEndpoint> = order
@@ -213,7 +212,7 @@ impl Inner {
             .collect();
         let resolver = endpoints.iter().any(|leg| !leg.dns_names.is_empty()).then(|| ResolverConfig {
             upstream: self.resolver_wishes(info).servers,
-            is_foreign: self.user_range(&info.host).is_some(),
+            is_foreign: self.config.defaults.user_range(&info.host).is_some(),
             links: info
                 .endpoints
                 .values()
@@ -224,44 +223,33 @@ impl Inner {
         AttachRequest { endpoints, resolver }
     }
 
-    /// Makes a plan that was carried out part of what the container is.
-    pub(crate) fn adopt_plan(&self, container: &Container, plan: &Plan, shim_pid: u32) {
-        container.change(|info| {
-            for (name, leg) in &plan.endpoints {
-                info.endpoints.insert(name.clone(), leg.clone());
-            }
-            info.ports.clone_from(&plan.ports);
-            info.sandbox_key = if plan.new_namespace { namespace_of(shim_pid) } else { String::new() };
-        });
-    }
-
     /// After a failed start.
-    pub(crate) async fn undo_network(&self, info: &ContainerInfo, plan: &Plan) {
+    pub(crate) async fn undo(&self, info: &ContainerInfo, plan: &Plan) {
         if !plan.endpoints.is_empty()
-            && let Err(error) = self.attach.detach(&info.id).await
+            && let Err(error) = self.netd.detach(&info.id).await
         {
             tracing::warn!(id = %info.id, %error, "cannot detach after a failed start");
         }
         self.release_reservations(info, &plan.endpoints);
     }
 
-    /// After the end of a process. An address is given back only once it is detached.
-    pub(crate) async fn release_network(self: &Arc<Self>, info: &ContainerInfo) {
-        let attached: Vec<&EndpointInfo> = info.endpoints.values().filter(|leg| !leg.endpoint_id.is_empty()).collect();
-        if attached.is_empty() {
+    /// After the end of a process. An address is given back only once it is disconnected.
+    pub(crate) async fn release(&self, info: &ContainerInfo) {
+        let connected: Vec<&EndpointInfo> = info.endpoints.values().filter(|leg| !leg.endpoint_id.is_empty()).collect();
+        if connected.is_empty() {
             return;
         }
-        if let Err(error) = self.attach.detach(&info.id).await {
+        if let Err(error) = self.netd.detach(&info.id).await {
             tracing::warn!(id = %info.id, %error, "cannot detach");
         }
-        for leg in attached {
-            self.emit_network("disconnect", info, leg);
+        for leg in connected {
+            self.emit("disconnect", info, leg);
         }
         self.release_reservations(info, &info.endpoints);
     }
 
     fn release_reservations(&self, info: &ContainerInfo, endpoints: &BTreeMap<String, EndpointInfo>) {
-        let mut state = self.networks.lock();
+        let mut state = self.lock();
         for leg in endpoints.values() {
             state.release_leg(info, leg);
         }
@@ -269,8 +257,8 @@ impl Inner {
     }
 
     /// Of a container found running.
-    pub(crate) fn adopt_network(&self, info: &ContainerInfo) {
-        let mut state = self.networks.lock();
+    pub(crate) fn adopt_legs(&self, info: &ContainerInfo) {
+        let mut state = self.lock();
         for leg in info.endpoints.values().filter(|leg| !leg.endpoint_id.is_empty()) {
             state.adopt_leg(info, leg);
         }
@@ -293,7 +281,7 @@ fn standpoint(mode: &str, legs: &BTreeMap<String, EndpointInfo>) -> Standpoint {
 }
 
 /// The shim lives in its container's network.
-fn namespace_of(shim_pid: u32) -> String {
+pub(crate) fn namespace_of(shim_pid: u32) -> String {
     format!("/proc/{shim_pid}/ns/net")
 }
 

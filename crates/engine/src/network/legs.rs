@@ -1,7 +1,7 @@
 //! One leg of a container: what the user wants of it, and the addresses and names that it uses of its
 //! network.
 
-use crate::container::inner::new_id;
+use crate::id::new_id;
 use crate::network::{GATEWAY_NETWORK, INTERFACE_NAME_LENGTH_MAX, Networks, State, has_dns};
 use ipnet::IpNet;
 use skep_model::container::{ContainerInfo, EndpointConfig, EndpointInfo};

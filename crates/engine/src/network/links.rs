@@ -1,7 +1,6 @@
 //! `--link`: what a container learns of another one on the default bridge beside its name.
 
-use crate::container::inner::Inner;
-use crate::container::record;
+use crate::network::FindContainer;
 use skep_model::container::{ContainerInfo, EndpointInfo};
 use skep_model::network::PortKey;
 use skep_model::{Error, Result};
@@ -19,44 +18,27 @@ pub fn parts(link: &str) -> (&str, &str) {
     (name, alias.rsplit('/').next().unwrap_or(alias))
 }
 
-impl Inner {
-    /// # Errors
-    /// A link to a container that does not exist.
-    pub(crate) fn check_links(&self, legs: &BTreeMap<String, EndpointInfo>) -> Result<()> {
-        legs.get(DEFAULT_BRIDGE).map_or(Ok(()), |leg| {
-            leg.config.links.iter().map(|link| parts(link).0).try_for_each(|name| {
-                let found = self.registry.find(name).map(drop);
-                found.map_err(|error| Error::invalid(format!("could not get container for {name}: {error}")))
-            })
+/// # Errors
+/// A link to a container that does not exist.
+pub(crate) fn check_links(find: FindContainer<'_>, legs: &BTreeMap<String, EndpointInfo>) -> Result<()> {
+    legs.get(DEFAULT_BRIDGE).map_or(Ok(()), |leg| {
+        leg.config.links.iter().map(|link| parts(link).0).try_for_each(|name| {
+            let found = find(name).map(drop);
+            found.map_err(|error| Error::invalid(format!("could not get container for {name}: {error}")))
         })
-    }
+    })
+}
 
-    pub(crate) async fn unlink(&self, name: &str, alias: &str) -> Result<()> {
-        let container = self.registry.find(name)?;
-        let _owned = container.lock().await;
-        let mut after = (*container.info()).clone();
-        let is_it = |link: &String| parts(link).1 == alias;
-        let legs = after.endpoints.values_mut();
-        let removed: usize = legs.map(|leg| leg.config.links.extract_if(.., |link| is_it(link)).count()).sum();
-        if removed == 0 {
-            return Err(Error::not_found(format!("could not find link {alias} of container {name}")));
-        }
-        record::save(&self.container_dir(&after.id), &after, true)?;
-        container.change(|info| info.endpoints = after.endpoints);
-        Ok(())
-    }
-
-    /// `DB_NAME`, `DB_PORT_5432_TCP_ADDR` and their like, for who looks for a linked container by them.
-    pub(crate) fn link_variables(&self, info: &ContainerInfo) -> Vec<String> {
-        let links = info.endpoints.get(DEFAULT_BRIDGE).into_iter().flat_map(|leg| &leg.config.links);
-        let of_link = |link: &String| {
-            let (name, alias) = parts(link);
-            let other = self.registry.find(name).ok()?.info();
-            let address = other.endpoints.get(DEFAULT_BRIDGE)?.ip_address?;
-            Some(variables(&info.name, alias, &other, address))
-        };
-        links.filter_map(of_link).flatten().collect()
-    }
+/// `DB_NAME`, `DB_PORT_5432_TCP_ADDR` and their like, for who looks for a linked container by them.
+pub(crate) fn link_variables(find: FindContainer<'_>, info: &ContainerInfo) -> Vec<String> {
+    let links = info.endpoints.get(DEFAULT_BRIDGE).into_iter().flat_map(|leg| &leg.config.links);
+    let of_link = |link: &String| {
+        let (name, alias) = parts(link);
+        let other = find(name).ok()?;
+        let address = other.endpoints.get(DEFAULT_BRIDGE)?.ip_address?;
+        Some(variables(&info.name, alias, &other, address))
+    };
+    links.filter_map(of_link).flatten().collect()
 }
 
 /// Pure: what a link to `other` tells `name`, which calls it `alias`.

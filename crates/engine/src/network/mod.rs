@@ -8,18 +8,23 @@ mod ipam;
 pub(crate) mod legs;
 mod links;
 mod live;
+mod mend;
 mod ports;
 mod text;
 
 pub use create::host_has_ipv6;
 pub use legs::dns_names;
 pub use links::parts as link_parts;
+pub(crate) use links::{check_links, link_variables};
+pub(crate) use mend::mend;
 
+use crate::attach::Attach;
 use crate::config::EngineConfig;
-use crate::container::inner::{Inner, new_id};
-use crate::container::record::write_atomically;
-use crate::container::registry::lock;
-use crate::container::shim::now;
+use crate::events::Events;
+use crate::id::new_id;
+use crate::mutex::lock;
+use crate::shared::Shared;
+use crate::state_file;
 use ipam::Pool;
 use ports::PortTable;
 use skep_model::container::ContainerInfo;
@@ -28,12 +33,17 @@ use skep_model::netstate::{DesiredNetwork, DirectMode, LocalNetState, NetworkKin
 use skep_model::network::{IpamConfig, NetworkContainer, NetworkInfo, NetworkScope, NetworkSpec};
 use skep_model::resolv_conf::ResolvConf;
 use skep_model::{Error, Result};
+use skep_os::{Durability, now};
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use tokio::sync::watch;
 
+/// Looks up another container by name or id: for `--link` and `--network container:`.
+pub(crate) type FindContainer<'a> = &'a dyn Fn(&str) -> Result<Arc<ContainerInfo>>;
+
+const RECORDS: &str = "network/networks.json";
 /// Networks that always exist and cannot be removed.
 pub(crate) const PREDEFINED: [&str; 3] = ["bridge", "host", "none"];
 /// The bridge by which tasks reach the world and published ports reach tasks.
@@ -63,8 +73,10 @@ pub(crate) fn direct_mode(spec: &NetworkSpec) -> Option<Option<DirectMode>> {
 }
 
 /// All networks known here.
-#[derive(Debug)]
 pub(crate) struct Networks {
+    config: Arc<EngineConfig>,
+    events: Arc<Events>,
+    netd: Arc<dyn Attach>,
     path: PathBuf,
     state: Mutex<State>,
     /// Changes when a network of the swarm comes.
@@ -81,8 +93,9 @@ pub(crate) struct State {
 
 impl Networks {
     /// Reads the records; makes the predefined networks at first.
-    pub(crate) fn open(config: &EngineConfig) -> Result<Self> {
-        let path = config.data_root.join("network/networks.json");
+    pub(crate) fn open(shared: &Shared, netd: Arc<dyn Attach>) -> Result<Self> {
+        let config = &shared.config;
+        let path = config.data_root.join(RECORDS);
         let records: Vec<NetworkInfo> = match std::fs::read(&path) {
             Ok(bytes) => {
                 serde_json::from_slice(&bytes).map_err(|e| Error::internal(format!("{}: {e}", path.display())))?
@@ -90,7 +103,14 @@ impl Networks {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => Vec::new(),
             Err(error) => return Err(error.into()),
         };
-        let networks = Self { path, state: Mutex::default(), adopted: watch::Sender::default() };
+        let networks = Self {
+            config: config.clone(),
+            events: shared.events.clone(),
+            netd,
+            path,
+            state: Mutex::default(),
+            adopted: watch::Sender::default(),
+        };
         {
             let mut state = lock(&networks.state);
             for record in records {
@@ -107,7 +127,7 @@ impl Networks {
         Ok(networks)
     }
 
-    pub(crate) fn lock(&self) -> std::sync::MutexGuard<'_, State> {
+    fn lock(&self) -> std::sync::MutexGuard<'_, State> {
         lock(&self.state)
     }
 
@@ -121,13 +141,35 @@ impl Networks {
         state.records.keys().filter_map(|id| state.info(id)).collect()
     }
 
-    /// Waits until the swarm's networks that a container is attached to are known: after a start
+    /// Waits until the swarm's networks that a container is connected to are known: after a start
     /// they come from its managers.
     pub(crate) async fn have_come(&self, info: &ContainerInfo) {
         let legs = || info.endpoints.values().filter(|leg| !leg.config.attachment.is_empty());
         let mut adopted = self.adopted.subscribe();
         // The sender lives as long as we do.
         let _ = adopted.wait_for(|()| legs().all(|leg| self.find(leg.network_id.as_str()).is_ok())).await;
+    }
+
+    /// Tells netd everything that is wanted of it.
+    pub(crate) async fn sync(&self, containers: &[Arc<ContainerInfo>]) -> Result<()> {
+        let mut state = LocalNetState {
+            networks: self.list().iter().filter_map(desired).collect(),
+            leaves_forwarding: self.config.defaults.leaves_forwarding,
+            // Both are what `"iptables": false` says.
+            leaves_filters: self.config.defaults.relays_ports,
+            ..LocalNetState::default()
+        };
+        for info in containers {
+            if !info.state.status.is_running() || info.sandbox_key.is_empty() {
+                continue;
+            }
+            let request = self.connect_request(info, Path::new(&info.sandbox_key));
+            if let (Some(resolver), Some(leg)) = (request.resolver, request.endpoints.first()) {
+                state.resolvers.insert(leg.netns.clone(), resolver);
+            }
+            state.endpoints.extend(request.endpoints);
+        }
+        self.netd.sync(state).await
     }
 
     fn note_adopted(&self) {
@@ -138,7 +180,7 @@ impl Networks {
     fn save(&self, state: &State) -> Result<()> {
         let local: Vec<&NetworkInfo> = state.local_records().collect();
         let bytes = serde_json::to_vec(&local).map_err(|e| Error::internal(e.to_string()))?;
-        write_atomically(&self.path, &bytes, true)
+        state_file::write(&self.path, &bytes, Durability::Durable)
     }
 }
 
@@ -275,29 +317,4 @@ fn host_resolv_conf() -> ResolvConf {
     }
     let behind = read("/run/systemd/resolve/resolv.conf");
     if behind.servers.is_empty() { file } else { behind }
-}
-
-impl Inner {
-    /// Tells netd everything that is wanted of it.
-    pub(crate) async fn sync_network(self: &Arc<Self>) -> Result<()> {
-        let mut state = LocalNetState {
-            networks: self.networks.list().iter().filter_map(desired).collect(),
-            leaves_forwarding: self.config.defaults.leaves_forwarding,
-            // Both are what `"iptables": false` says.
-            leaves_filters: self.config.defaults.relays_ports,
-            ..LocalNetState::default()
-        };
-        for container in self.registry.all() {
-            let info = container.info();
-            if !info.state.status.is_running() || info.sandbox_key.is_empty() {
-                continue;
-            }
-            let request = self.attach_request(&info, Path::new(&info.sandbox_key));
-            if let (Some(resolver), Some(leg)) = (request.resolver, request.endpoints.first()) {
-                state.resolvers.insert(leg.netns.clone(), resolver);
-            }
-            state.endpoints.extend(request.endpoints);
-        }
-        self.attach.sync(state).await
-    }
 }

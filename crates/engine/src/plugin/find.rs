@@ -16,7 +16,7 @@ const SPECIFICATION_BYTES_MAX: u64 = 64 * 1024;
 
 /// Where to look, in this order.
 #[derive(Debug, Clone)]
-pub(crate) struct Places {
+pub(crate) struct SearchPath {
     sockets: Vec<PathBuf>,
     specifications: Vec<PathBuf>,
 }
@@ -29,7 +29,7 @@ struct Specification {
     tls: Option<serde_json::Value>,
 }
 
-impl Places {
+impl SearchPath {
     /// Docker's places, and `plugins` below our own exec root.
     pub(crate) fn new(exec_root: &Path) -> Self {
         Self {
@@ -142,7 +142,7 @@ mod tests {
         let (sockets, specifications) = (root.path().join("run"), root.path().join("etc"));
         std::fs::create_dir_all(sockets.join("deep")).unwrap();
         std::fs::create_dir(&specifications).unwrap();
-        let places = Places { sockets: vec![sockets.clone()], specifications: vec![specifications.clone()] };
+        let places = SearchPath { sockets: vec![sockets.clone()], specifications: vec![specifications.clone()] };
         let address = |name: &str| places.find(name).unwrap().map(|plugin| plugin.address);
         std::fs::write(specifications.join("one.spec"), "unix:///from-spec\n").unwrap();
         assert_eq!(address("one"), Some(Address::Unix("/from-spec".into())));

@@ -1,13 +1,16 @@
 //! Programs that extend the engine over Docker's plugin protocol: HTTP on a socket.
 
 mod call;
+pub(crate) mod config;
 mod find;
-mod managed;
+mod installed;
+pub(crate) mod run_dir;
 pub(crate) mod volume_driver;
 
 pub(crate) use call::Plugin;
-pub(crate) use find::Places;
-pub(crate) use managed::Managed;
 #[cfg(fuzzing)]
-pub(crate) use managed::fuzz;
-pub use managed::{PluginConfig, PluginInfo, Privilege, Settings};
+pub(crate) use config::fuzz;
+pub use config::{PluginConfig, Privilege, Settings};
+pub(crate) use find::SearchPath;
+pub use installed::PluginInfo;
+pub(crate) use installed::{Installed, tell_unreadable};

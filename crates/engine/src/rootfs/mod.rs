@@ -12,11 +12,9 @@ pub(crate) use mount::Stack;
 pub use mount::{Mounted, mount_layers};
 
 use crate::image::tree;
-use rustix::fd::AsFd;
-use rustix::fs::FileType;
+pub use crate::image::tree::size;
 use skep_model::shim::OverlayMount;
 use skep_model::{Error, Result};
-use std::collections::BTreeSet;
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
@@ -95,25 +93,6 @@ impl Rootfs {
     pub fn size(&self) -> Result<u64> {
         size(&self.upper)
     }
-}
-
-/// Bytes in files below a directory; a file with several names counts once. Blocking.
-pub fn size(directory: &Path) -> Result<u64> {
-    let root = tree::open_root(directory)?;
-    let mut seen = BTreeSet::new();
-    let mut total = 0_u64;
-    tree::walk(
-        root.as_fd(),
-        |_, _| Ok::<bool, Error>(true),
-        |node| {
-            let counts = matches!(node.file_type(), FileType::RegularFile | FileType::Symlink);
-            if counts && (node.stat.st_nlink == 1 || seen.insert((node.stat.st_dev, node.stat.st_ino))) {
-                total += u64::try_from(node.stat.st_size).unwrap_or(0);
-            }
-            Ok(())
-        },
-    )?;
-    Ok(total)
 }
 
 fn base(data_root: &Path, container_id: &str) -> PathBuf {

@@ -1,14 +1,14 @@
 //! Who keeps a volume: a directory of ours, a program, or a plugin.
 
-use super::{Use, Volumes, filesystem, sshfs};
-use crate::container::inner::{Inner, new_id};
-use crate::container::shim::now;
+use super::records::{Records, Use};
+use super::{VolumeUsers, Volumes, filesystem, sshfs};
+use crate::id::new_id;
 use crate::plugin::{Plugin, volume_driver};
 use skep_model::id::ContainerId;
 use skep_model::volume::VolumeInfo;
-use skep_model::{Error, Result, Timestamp};
+use skep_model::{Error, Result, Timestamp, validate};
+use skep_os::now;
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 /// Who is to be asked.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -39,7 +39,7 @@ pub(crate) fn full_name(driver: &str) -> String {
     }
 }
 
-impl Inner {
+impl Volumes {
     /// # Errors
     /// `plugin "x" not found`
     fn driver_named(&self, name: &str) -> Result<Driver> {
@@ -56,19 +56,19 @@ impl Inner {
     }
 
     pub(crate) fn find_plugin(&self, name: &str) -> Result<Option<Plugin>> {
-        match self.managed_plugin(name)? {
+        match self.installed.managed_plugin(name)? {
             Some(plugin) => Ok(Some(plugin)),
-            None => self.plugin_places.find(name),
+            None => self.search_path.find(name),
         }
     }
 
     /// Of a volume that is there.
     pub(crate) fn driver_of(&self, volume: &VolumeInfo) -> Result<Driver> {
-        if let Some(refusal) = self.volumes.refusal(volume) {
+        if let Some(refusal) = self.records.refusal(volume) {
             return Err(refusal);
         }
         // A plugin may have been installed since under the name of the built-in driver.
-        if sshfs::NAMES.contains(&volume.driver.as_str()) && self.volumes.is_at_our_place(volume) {
+        if sshfs::NAMES.contains(&volume.driver.as_str()) && self.records.is_mounted_by_us(volume) {
             return Ok(Driver::Sshfs);
         }
         self.driver_named(&volume.driver)
@@ -78,25 +78,21 @@ impl Inner {
     ///
     /// # Errors
     /// A name that another driver's volume has, options its driver does not take.
-    pub(crate) async fn ensure_volume(
-        &self,
-        wanted: Wanted,
-        owner: Option<&ContainerId>,
-    ) -> Result<(VolumeInfo, bool)> {
+    pub(crate) async fn ensure(&self, wanted: Wanted, owner: Option<&ContainerId>) -> Result<(VolumeInfo, bool)> {
         let use_for = match owner {
             _ if !wanted.name.is_empty() => Use::Named,
             Some(id) => Use::Container(id),
             None => Use::Anonymous,
         };
         let name = if wanted.name.is_empty() { new_id() } else { wanted.name };
-        crate::container::mounts::check_volume_name(&name)?;
-        if let Some(volume) = self.volumes.find(&name) {
+        check_volume_name(&name)?;
+        if let Some(volume) = self.records.find(&name) {
             return check_same_driver(volume, &wanted.driver).map(|volume| (volume, false));
         }
         let driver = match wanted.driver.as_str() {
             // Perhaps a plugin has it already.
             "" if use_for == Use::Named => {
-                self.volume_anywhere(&name).await.map_or_else(|_| "local".into(), |v| v.driver)
+                self.find_anywhere(&name).await.map_or_else(|_| "local".into(), |v| v.driver)
             }
             driver => full_name(driver),
         };
@@ -106,25 +102,25 @@ impl Inner {
             Driver::Local => {
                 let system = filesystem::read(&wanted.options)?;
                 volume.mountpoint = match system {
-                    Some(_) => self.volumes.places.of(&volume.name),
-                    None => self.volumes.data(&volume.name),
+                    Some(_) => self.records.mount_dirs.of(&volume.name),
+                    None => self.records.data(&volume.name),
                 }
                 .to_string_lossy()
                 .into_owned();
             }
             Driver::Sshfs => {
                 sshfs::check(&wanted.options)?;
-                volume.mountpoint = self.volumes.places.of(&volume.name).to_string_lossy().into_owned();
+                volume.mountpoint = self.records.mount_dirs.of(&volume.name).to_string_lossy().into_owned();
             }
             Driver::Plugin(plugin) => {
-                _turn = self.volumes.places.turn(&volume.name).await;
+                _turn = self.records.mount_dirs.turn(&volume.name).await;
                 volume.mountpoint = create_with(&plugin, &volume.name, &wanted.options).await?;
                 volume.global = volume_driver::is_global(&plugin).await;
             }
         }
-        let (volume, made) = self.volumes.ensure(volume, &wanted.options, use_for)?;
+        let (volume, made) = self.records.ensure(volume, &wanted.options, use_for)?;
         if made {
-            self.emit_object("volume", "create", &volume.name, &[("driver", &volume.driver)]);
+            self.events.emit_object("volume", "create", &volume.name, &[("driver", &volume.driver)]);
         }
         Ok((volume, made))
     }
@@ -133,8 +129,8 @@ impl Inner {
     ///
     /// # Errors
     /// `get x: no such volume`
-    pub(crate) async fn volume_anywhere(&self, name: &str) -> Result<VolumeInfo> {
-        let known = self.volumes.get(name);
+    pub(crate) async fn find_anywhere(&self, name: &str) -> Result<VolumeInfo> {
+        let known = self.records.get(name);
         let Err(missing) = known else { return known };
         for plugin in self.volume_plugins().await {
             if let Ok(Some(found)) = volume_driver::get(&plugin, name).await {
@@ -145,12 +141,12 @@ impl Inner {
     }
 
     /// All volumes of this machine, those that only plugins know too, and which plugin did not answer.
-    pub(crate) async fn volumes_everywhere(&self) -> (Vec<VolumeInfo>, Vec<String>) {
-        let (mut volumes, mut warnings) = (self.volumes.list(), Vec::new());
+    pub(crate) async fn list_everywhere(&self) -> (Vec<VolumeInfo>, Vec<String>) {
+        let (mut volumes, mut warnings) = (self.records.list(), Vec::new());
         for plugin in self.volume_plugins().await {
             match volume_driver::list(&plugin).await {
                 Ok(found) => {
-                    let news = found.iter().filter(|found| self.volumes.find(&found.name).is_none());
+                    let news = found.iter().filter(|found| self.records.find(&found.name).is_none());
                     volumes.extend(news.map(|found| foreign(&plugin, found)));
                 }
                 Err(error) => warnings.push(error.message),
@@ -160,8 +156,8 @@ impl Inner {
     }
 
     async fn volume_plugins(&self) -> Vec<Plugin> {
-        let mut out = self.enabled_plugins();
-        for plugin in self.plugin_places.all() {
+        let mut out = self.installed.enabled_plugins();
+        for plugin in self.search_path.all() {
             // One that does not answer now has nothing to say about volumes.
             if plugin.implements(volume_driver::SUBSYSTEM).await.unwrap_or(false) {
                 out.push(plugin);
@@ -170,15 +166,15 @@ impl Inner {
         out
     }
 
-    pub(crate) async fn volume_remove(self: &Arc<Self>, name: &str, force: bool) -> Result<()> {
-        let volume = match self.volume_anywhere(name).await {
+    pub(crate) async fn remove(&self, name: &str, force: bool, users: &impl VolumeUsers) -> Result<()> {
+        let volume = match self.find_anywhere(name).await {
             Ok(volume) => volume,
             // Forced: what is not there is removed.
             Err(_) if force => return Ok(()),
             Err(error) => return Err(error),
         };
-        let _turn = self.volumes.places.turn(name).await;
-        let users = self.volume_users(&volume.name);
+        let _turn = self.records.mount_dirs.turn(name).await;
+        let users = users.volume_users(&volume.name);
         if !users.is_empty() {
             return Err(Error::conflict(format!("remove {name}: volume is in use - [{}]", users.join(", "))));
         }
@@ -187,8 +183,8 @@ impl Inner {
 
     /// Nobody uses it. The plugin goes first: what it keeps is still known if we are killed.
     async fn destroy_volume(&self, volume: &VolumeInfo, force: bool) -> Result<()> {
-        if Volumes::needs_mount(volume) {
-            self.clear_place(&volume.name).await?;
+        if Records::needs_mount(volume) {
+            self.clear_mount(&volume.name).await?;
         }
         let removed = match self.driver_of(volume) {
             Ok(Driver::Plugin(plugin)) => match volume_driver::remove(&plugin, &volume.name).await {
@@ -203,17 +199,17 @@ impl Inner {
             Err(error) if force => tracing::warn!(volume = volume.name, %error, "forgotten, not removed by its plugin"),
             other => other.map_err(|error| error.context(format!("remove {}", volume.name)))?,
         }
-        if self.volumes.find(&volume.name).is_some() {
-            self.volumes.delete(&volume.name).await?;
+        if self.records.find(&volume.name).is_some() {
+            self.records.delete(&volume.name).await?;
         }
-        self.emit_object("volume", "destroy", &volume.name, &[("driver", &volume.driver)]);
+        self.events.emit_object("volume", "destroy", &volume.name, &[("driver", &volume.driver)]);
         Ok(())
     }
 
     /// An anonymous volume nobody else uses goes with its container.
-    pub(crate) async fn remove_if_anonymous(&self, name: &str) {
-        let Some(volume) = self.volumes.find(name).filter(|volume| volume.anonymous) else { return };
-        if !self.volume_users(name).is_empty() {
+    pub(crate) async fn remove_if_anonymous(&self, name: &str, users: &impl VolumeUsers) {
+        let Some(volume) = self.records.find(name).filter(|volume| volume.anonymous) else { return };
+        if !users.volume_users(name).is_empty() {
             return;
         }
         if let Err(error) = self.destroy_volume(&volume, false).await {
@@ -251,6 +247,15 @@ fn foreign(plugin: &Plugin, found: &volume_driver::Known) -> VolumeInfo {
         created,
         ..VolumeInfo::default()
     }
+}
+
+/// Names of volumes, with the hint for those who meant a directory.
+pub(crate) fn check_volume_name(name: &str) -> Result<()> {
+    validate::object_name("volume", name).map_err(|_| {
+        Error::invalid(format!(
+            "create {name}: \"{name}\" includes invalid characters for a local volume name, only \"[a-zA-Z0-9][a-zA-Z0-9_.-]\" are allowed. If you intended to pass a host directory, use absolute path"
+        ))
+    })
 }
 
 #[cfg(test)]

@@ -4,222 +4,51 @@
 pub(crate) mod copy;
 pub(crate) mod driver;
 mod filesystem;
-mod load;
+mod mount_dirs;
 mod mounted;
+mod records;
 mod secrets;
 mod sshfs;
 
-use crate::container::inner::Inner;
-use crate::container::record::write_atomically;
-use crate::container::registry::lock;
-use crate::container::remove::{DYING, delete_tree};
-use crate::own_thread;
+use crate::events::Events;
+use crate::plugin::{Installed, SearchPath};
+use crate::shared::Shared;
+use crate::tasks::Tasks;
 use driver::Wanted;
-use mounted::Places;
-use secrets::{Options, SealingKey};
-use serde::{Deserialize, Serialize};
-use skep_model::id::ContainerId;
+use records::Records;
+use skep_model::Result;
 use skep_model::volume::VolumeInfo;
-use skep_model::{Error, Result};
 use std::collections::BTreeMap;
-use std::os::unix::fs::PermissionsExt;
-use std::path::{Path, PathBuf};
-use std::sync::Mutex;
+use std::sync::Arc;
 
-const RECORD: &str = "volume.json";
-const DATA: &str = "_data";
-
-/// Who wants a volume.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Use<'a> {
-    Named,
-    /// A user who gave no name.
-    Anonymous,
-    /// This container alone: after a crash the volume goes if the container's record is not there.
-    Container(&'a ContainerId),
+/// Knows the containers that keep a volume from being removed.
+pub(crate) trait VolumeUsers {
+    /// Returns the ids of the containers that mount a volume, or may do so.
+    fn volume_users(&self, name: &str) -> Vec<String>;
 }
 
-/// All volumes of this machine.
-#[derive(Debug)]
+/// All volumes of this machine, with their drivers.
 pub(crate) struct Volumes {
-    root: PathBuf,
-    table: Mutex<BTreeMap<String, Record>>,
-    pub(crate) places: Places,
-    key: SealingKey,
+    records: Records,
+    installed: Arc<Installed>,
+    search_path: SearchPath,
+    events: Arc<Events>,
+    tasks: Arc<Tasks>,
 }
-
-/// A volume on disk.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-struct Record {
-    /// With hidden passwords.
-    #[serde(flatten)]
-    info: VolumeInfo,
-    /// All options, if some are hidden in `info`.
-    #[serde(default, skip_serializing_if = "String::is_empty")]
-    sealed_options: String,
-}
-
-/// Marks volumes that nobody named, for Docker's tools.
-const ANONYMOUS_LABEL: &str = "com.docker.volume.anonymous";
 
 impl Volumes {
-    /// Reads the records. What must be mounted is mounted below `places`.
-    pub(crate) fn open(root: &Path, places: PathBuf) -> Result<Self> {
-        crate::roots::make(root)?;
-        let table = load::load(root);
-        let key = SealingKey::at(root.with_extension("key"));
-        Ok(Self { root: root.to_owned(), table: Mutex::new(table), places: Places::new(places), key })
-    }
-
-    /// The volume of that name, made if need be. Returns whether it was.
-    pub(crate) fn ensure(&self, volume: VolumeInfo, options: &Options, use_for: Use<'_>) -> Result<(VolumeInfo, bool)> {
-        let shown = secrets::hide(options);
-        let sealed_options = if shown == *options { String::new() } else { self.key.seal(&volume.name, options)? };
-        let mut table = lock(&self.table);
-        if let Some(volume) = table.get(&volume.name) {
-            return Ok((volume.info.clone(), false));
-        }
-        let info = VolumeInfo {
-            options: shown,
-            labels: match use_for {
-                Use::Named => volume.labels,
-                Use::Container(_) | Use::Anonymous => {
-                    [(ANONYMOUS_LABEL.to_owned(), String::new())].into_iter().chain(volume.labels).collect()
-                }
-            },
-            anonymous: use_for != Use::Named,
-            made_for: match use_for {
-                Use::Container(id) => id.clone(),
-                Use::Named | Use::Anonymous => ContainerId::default(),
-            },
-            ..volume
-        };
-        let (data, record) = (self.data(&info.name), self.folder(&info.name).join(RECORD));
-        if record.exists() {
-            let why = "was not found when the daemon started, and is there: start the daemon again";
-            return Err(Error::conflict(format!("create {}: its record {} {why}", info.name, record.display())));
-        }
-        std::fs::create_dir_all(&data)?;
-        std::fs::set_permissions(&data, std::fs::Permissions::from_mode(0o755))?;
-        let record = Record { info: info.clone(), sealed_options };
-        // A container's create syncs its own record; a named volume is an answer by itself.
-        self.write(&record, use_for == Use::Named)?;
-        table.insert(info.name.clone(), record);
-        Ok((info, true))
-    }
-
-    fn write(&self, record: &Record, durable: bool) -> Result<()> {
-        let bytes = serde_json::to_vec(record).map_err(|e| Error::internal(e.to_string()))?;
-        write_atomically(&self.folder(&record.info.name).join(RECORD), &bytes, durable)
-    }
-
-    /// Where the record is.
-    pub(crate) fn folder(&self, name: &str) -> PathBuf {
-        self.root.join(name)
-    }
-
-    /// Where a directory of ours keeps its content.
-    pub(crate) fn data(&self, name: &str) -> PathBuf {
-        self.folder(name).join(DATA)
-    }
-
-    pub(crate) fn find(&self, name: &str) -> Option<VolumeInfo> {
-        lock(&self.table).get(name).map(|record| record.info.clone())
-    }
-
-    /// # Errors
-    /// `get x: no such volume`
-    pub(crate) fn get(&self, name: &str) -> Result<VolumeInfo> {
-        self.find(name).ok_or_else(|| Error::not_found(format!("get {name}: no such volume")))
-    }
-
-    pub(crate) fn list(&self) -> Vec<VolumeInfo> {
-        lock(&self.table).values().map(|record| record.info.clone()).collect()
-    }
-
-    /// The options as they were given. Never to be shown.
-    pub(crate) fn secret_options(&self, name: &str) -> Result<Options> {
-        let record = lock(&self.table).get(name).cloned();
-        let record = record.ok_or_else(|| Error::not_found(format!("get {name}: no such volume")))?;
-        if record.sealed_options.is_empty() {
-            return Ok(record.info.options);
-        }
-        self.key.unseal(name, &record.sealed_options)
-    }
-
-    /// Lets a container's own volume live on without it.
-    pub(crate) fn keep(&self, name: &str) -> Result<()> {
-        let mut table = lock(&self.table);
-        let Some(volume) = table.get_mut(name).filter(|volume| !volume.info.made_for.is_empty()) else { return Ok(()) };
-        let mut kept = volume.clone();
-        kept.info.made_for = ContainerId::default();
-        self.write(&kept, false)?;
-        *volume = kept;
-        Ok(())
-    }
-
-    /// What is to be told who needs the content of a volume whose record is damaged.
-    pub(crate) fn refusal(&self, volume: &VolumeInfo) -> Option<Error> {
-        (volume.driver == load::UNKNOWN).then(|| {
-            Error::conflict(format!(
-                "the record of volume {} is damaged, so nobody knows where its content is: put a whole {} in its place and start the daemon again, or remove the volume with --force",
-                volume.name,
-                self.folder(&volume.name).join(RECORD).display()
-            ))
+    pub(crate) fn open(shared: &Shared, installed: Arc<Installed>) -> Result<Self> {
+        let config = &shared.config;
+        Ok(Self {
+            records: Records::open(&config.data_root.join("volumes"), config.exec_root.join("volumes"))?,
+            installed,
+            search_path: SearchPath::new(&config.exec_root),
+            events: shared.events.clone(),
+            tasks: shared.tasks.clone(),
         })
     }
 
-    /// Whether its content is elsewhere than in a directory of this machine.
-    pub(crate) fn needs_mount(volume: &VolumeInfo) -> bool {
-        volume.driver != "local" || !(volume.options.is_empty() || filesystem::is_directory(&volume.options))
-    }
-
-    /// Whether we mount it, not a plugin.
-    pub(crate) fn is_at_our_place(&self, volume: &VolumeInfo) -> bool {
-        Path::new(&volume.mountpoint) == self.places.of(&volume.name)
-    }
-
-    /// What a container mounts: the volume's directory, the one it stands for, or the place
-    /// where it is mounted.
-    pub(crate) fn mount_source(&self, volume: &VolumeInfo) -> String {
-        if Self::needs_mount(volume) {
-            return self.places.of(&volume.name).to_string_lossy().into_owned();
-        }
-        match volume.options.get("device") {
-            Some(device) => device.clone(),
-            None => volume.mountpoint.clone(),
-        }
-    }
-
-    /// Removes record and data. The caller has made sure that nobody uses it.
-    pub(crate) async fn delete(&self, name: &str) -> Result<()> {
-        let dying = self.forget(name)?;
-        // It may have millions of files, and others look for volumes meanwhile.
-        let removing = own_thread::start("volume", move || delete_tree(&dying))?;
-        removing.await.map_err(|_| Error::internal(format!("the removal of volume {name} was broken off")))?
-    }
-
-    /// Takes a volume off the list. Returns where its files are now; the next start removes what is left.
-    fn forget(&self, name: &str) -> Result<PathBuf> {
-        let mut table = lock(&self.table);
-        if !table.contains_key(name) {
-            return Err(Error::not_found(format!("get {name}: no such volume")));
-        }
-        // Another one of this name may still be on its way out.
-        let dying = self.root.join(format!(".{name}-{:08x}{DYING}", rand::random::<u32>()));
-        match std::fs::rename(self.root.join(name), &dying) {
-            Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-                return Err(Error::from(error).context(format!("remove {name}")));
-            }
-            _ => {}
-        }
-        table.remove(name);
-        Ok(dying)
-    }
-}
-
-impl Inner {
-    pub(crate) async fn volume_create(
+    pub(crate) async fn create(
         &self,
         name: &str,
         driver: &str,
@@ -227,114 +56,27 @@ impl Inner {
         labels: BTreeMap<String, String>,
     ) -> Result<VolumeInfo> {
         let wanted = Wanted { name: name.to_owned(), driver: driver.to_owned(), options, labels };
-        Ok(self.ensure_volume(wanted, None).await?.0)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn make(volumes: &Volumes, name: &str, options: &[(&str, &str)]) -> bool {
-        let options = options.iter().map(|&(key, value)| (key.to_owned(), value.to_owned())).collect();
-        let mountpoint = volumes.data(name).to_string_lossy().into_owned();
-        let volume = VolumeInfo { name: name.into(), driver: "local".into(), mountpoint, ..VolumeInfo::default() };
-        volumes.ensure(volume, &options, Use::Named).unwrap().1
+        Ok(self.ensure(wanted, None).await?.0)
     }
 
-    #[tokio::test]
-    async fn volumes_survive_reopening_and_deletion_removes_them() {
-        let dir = tempfile::tempdir().unwrap();
-        let root = dir.path().join("volumes");
-        let open = || Volumes::open(&root, dir.path().join("places")).unwrap();
-        let volumes = open();
-        assert!(make(&volumes, "data", &[]) && !make(&volumes, "data", &[]));
-        let again = open();
-        assert_eq!(again.get("data").unwrap().mountpoint, root.join("data/_data").to_string_lossy());
-        again.delete("data").await.unwrap();
-        assert!(!root.join("data").exists());
-        assert_eq!(again.get("data").unwrap_err().message, "get data: no such volume");
+    /// Lists the volumes that were created here.
+    pub(crate) fn list(&self) -> Vec<VolumeInfo> {
+        self.records.list()
     }
 
-    #[test]
-    fn what_a_create_left_that_was_cut_off_is_removed_and_nothing_else() {
-        let dir = tempfile::tempdir().unwrap();
-        let root = dir.path().join("volumes");
-        for name in ["early", "late", "lost", ".gone.removing"] {
-            std::fs::create_dir_all(root.join(name).join(DATA)).unwrap();
-        }
-        std::fs::write(root.join("late/volume.json.tmp"), "{").unwrap();
-        std::fs::write(root.join("lost/_data/file"), "kept").unwrap();
-        std::fs::write(root.join(".gone.removing/_data/file"), "deleted").unwrap();
-        let names = |volumes: &Volumes| volumes.list().into_iter().map(|volume| volume.name).collect::<Vec<_>>();
-        assert_eq!(names(&Volumes::open(&root, dir.path().join("places")).unwrap()), ["lost"]);
-        let left: Vec<_> = std::fs::read_dir(&root).unwrap().map(|entry| entry.unwrap().file_name()).collect();
-        assert_eq!(left, ["lost"]);
+    /// Lets a container's anonymous volume outlive it.
+    pub(crate) fn keep(&self, name: &str) -> Result<()> {
+        self.records.keep(name)
     }
 
-    #[tokio::test]
-    async fn a_volume_may_be_called_like_one_that_is_being_removed() {
-        let dir = tempfile::tempdir().unwrap();
-        let root = dir.path().join("volumes");
-        let open = || Volumes::open(&root, dir.path().join("places")).unwrap();
-        for name in ["db.removing", "db.v1", "db.v2"] {
-            make(&open(), name, &[]);
-            std::fs::write(root.join(name).join("_data/file"), name).unwrap();
-        }
-        open().delete("db.v1").await.unwrap();
-        let left: Vec<String> = open().list().into_iter().map(|volume| volume.name).collect();
-        assert_eq!(left, ["db.removing", "db.v2"]);
-        assert_eq!(std::fs::read_to_string(root.join("db.removing/_data/file")).unwrap(), "db.removing");
-        // What an older version left behind when it was killed.
-        std::fs::rename(root.join("db.v2"), root.join("db.v2.removing")).unwrap();
-        assert_eq!(open().list().len(), 1);
-        assert!(!root.join("db.v2.removing").exists());
+    /// Returns the path that a container binds.
+    pub(crate) fn mount_source(&self, volume: &VolumeInfo) -> String {
+        self.records.mount_source(volume)
     }
 
-    /// Damages the record of a volume with these options, and looks at what a start makes of it.
-    fn damaged(options: &[(&str, &str)], content: bool, damage: fn(&str) -> String) -> (VolumeInfo, Option<String>) {
-        let dir = tempfile::tempdir().unwrap();
-        let root = dir.path().join("volumes");
-        let open = || Volumes::open(&root, dir.path().join("places")).unwrap();
-        make(&open(), "data", options);
-        if content {
-            std::fs::write(root.join("data/_data/file"), "kept").unwrap();
-        }
-        let record = root.join("data/volume.json");
-        let before = damage(&std::fs::read_to_string(&record).unwrap());
-        std::fs::write(&record, &before).unwrap();
-        let volumes = open();
-        assert_eq!(root.join("data/_data/file").exists(), content);
-        let volume = volumes.get("data").unwrap();
-        let refusal = volumes.refusal(&volume).map(|error| error.message);
-        let aside = if refusal.is_some() { record.clone() } else { root.join("data/volume.json.damaged") };
-        assert_eq!(std::fs::read_to_string(aside).unwrap(), before, "nothing is lost");
-        (open().get("data").unwrap(), refusal)
-    }
-
-    #[test]
-    fn a_damaged_record_costs_no_content() {
-        let cut = |text: &str| text[..text.len() / 2].to_owned();
-        for damage in [(|_| String::new()) as fn(&str) -> String, cut, |text| text.replace("\"local\"", "7")] {
-            let (volume, refusal) = damaged(&[], true, damage);
-            assert_eq!((volume.driver.as_str(), volume.anonymous, refusal), ("local", false, None));
-        }
-        // Nobody would find what was written into an empty folder instead.
-        let (volume, refusal) = damaged(&[("type", "nfs"), ("device", ":/x")], false, |_| String::new());
-        assert!(refusal.unwrap().contains("nobody knows where its content is"));
-        assert!(Volumes::needs_mount(&volume));
-    }
-
-    #[test]
-    fn a_password_is_found_again_and_is_nowhere_in_clear() {
-        let dir = tempfile::tempdir().unwrap();
-        let root = dir.path().join("volumes");
-        let open = || Volumes::open(&root, dir.path().join("places")).unwrap();
-        make(&open(), "remote", &[("password", "hush-hush"), ("port", "22")]);
-        let volumes = open();
-        assert_eq!(volumes.get("remote").unwrap().options["password"], "********");
-        assert_eq!(volumes.secret_options("remote").unwrap()["password"], "hush-hush");
-        let written = std::fs::read_to_string(root.join("remote/volume.json")).unwrap();
-        assert!(!written.contains("hush-hush"), "{written}");
+    /// Returns the names of the plugins that can be drivers now, without calling any.
+    pub(crate) fn plugin_names(&self) -> Vec<String> {
+        let managed = self.installed.enabled_plugins().into_iter().map(|plugin| plugin.name);
+        managed.chain(self.search_path.names()).collect()
     }
 }

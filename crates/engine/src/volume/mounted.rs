@@ -5,9 +5,9 @@
 //! each container. The file is made before the mount, so whoever is killed in between leaves a
 //! user that does not run; the next start takes it off, and the mount with the last one.
 
-use super::{Volumes, driver::Driver};
-use crate::container::inner::Inner;
-use crate::container::registry::lock;
+use super::Volumes;
+use super::driver::Driver;
+use super::records::Records;
 use crate::own_thread;
 use crate::plugin::volume_driver;
 use nix::errno::Errno;
@@ -17,10 +17,8 @@ use skep_model::container::ContainerInfo;
 use skep_model::id::ContainerId;
 use skep_model::volume::VolumeInfo;
 use skep_model::{Error, Result};
-use std::collections::{BTreeSet, HashMap};
-use std::os::unix::fs::PermissionsExt;
-use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, Weak};
+use std::collections::BTreeSet;
+use std::path::Path;
 use std::time::Duration;
 use tokio::sync::OwnedMutexGuard;
 
@@ -29,113 +27,28 @@ const MOUNT_TIMEOUT: Duration = Duration::from_secs(60);
 /// To look at a place, and to write back what is not written yet.
 const UNMOUNT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The places, and whose turn it is to change one.
-#[derive(Debug)]
-pub(crate) struct Places {
-    root: PathBuf,
-    turns: Mutex<HashMap<String, Weak<tokio::sync::Mutex<()>>>>,
-}
-
 #[derive(Debug, PartialEq, Eq)]
-enum Place {
+enum MountState {
     Free,
     Mounted,
     /// The program or machine behind it is gone.
     Dead,
 }
 
-impl Places {
-    pub(crate) fn new(root: PathBuf) -> Self {
-        Self { root, turns: Mutex::default() }
-    }
-
-    /// Where the content of a volume is while somebody uses it.
-    pub(crate) fn of(&self, name: &str) -> PathBuf {
-        self.root.join(name).join("fs")
-    }
-
-    /// Waits until nobody else mounts, unmounts or removes this volume.
-    pub(crate) async fn turn(&self, name: &str) -> OwnedMutexGuard<()> {
-        let turn = {
-            let mut turns = lock(&self.turns);
-            turns.retain(|_, held| held.strong_count() > 0);
-            match turns.get(name).and_then(Weak::upgrade) {
-                Some(held) => held,
-                None => {
-                    let fresh = Arc::default();
-                    turns.insert(name.to_owned(), Arc::downgrade(&fresh));
-                    fresh
-                }
-            }
-        };
-        turn.lock_owned().await
-    }
-
-    /// # Errors
-    /// When there may be more.
-    fn users(&self, name: &str) -> std::io::Result<Vec<String>> {
-        let entries = match std::fs::read_dir(self.root.join(name).join("users")) {
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(Vec::new()),
-            other => other?,
-        };
-        entries.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect()
-    }
-
-    /// Whether it is certain that nobody uses it.
-    fn is_unused(&self, name: &str) -> bool {
-        match self.users(name) {
-            Ok(users) => users.is_empty(),
-            Err(error) => {
-                tracing::warn!(volume = name, %error, "a volume stays mounted: its users cannot be listed");
-                false
-            }
-        }
-    }
-
-    fn add(&self, name: &str, user: &ContainerId) -> Result<()> {
-        let users = self.root.join(name).join("users");
-        std::fs::create_dir_all(&users)?;
-        // Whoever may come here sees what containers see.
-        std::fs::set_permissions(&self.root, std::fs::Permissions::from_mode(0o700))?;
-        std::fs::create_dir_all(self.of(name))?;
-        std::fs::write(users.join(&user.0), "")?;
-        Ok(())
-    }
-
-    /// Returns whether it was one, and the last.
-    fn take_off(&self, name: &str, user: &str) -> bool {
-        let was_one = std::fs::remove_file(self.root.join(name).join("users").join(user)).is_ok();
-        was_one && self.is_unused(name)
-    }
-
-    /// Only empty directories go: a mount that could not be undone stays in sight.
-    fn forget(&self, name: &str) {
-        let folder = self.root.join(name);
-        for path in [folder.join("fs"), folder.join("users"), folder] {
-            let _ = std::fs::remove_dir(path);
-        }
-    }
-
-    fn names(&self) -> Vec<String> {
-        let entries = std::fs::read_dir(&self.root).into_iter().flatten().flatten();
-        entries.filter_map(|entry| entry.file_name().into_string().ok()).collect()
-    }
-}
-
-impl Inner {
+impl Volumes {
     /// Mounts what a container needs of its volumes.
     ///
     /// # Errors
     /// The first that cannot be mounted; nothing of this container stays mounted then.
-    pub(crate) async fn use_volumes(self: &Arc<Self>, info: &ContainerInfo) -> Result<()> {
+    pub(crate) async fn acquire_all(&self, info: &ContainerInfo) -> Result<()> {
         // Of a volume whose record is damaged, those who have it may know the place.
         let is_here = |name: &str| {
-            let of_volume = |source: &str| Path::new(source).starts_with(self.volumes.data(name));
+            let of_volume = |source: &str| Path::new(source).starts_with(self.records.data(name));
             info.mounts.iter().any(|point| point.name == name && of_volume(&point.source))
         };
         for name in names_of(info).into_iter().filter(|name| !is_here(name)) {
-            if let Err(error) = self.use_volume(name, &info.id).await {
-                self.leave_volumes(info).await;
+            if let Err(error) = self.acquire(name, &info.id).await {
+                self.release_all(info).await;
                 return Err(error);
             }
         }
@@ -143,44 +56,44 @@ impl Inner {
     }
 
     /// A container does not run any more.
-    pub(crate) async fn leave_volumes(self: &Arc<Self>, info: &ContainerInfo) {
+    pub(crate) async fn release_all(&self, info: &ContainerInfo) {
         for name in names_of(info) {
-            self.leave_volume(name, &info.id.0).await;
+            self.release(name, &info.id.0).await;
         }
     }
 
     /// Mounts a volume for a container, unless it needs none or is mounted.
-    pub(crate) async fn use_volume(self: &Arc<Self>, name: &str, user: &ContainerId) -> Result<()> {
-        let Some(volume) = self.volumes.find(name).filter(Volumes::needs_mount) else { return Ok(()) };
-        let turn = self.volumes.places.turn(name).await;
-        self.volumes.places.add(name, user)?;
+    pub(crate) async fn acquire(&self, name: &str, user: &ContainerId) -> Result<()> {
+        let Some(volume) = self.records.find(name).filter(Records::needs_mount) else { return Ok(()) };
+        let turn = self.records.mount_dirs.turn(name).await;
+        self.records.mount_dirs.add(name, user)?;
         let mounted = self.mount_volume(&volume).await;
         drop(turn);
         if mounted.is_err() {
-            self.leave_volume(name, &user.0).await;
+            self.release(name, &user.0).await;
         }
         mounted.map_err(|error| error.context(format!("error while mounting volume '{name}'")))
     }
 
     /// The last one out unmounts.
-    pub(crate) async fn leave_volume(self: &Arc<Self>, name: &str, user: &str) {
-        if !self.volumes.find(name).is_none_or(|volume| Volumes::needs_mount(&volume)) {
+    pub(crate) async fn release(&self, name: &str, user: &str) {
+        if !self.records.find(name).is_none_or(|volume| Records::needs_mount(&volume)) {
             return;
         }
-        let turn = self.volumes.places.turn(name).await;
-        if self.volumes.places.take_off(name, user) {
+        let turn = self.records.mount_dirs.turn(name).await;
+        if self.records.mount_dirs.take_off(name, user) {
             self.unmount_volume(name, turn).await;
         }
     }
 
     /// After a start: users that do not run are taken off, and what has none is unmounted.
-    pub(crate) async fn leave_stray_volumes(self: &Arc<Self>, running: &BTreeSet<String>) {
-        for name in self.volumes.places.names() {
-            let turn = self.volumes.places.turn(&name).await;
-            for user in self.volumes.places.users(&name).iter().flatten().filter(|user| !running.contains(*user)) {
-                self.volumes.places.take_off(&name, user);
+    pub(crate) async fn release_stray(&self, running: &BTreeSet<String>) {
+        for name in self.records.mount_dirs.names() {
+            let turn = self.records.mount_dirs.turn(&name).await;
+            for user in self.records.mount_dirs.users(&name).iter().flatten().filter(|user| !running.contains(*user)) {
+                self.records.mount_dirs.take_off(&name, user);
             }
-            if self.volumes.places.is_unused(&name) {
+            if self.records.mount_dirs.is_unused(&name) {
                 self.unmount_volume(&name, turn).await;
             }
         }
@@ -188,16 +101,16 @@ impl Inner {
 
     /// What fails is told to the log: the container has ended anyway, and the next use or start
     /// tries again.
-    async fn unmount_volume(self: &Arc<Self>, name: &str, turn: OwnedMutexGuard<()>) {
-        if let Err(error) = clear(&self.volumes.places.of(name)).await {
+    async fn unmount_volume(&self, name: &str, turn: OwnedMutexGuard<()>) {
+        if let Err(error) = clear(&self.records.mount_dirs.of(name)).await {
             tracing::warn!(volume = name, %error, "a volume stays mounted");
             return;
         }
-        self.volumes.places.forget(name);
-        let Some(volume) = self.volumes.find(name) else { return };
+        self.records.mount_dirs.forget(name);
+        let Some(volume) = self.records.find(name) else { return };
         if let Ok(Driver::Plugin(plugin)) = self.driver_of(&volume) {
             // Nobody but the next user of this volume has to wait for the plugin.
-            self.verbs.spawn(async move {
+            self.tasks.finish(async move {
                 if let Err(error) = volume_driver::unmount(&plugin, &volume.name, &mount_id(&volume)).await {
                     tracing::warn!(volume = volume.name, %error, "a plugin did not unmount a volume");
                 }
@@ -207,22 +120,22 @@ impl Inner {
     }
 
     async fn mount_volume(&self, volume: &VolumeInfo) -> Result<()> {
-        let at = self.volumes.places.of(&volume.name);
+        let at = self.records.mount_dirs.of(&volume.name);
         match look(&at).await? {
-            Place::Mounted => return Ok(()),
-            Place::Dead => clear(&at).await?,
-            Place::Free => {}
+            MountState::Mounted => return Ok(()),
+            MountState::Dead => clear(&at).await?,
+            MountState::Free => {}
         }
         match self.driver_of(volume)? {
             Driver::Local => {
-                let options = self.volumes.secret_options(&volume.name)?;
+                let options = self.records.secret_options(&volume.name)?;
                 let Some(system) = super::filesystem::read(&options)? else { return Ok(()) };
                 let system = system.resolve().await?;
                 own_thread::within(MOUNT_TIMEOUT, "mount", move || system.mount(&at)).await?
             }
             Driver::Sshfs => {
-                let options = self.volumes.secret_options(&volume.name)?;
-                super::sshfs::mount(&options, &at, &self.volumes.folder(&volume.name)).await
+                let options = self.records.secret_options(&volume.name)?;
+                super::sshfs::mount(&options, &at, &self.records.folder(&volume.name)).await
             }
             Driver::Plugin(plugin) => {
                 let from = volume_driver::mount(&plugin, &volume.name, &mount_id(volume)).await?;
@@ -234,9 +147,9 @@ impl Inner {
     }
 
     /// Before a volume is removed: nothing may be mounted, or its content would go too.
-    pub(crate) async fn clear_place(&self, name: &str) -> Result<()> {
-        clear(&self.volumes.places.of(name)).await?;
-        self.volumes.places.forget(name);
+    pub(crate) async fn clear_mount(&self, name: &str) -> Result<()> {
+        clear(&self.records.mount_dirs.of(name)).await?;
+        self.records.mount_dirs.forget(name);
         Ok(())
     }
 }
@@ -252,15 +165,15 @@ fn names_of(info: &ContainerInfo) -> BTreeSet<&str> {
     info.mounts.iter().map(|point| point.name.as_str()).filter(|name| !name.is_empty()).collect()
 }
 
-async fn look(at: &Path) -> Result<Place> {
+async fn look(at: &Path) -> Result<MountState> {
     let path = at.to_owned();
     let looked = own_thread::within(UNMOUNT_TIMEOUT, "mount", move || {
         rustix::fs::statx(rustix::fs::CWD, &path, AtFlags::empty(), StatxFlags::TYPE)
     });
     match looked.await? {
-        Ok(found) if found.stx_attributes.contains(StatxAttributes::MOUNT_ROOT) => Ok(Place::Mounted),
-        Ok(_) | Err(rustix::io::Errno::NOENT) => Ok(Place::Free),
-        Err(_) => Ok(Place::Dead),
+        Ok(found) if found.stx_attributes.contains(StatxAttributes::MOUNT_ROOT) => Ok(MountState::Mounted),
+        Ok(_) | Err(rustix::io::Errno::NOENT) => Ok(MountState::Free),
+        Err(_) => Ok(MountState::Dead),
     }
 }
 

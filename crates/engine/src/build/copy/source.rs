@@ -31,10 +31,10 @@ type Hash = [u8; 32];
 
 /// A directory whose content can be copied from. Cheap to clone; clones share the hashes.
 #[derive(Debug, Clone)]
-pub(crate) struct SourceTree(Arc<Inner>);
+pub(crate) struct SourceTree(Arc<OpenTree>);
 
 #[derive(Debug)]
-struct Inner {
+struct OpenTree {
     /// Absolute, without symbolic links.
     path: PathBuf,
     root: OwnedFd,
@@ -156,7 +156,7 @@ impl SourceTree {
         let path = path.canonicalize().map_err(BuildError::io(doing()))?;
         let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
         let root = rustix::fs::open(&path, flags, Mode::empty()).map_err(BuildError::io(doing()))?;
-        Ok(Self(Arc::new(Inner { path, root, is_context, hashes: Mutex::default() })))
+        Ok(Self(Arc::new(OpenTree { path, root, is_context, hashes: Mutex::default() })))
     }
 
     pub(crate) fn path(&self) -> &Path {

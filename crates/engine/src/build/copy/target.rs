@@ -1,8 +1,8 @@
 //! Writing into an image's tree. Runs with the tree as root directory, so plain paths
 //! mean paths of the image, symbolic links included.
 
-use super::super::context::Limited;
 use super::super::error::{BuildError, BuildResult};
+use super::super::limited::Limited;
 use super::owner::{Owner, ROOT};
 use super::source::{Entry, Item, Kind, SourceTree, plain};
 use super::{Chmod, Request, Rules};

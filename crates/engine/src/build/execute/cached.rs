@@ -43,7 +43,7 @@ impl StageBuilder<'_> {
 
     /// Makes a candidate's step this build's own.
     pub(super) async fn adopt(&mut self, state: &mut State, key: &str, candidate: Candidate) -> BuildResult<()> {
-        let images = self.build.engine.images();
+        let images = self.build.builds.images();
         let layer = match &candidate.diff_id {
             Some(diff_id) => Some(images.reuse_layer(state.image.as_deref(), diff_id)?),
             None => None,
@@ -59,7 +59,7 @@ impl StageBuilder<'_> {
         if sources.is_empty() {
             return Ok(Vec::new());
         }
-        let images = self.build.engine.images();
+        let images = self.build.builds.images();
         let made = |image: &str| -> BuildResult<Vec<Made>> {
             let entries = images.history(image)?.into_iter().rev();
             Ok(entries.map(|entry| Made { by: entry.created_by, is_empty: entry.empty_layer }).collect())
@@ -81,7 +81,7 @@ impl StageBuilder<'_> {
         }
         let image = self.build.cache().get(key)?.to_owned();
         // An image that was removed meanwhile is no answer.
-        self.build.engine.images().resolve(&image).ok().map(|found| found.id)
+        self.build.builds.images().resolve(&image).ok().map(|found| found.id)
     }
 }
 

@@ -5,7 +5,6 @@
 
 mod cached;
 mod describe;
-mod pending;
 mod pull;
 pub(crate) mod run;
 mod run_mounts;
@@ -23,13 +22,13 @@ use super::given::{self, Named};
 use super::output::{Printer, short_id};
 use super::parse::{Dockerfile, Instruction, Stage, Step};
 use super::{BuildOptions, stages};
-use crate::Engine;
+use crate::build::Builds;
 use crate::image::{NewImage, NewLayer};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use skep_model::Timestamp;
 use skep_model::container::ContainerConfig;
 use skep_model::image::ImageInfo;
+use skep_os::now;
 use stage::StageBuilder;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -43,7 +42,7 @@ const DEFAULT_SHELL: [&str; 2] = ["/bin/sh", "-c"];
 
 /// One build under way, as its stages share it.
 pub(crate) struct Build<'a> {
-    engine: Engine,
+    builds: Builds,
     options: BuildOptions,
     client: Arc<dyn BuildClient>,
     escape: char,
@@ -125,14 +124,14 @@ struct Change {
 
 impl<'a> Build<'a> {
     pub(crate) fn new(
-        engine: Engine,
+        builds: Builds,
         options: BuildOptions,
         client: Arc<dyn BuildClient>,
         dockerfile: Dockerfile,
         files: Arc<Files>,
         directory: &'a Path,
     ) -> BuildResult<Self> {
-        let cache = Mutex::new(Cache::load(engine.images().root()));
+        let cache = Mutex::new(Cache::load(builds.images().root()));
         let mut args = BuildArgs::new(&options.build_args, &options.platform);
         for step in &dockerfile.global_args {
             global_arg(&mut args, step, dockerfile.escape)?;
@@ -141,7 +140,7 @@ impl<'a> Build<'a> {
         let images = dockerfile.stages.iter().map(expanded).collect::<BuildResult<Vec<_>>>()?;
         let outcomes = dockerfile.stages.iter().map(|_| None).collect();
         Ok(Self {
-            engine,
+            builds,
             options,
             client,
             escape: dockerfile.escape,
@@ -343,10 +342,6 @@ fn literal(text: &str) -> String {
 
 fn container_id() -> String {
     hex::encode(rand::random::<[u8; 6]>())
-}
-
-fn now() -> Timestamp {
-    Timestamp::from_chrono(chrono::Utc::now())
 }
 
 /// Removes a step's directory in the background of the next ones; the build's end removes the rest.

@@ -16,7 +16,7 @@ const UNSEEN_PROGRESS_MAX: usize = 16;
 impl StageBuilder<'_> {
     /// A local image, or one pulled now.
     pub(super) async fn image(&mut self, name: &str, platform: &str, always_pull: bool) -> BuildResult<ImageInfo> {
-        let images = self.build.engine.images().clone();
+        let images = self.build.builds.images().clone();
         if !always_pull {
             match images.resolve(name) {
                 Ok(found) if fits(&found, platform) => return Ok(found),
@@ -47,7 +47,7 @@ impl Build<'_> {
         if self.options.no_cache {
             return Ok(());
         }
-        let images = self.engine.images().clone();
+        let images = self.builds.images().clone();
         for name in self.options.cache_from.clone() {
             let found = match images.resolve(&name) {
                 Ok(found) => Ok(found),
@@ -69,7 +69,7 @@ impl Build<'_> {
         let (progress, mut unseen) = mpsc::channel(UNSEEN_PROGRESS_MAX);
         let drain = async { while unseen.recv().await.is_some() {} };
         let name = reference.familiar();
-        let (pulled, ()) = tokio::join!(self.engine.images().pull(&name, None, auth, progress), drain);
+        let (pulled, ()) = tokio::join!(self.builds.images().pull(&name, None, auth, progress), drain);
         pulled
     }
 

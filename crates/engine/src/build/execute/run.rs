@@ -3,11 +3,10 @@
 use super::run_mounts::{Shown, script};
 use super::stage::StageBuilder;
 use super::{Change, State, describe, remove_directory, settings};
-use crate::Engine;
-use crate::build::Rules;
 use crate::build::error::{BuildError, BuildResult};
 use crate::build::output::short_id;
 use crate::build::parse::{Command, Run, with_bodies};
+use crate::build::{Builds, Rules};
 use crate::container::{AttachOptions, RemoveOptions, Stream, WaitCondition};
 use crate::emulators;
 use crate::image::NewLayer;
@@ -22,12 +21,12 @@ pub(crate) const STEP_ANNOTATION: &str = "skep.build.step";
 
 /// Removes what a build left behind that was killed with its daemon. To be called at
 /// start, before there are new builds.
-pub(crate) async fn remove_leftovers(engine: &Engine) {
-    for container in engine.list() {
+pub(crate) async fn remove_leftovers(builds: &Builds) {
+    for container in builds.containers().registry().visible() {
         if !container.host.annotations.contains_key(STEP_ANNOTATION) {
             continue;
         }
-        if let Err(error) = remove(engine, &container.id).await {
+        if let Err(error) = remove(builds, &container.id).await {
             tracing::warn!(container = %container.id, %error, "a container of a broken-off build stays");
         }
     }
@@ -91,7 +90,7 @@ impl StageBuilder<'_> {
                 format!("RUN needs an image with a program to run, and nothing is in it yet: {}", words.join(" "));
             return Err(BuildError::Instruction(message));
         };
-        let architecture = self.build.engine.images().resolve(&image)?.architecture;
+        let architecture = self.build.builds.images().resolve(&image)?.architecture;
         if !emulators::runs(&architecture) {
             return Err(BuildError::Instruction(format!(
                 "RUN of a program for {architecture} needs an emulator, and none is registered on this machine: install \
@@ -112,13 +111,13 @@ impl StageBuilder<'_> {
         let files = std::mem::take(&mut shown.files);
         let spec =
             ContainerSpec { config, host, files, without_image_volumes: keeps_volumes, ..ContainerSpec::default() };
-        let (id, warnings) = self.build.engine.create(spec).await?;
+        let (id, warnings) = self.build.builds.containers().create(spec).await?;
         let ran = self.run_container(&id, &image, &words.join(" "), warnings, targets).await;
         let done = match ran {
             Ok(layer) => self.commit(state, Change { created_by, layer: Some(layer), keys: vec![key] }).await,
             Err(error) => Err(error),
         };
-        let removed = remove(&self.build.engine, &id).await;
+        let removed = remove(&self.build.builds, &id).await;
         // Caches and sockets are needed until the container is gone.
         drop(shown);
         remove_directory(directory).await;
@@ -186,23 +185,23 @@ impl StageBuilder<'_> {
         }
         self.output.print(format!(" ---> Running in {}\n", short_id(id.as_str()))).await?;
         self.run_to_end(id, command).await?;
-        let engine = &self.build.engine;
-        let info = engine.inspect(id.as_str())?;
+        let builds = &self.build.builds;
+        let info = builds.containers().registry().info(id.as_str())?;
         let upper = PathBuf::from(&info.upper_dir);
-        let layers = engine.images().layer_dirs(image)?;
+        let layers = builds.images().layer_dirs(image)?;
         let mounts: Vec<String> = info.mounts.iter().map(|mount| mount.destination.clone()).chain(targets).collect();
         let looked = upper.clone();
         let looking = tokio::task::spawn_blocking(move || mount_points::made(&looked, &layers, &mounts));
         let made = looking.await.map_err(|e| BuildError::io("look at a step's changes")(std::io::Error::other(e)))?;
-        Ok(engine.images().commit_without(Some(image), &upper, made).await?)
+        Ok(builds.images().commit_without(Some(image), &upper, made).await?)
     }
 
     async fn run_to_end(&mut self, id: &ContainerId, command: &str) -> BuildResult<()> {
-        let engine = self.build.engine.clone();
+        let builds = self.build.builds.clone();
         let options = AttachOptions { stdout: true, stderr: true, stream: true, ..AttachOptions::default() };
-        let mut attached = engine.attach(id.as_str(), options).await?;
-        let ended = engine.wait(id.as_str(), WaitCondition::NextExit)?;
-        engine.start(id.as_str()).await?;
+        let mut attached = builds.containers().attach(id.as_str(), options).await?;
+        let ended = crate::container::wait(builds.containers().registry(), id.as_str(), WaitCondition::NextExit)?;
+        builds.containers().start(id.as_str()).await?;
         let mut text = [Utf8Pieces::default(), Utf8Pieces::default()];
         loop {
             tokio::select! {
@@ -236,9 +235,9 @@ impl StageBuilder<'_> {
     }
 }
 
-async fn remove(engine: &Engine, id: &ContainerId) -> BuildResult<()> {
+async fn remove(builds: &Builds, id: &ContainerId) -> BuildResult<()> {
     let options = RemoveOptions { force: true, volumes: true };
-    Ok(engine.remove(id.as_str(), options).await?)
+    Ok(builds.containers().remove(id.as_str(), options).await?)
 }
 
 /// Bytes to text, without cutting a character that came in two pieces.

@@ -9,8 +9,8 @@ use crate::build::error::{BuildError, BuildResult};
 use crate::build::forward::AgentSocket;
 use crate::build::parse::{Run, RunMount, RunMountKind, Sharing};
 use crate::build::{expand, layered};
+use crate::paths::clean;
 use skep_model::container::{HostConfig, InjectedFile, Mount, MountKind, OverlayPoint};
-use skep_model::ignore::clean;
 use skep_model::shim::takes_layers_one_by_one;
 use std::collections::BTreeSet;
 use std::os::unix::fs::PermissionsExt;
@@ -139,7 +139,7 @@ impl StageBuilder<'_> {
             (_, target) if target.starts_with('/') => target.to_owned(),
             (_, target) => format!("/{}/{target}", state.config.working_dir),
         };
-        crate::container::mounts::clean(&wanted)
+        clean(&wanted)
     }
 
     /// What a bind shows or a cache begins with, and a digest or id of that.
@@ -195,7 +195,7 @@ impl StageBuilder<'_> {
     async fn lock_caches(&self, mounts: &[(usize, Resolved)]) -> BuildResult<CacheLocks> {
         let locked = mounts.iter().filter(|(_, resolved)| resolved.mount.sharing == Sharing::Locked);
         let ids: BTreeSet<String> = locked.map(|(_, resolved)| resolved.cache_id()).collect();
-        let caches = self.build.engine.builds().caches();
+        let caches = self.build.builds.caches();
         for id in &ids {
             if caches.is_locked(id) {
                 let text = format!("waiting for another build that has the cache {id} locked\n");
@@ -219,7 +219,7 @@ impl StageBuilder<'_> {
             uid: mount.uid,
             gid: mount.gid,
         };
-        let caches = self.build.engine.builds().caches();
+        let caches = self.build.builds.caches();
         let cache = tokio::select! {
             cache = caches.take(wish, source.map(|found| beginning(found, mount.source))) => cache?,
             () = self.output.ended() => return Err(BuildError::Cancelled),

@@ -1,16 +1,15 @@
 //! Instructions that change only the image's config.
 
 use super::describe::{quoted, quoted_list};
-use super::transfer::absolute;
 use super::{State, expand_error};
 use crate::build::args::BuildArgs;
 use crate::build::error::{BuildError, BuildResult};
 use crate::build::expand;
 use crate::build::parse::{self, Command, Health, Instruction, Step};
 use nix::sys::signal::Signal;
-use skep_model::Result;
 use skep_model::container::{ContainerConfig, HealthConfig};
 use skep_model::network::PortKey;
+use skep_model::{Result, ignore};
 use std::str::FromStr;
 
 /// Ports one `EXPOSE first-last` may name.
@@ -269,6 +268,20 @@ fn check_signal(text: &str) -> BuildResult<()> {
         offset.is_empty() || offset.get(1..).is_some_and(|n| n.parse::<u8>().is_ok()) && offset.starts_with(['+', '-'])
     });
     if is_real_time || Signal::from_str(&format!("SIG{name}")).is_ok() { Ok(()) } else { Err(invalid()) }
+}
+
+/// The destination below the working directory. `.` and `x/.` mean a directory.
+pub(super) fn absolute(working_dir: &str, path: &str) -> String {
+    let is_directory = path.is_empty() || path == "." || path.ends_with('/') || path.ends_with("/.");
+    let joined = if path.starts_with('/') { path.to_owned() } else { format!("/{working_dir}/{path}") };
+    let mut result = match ignore::clean(&joined).as_str() {
+        "." => "/".to_owned(),
+        cleaned => format!("/{cleaned}"),
+    };
+    if is_directory && !result.ends_with('/') {
+        result.push('/');
+    }
+    result
 }
 
 #[cfg(test)]

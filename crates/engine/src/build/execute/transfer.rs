@@ -1,14 +1,14 @@
 //! `COPY`, `ADD` and `WORKDIR`.
 
 use super::cached::Candidate;
+use super::settings::absolute;
 use super::stage::StageBuilder;
 use super::{Change, State, container_id, describe, expand_error, remove_directory};
-use crate::build::Rules;
 use crate::build::copy::{self, Origin, Outcome, Request, StepDirs, Wanted};
 use crate::build::error::{BuildError, BuildResult};
 use crate::build::given::Named;
 use crate::build::parse::{Chmod, CopySource, Transfer};
-use crate::build::{cache, expand, fetch, git, space, stages};
+use crate::build::{Rules, cache, expand, fetch, git, space, stages};
 use skep_model::ignore;
 use std::path::PathBuf;
 
@@ -72,7 +72,7 @@ impl StageBuilder<'_> {
         let directory = self.build.step_directory();
         let known = (!self.build.options.no_cache).then(|| self.build.cache().known());
         let candidates = self.candidates(state)?;
-        let images = self.build.engine.images().clone();
+        let images = self.build.builds.images().clone();
         let (key_state, key_comment, step_directory) = (state.clone(), comment.clone(), directory.clone());
         let outcome = space::run(move |space| {
             let known = |digest: &str| {
@@ -105,7 +105,7 @@ impl StageBuilder<'_> {
             }
             Outcome::Copied { digest } => {
                 let upper = directory.join("upper");
-                let layer = self.build.engine.images().commit_dir(state.image.as_deref(), &upper).await?;
+                let layer = self.build.builds.images().commit_dir(state.image.as_deref(), &upper).await?;
                 let keys = std::iter::once(copy_key(state, comment, &digest)).chain(fast).collect();
                 let created_by = comment.created_by(state, &digest);
                 self.commit(state, Change { created_by, layer: Some(layer), keys }).await?;
@@ -217,7 +217,7 @@ impl StageBuilder<'_> {
     }
 
     fn layers(&self, image: Option<&str>) -> BuildResult<Vec<PathBuf>> {
-        image.map_or(Ok(Vec::new()), |image| Ok(self.build.engine.images().layer_dirs(image)?))
+        image.map_or(Ok(Vec::new()), |image| Ok(self.build.builds.images().layer_dirs(image)?))
     }
 
     /// Sets the working directory and makes it.
@@ -255,7 +255,7 @@ impl StageBuilder<'_> {
         .await?;
         let layer = if is_new {
             let upper = directory.join("upper");
-            Some(self.build.engine.images().commit_dir(state.image.as_deref(), &upper).await?)
+            Some(self.build.builds.images().commit_dir(state.image.as_deref(), &upper).await?)
         } else {
             None
         };
@@ -293,20 +293,6 @@ fn copy_key(state: &State, comment: &Comment, digest: &str) -> String {
     let created_by = comment.created_by(state, digest);
     let extra = [state.author.as_str()];
     cache::Step { parent: state.base(), created_by: &created_by, config: &state.config, extra: &extra }.key()
-}
-
-/// The destination below the working directory. `.` and `x/.` mean a directory.
-pub(super) fn absolute(working_dir: &str, path: &str) -> String {
-    let is_directory = path.is_empty() || path == "." || path.ends_with('/') || path.ends_with("/.");
-    let joined = if path.starts_with('/') { path.to_owned() } else { format!("/{working_dir}/{path}") };
-    let mut result = match ignore::clean(&joined).as_str() {
-        "." => "/".to_owned(),
-        cleaned => format!("/{cleaned}"),
-    };
-    if is_directory && !result.ends_with('/') {
-        result.push('/');
-    }
-    result
 }
 
 #[cfg(test)]

@@ -4,7 +4,7 @@ use super::chmod::Chmod;
 use super::instruction::{Command, CopySource, Health, Instruction, MountText, Run, Step, Transfer};
 use super::lines::{Heredoc, Line};
 use super::{ParseError, words};
-use parse_dockerfile as syntax;
+use ::parse_dockerfile as syntax;
 use std::time::Duration;
 
 /// Shortest health probe duration, as in Docker.
@@ -349,41 +349,11 @@ fn health(found: syntax::HealthcheckInstruction<'_>, line: usize) -> Result<Heal
 }
 
 fn health_duration(name: &str, value: &str) -> Result<Duration, String> {
-    let duration = go_duration(value).ok_or_else(|| format!("time: invalid duration {value:?}"))?;
+    let duration = skep_units::duration::parse(value).ok_or_else(|| format!("time: invalid duration {value:?}"))?;
     if duration != Duration::ZERO && duration < HEALTH_DURATION_MIN {
         return Err(format!("Interval {name:?} cannot be less than {HEALTH_DURATION_MIN:?}"));
     }
     Ok(duration)
-}
-
-/// `1h2m3.5s`, as Go reads it; no negative ones.
-fn go_duration(text: &str) -> Option<Duration> {
-    if text == "0" {
-        return Some(Duration::ZERO);
-    }
-    let mut total = Duration::ZERO;
-    let mut rest = text;
-    if rest.is_empty() {
-        return None;
-    }
-    while !rest.is_empty() {
-        let digits = rest.find(|c: char| !c.is_ascii_digit() && c != '.')?;
-        let amount: f64 = rest[..digits].parse().ok()?;
-        rest = &rest[digits..];
-        let end = rest.find(|c: char| c.is_ascii_digit() || c == '.').unwrap_or(rest.len());
-        let unit_s = match &rest[..end] {
-            "ns" => 1e-9,
-            "us" | "µs" | "μs" => 1e-6,
-            "ms" => 1e-3,
-            "s" => 1.0,
-            "m" => 60.0,
-            "h" => 3600.0,
-            _ => return None,
-        };
-        total = total.checked_add(Duration::try_from_secs_f64(amount * unit_s).ok()?)?;
-        rest = &rest[end..];
-    }
-    Some(total)
 }
 
 /// The command a RUN with here-documents hands to the shell: alone, the body is the

@@ -207,15 +207,7 @@ fn flag(key: &str, value: Option<&str>) -> Result<bool, String> {
 
 /// `64m`, `1g`, `512k`, `100`, also with a `b` at the end.
 fn size(text: &str) -> Option<u64> {
-    let lower = text.to_ascii_lowercase();
-    let plain = lower.trim_end_matches('b').trim_end_matches('i');
-    let (digits, unit) = match plain.char_indices().last()? {
-        (at, 'k') => (&plain[..at], 1 << 10),
-        (at, 'm') => (&plain[..at], 1 << 20),
-        (at, 'g') => (&plain[..at], 1 << 30),
-        _ => (plain, 1),
-    };
-    digits.parse::<u64>().ok()?.checked_mul(unit)
+    skep_units::size::parse(text).map(i64::unsigned_abs)
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! A connection to a log service.
 
 use super::encode::Format;
-use super::service::Place;
+use super::service::Address;
 use crate::container::LogLine;
 use nix::errno::Errno;
 use nix::sys::socket::{MsgFlags, recv};
@@ -33,27 +33,27 @@ struct Receipt {
 }
 
 impl Link {
-    pub(super) async fn connect(place: &Place) -> Result<Self> {
+    pub(super) async fn connect(target: &Address) -> Result<Self> {
         let connecting = async {
-            Ok(match place {
-                Place::Unix(path) => {
+            Ok(match target {
+                Address::Unix(path) => {
                     let stream = UnixStream::connect(path).await?;
                     let socket = stream.as_fd().try_clone_to_owned()?;
                     Self::Stream(Box::new(stream), socket)
                 }
-                Place::Tcp(address) => {
+                Address::Tcp(address) => {
                     let stream = TcpStream::connect(address).await?;
                     let socket = stream.as_fd().try_clone_to_owned()?;
                     Self::Stream(Box::new(stream), socket)
                 }
-                Place::Tls(address, tls) => {
+                Address::Tls(address, tls) => {
                     let host = address.rsplit_once(':').map_or("", |(host, _)| host).trim_matches(['[', ']']);
                     let name = ServerName::try_from(host.to_owned()).map_err(Error::other)?;
                     let stream = TcpStream::connect(address).await?;
                     let socket = stream.as_fd().try_clone_to_owned()?;
                     Self::Stream(Box::new(tls.connect(name, stream).await?), socket)
                 }
-                Place::Udp(address) => {
+                Address::Udp(address) => {
                     let to = lookup_host(address).await?.next().ok_or(ErrorKind::AddrNotAvailable)?;
                     let socket = UdpSocket::bind(if to.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" }).await?;
                     socket.connect(to).await?;

@@ -5,15 +5,19 @@ mod encode;
 mod link;
 mod service;
 
-use crate::container::inner::Inner;
 use crate::container::registry::Container;
-use crate::container::{LogLine, LogOptions, record};
+use crate::container::{LogLine, LogOptions, Logs, Registry};
+use crate::paths::Paths;
+use crate::shared::Shared;
+use crate::state_file;
+use crate::tasks::Tasks;
 use link::Link;
 use serde::{Deserialize, Serialize};
 pub(crate) use service::Service;
 use skep_model::Timestamp;
 use skep_model::container::ContainerInfo;
-use skep_recurring::Recurring;
+use skep_os::Durability;
+use skep_recurring::{Backoff, Recurring};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -21,8 +25,7 @@ use tokio::sync::mpsc::Receiver;
 
 /// Lines that go over as one.
 const BATCH_MAX: usize = 256;
-const PAUSE_MIN: Duration = Duration::from_millis(200);
-const PAUSE_MAX: Duration = Duration::from_secs(30);
+const RECONNECT: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(30));
 /// How long the last lines of a removed container are kept for a service that is away.
 const FAREWELL_MAX: Duration = Duration::from_secs(60);
 /// How long a removal waits for them.
@@ -51,29 +54,41 @@ impl Position {
     }
 }
 
-impl Inner {
+/// Sends containers' logs to their log services.
+pub(crate) struct Shipper {
+    registry: Arc<Registry>,
+    logs: Arc<Logs>,
+    paths: Arc<Paths>,
+    tasks: Arc<Tasks>,
+}
+
+impl Shipper {
+    pub(crate) fn new(shared: &Shared, registry: Arc<Registry>, logs: Arc<Logs>) -> Self {
+        Self { registry, logs, paths: shared.paths.clone(), tasks: shared.tasks.clone() }
+    }
+
     /// Sends a container's lines to its log service, if it has one behind a connection, until it has ended.
-    pub(crate) fn ship_log(self: &Arc<Self>, container: &Arc<Container>) {
+    pub(crate) fn ship_log(&self, container: &Arc<Container>) {
         let info = container.info();
         let service = match Service::of(&info) {
             Ok(Some(service)) => service,
             Ok(None) => return,
             Err(error) => return tracing::warn!(id = %info.id, %error, "cannot send a log to its service"),
         };
-        let (inner, container) = (self.clone(), container.clone());
+        let dir = self.paths.container_dir(&info.id);
+        let (logs, container) = (self.logs.clone(), container.clone());
         // Taken before the process can have ended: a removal waits for it.
         let turn = container.shipping.clone().try_lock_owned();
-        self.watch(async move {
+        self.tasks.watch(async move {
             let _turn = match turn {
                 Ok(turn) => turn,
                 // What an earlier run has left comes first.
                 Err(_) => container.shipping.clone().lock_owned().await,
             };
-            let dir = inner.container_dir(&info.id);
             let position = Position::read(&dir);
             let since = (position.count > 0).then_some(position.at);
             let options = LogOptions { stdout: true, stderr: true, follow: true, since, ..LogOptions::default() };
-            let lines = match inner.logs(&info.id.0, options).await {
+            let lines = match logs.read(&info.id.0, options).await {
                 Ok(lines) => lines,
                 Err(error) => return tracing::debug!(id = %info.id, %error, "its log has no reader"),
             };
@@ -88,7 +103,7 @@ impl Inner {
     }
 
     /// After a start: what containers that do not run any more had still to send.
-    pub(crate) fn ship_remains(self: &Arc<Self>) {
+    pub(crate) fn ship_remains(&self) {
         for container in self.registry.all() {
             if !container.info().state.status.is_running() {
                 self.ship_log(&container);
@@ -130,14 +145,14 @@ impl Shipment {
             batch.iter().for_each(|line| position.pass(line));
             let (dir, bytes) = (self.dir.clone(), serde_json::to_vec(&position).unwrap_or_default());
             // Without its folder the container is removed, and nobody reads on.
-            let save = move || record::write_atomically(&dir.join(POSITION_FILE), &bytes, false);
+            let save = move || state_file::write(&dir.join(POSITION_FILE), &bytes, Durability::Whole);
             let _ = tokio::task::spawn_blocking(save).await;
         }
     }
 
     /// Tries until the service has the lines; `false` when they are given up.
     async fn deliver(&mut self, batch: &[LogLine]) -> bool {
-        let (mut pause, troubles) = (PAUSE_MIN, Recurring::default());
+        let (mut backoff, troubles) = (RECONNECT, Recurring::default());
         let mut removed_at = None;
         loop {
             let Err(error) = self.try_once(batch).await else {
@@ -147,23 +162,22 @@ impl Shipment {
                 return true;
             };
             self.link = None;
-            let (now, place) = (Instant::now(), &self.service.place);
+            let (now, target) = (Instant::now(), &self.service.target);
             if troubles.failed(&error, now).is_some() {
-                tracing::warn!(container = self.info.name, %place, %error, "a log service is away: its lines wait");
+                tracing::warn!(container = self.info.name, place = %target, %error, "a log service is away: its lines wait");
             }
             if self.container.is_removed() && now.duration_since(*removed_at.get_or_insert(now)) > FAREWELL_MAX {
-                tracing::warn!(container = self.info.name, %place, "the last lines of a removed container are lost");
+                tracing::warn!(container = self.info.name, place = %target, "the last lines of a removed container are lost");
                 return false;
             }
-            tokio::time::sleep(pause).await;
-            pause = (pause * 2).min(PAUSE_MAX);
+            tokio::time::sleep(backoff.next_delay()).await;
         }
     }
 
     async fn try_once(&mut self, batch: &[LogLine]) -> std::io::Result<()> {
         let link = match &mut self.link {
             Some(link) if link.is_open() => link,
-            other => other.insert(Link::connect(&self.service.place).await?),
+            other => other.insert(Link::connect(&self.service.target).await?),
         };
         link.send(&self.service.format, batch).await
     }

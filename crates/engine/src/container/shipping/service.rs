@@ -1,7 +1,7 @@
 //! What a container's options say of its log service.
 
 use super::encode::{Compression, Format};
-use crate::container::log_driver::{chosen, facility, option, split_address, syslog_format, tag};
+use crate::container::log_options::{chosen, facility, option, split_address, syslog_format, tag};
 use serde_json::{Map, Value};
 use skep_model::container::{ContainerInfo, LogConfig};
 use skep_model::{Error, Result};
@@ -17,11 +17,11 @@ const GELF_PORT: u16 = 12201;
 const FLUENTD_PORT: u16 = 24224;
 
 pub(crate) struct Service {
-    pub(super) place: Place,
+    pub(super) target: Address,
     pub(super) format: Format,
 }
 
-pub(super) enum Place {
+pub(super) enum Address {
     Unix(PathBuf),
     /// `host:port`
     Tcp(String),
@@ -29,7 +29,7 @@ pub(super) enum Place {
     Udp(String),
 }
 
-impl fmt::Display for Place {
+impl fmt::Display for Address {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Unix(path) => write!(f, "{}", path.display()),
@@ -61,9 +61,9 @@ fn hostname() -> String {
 fn syslog(info: &ContainerInfo) -> Result<Option<Service>> {
     let config = &info.host.log_config;
     let (kind, address) = split_address(option(config, "syslog-address"))?;
-    let place = match kind {
-        "tcp" => Place::Tcp(with_port(address, SYSLOG_PORT)),
-        "tcp+tls" => Place::Tls(with_port(address, SYSLOG_TLS_PORT), syslog_tls(config)?),
+    let target = match kind {
+        "tcp" => Address::Tcp(with_port(address, SYSLOG_PORT)),
+        "tcp+tls" => Address::Tls(with_port(address, SYSLOG_TLS_PORT), syslog_tls(config)?),
         _ => return Ok(None),
     };
     let format = syslog_format(option(config, "syslog-format"), false)?;
@@ -75,7 +75,7 @@ fn syslog(info: &ContainerInfo) -> Result<Option<Service>> {
         // As RFC 5425 has it over TLS.
         counts_bytes: kind == "tcp+tls" && format == skep_model::shim::SyslogFormat::Rfc5424,
     };
-    Ok(Some(Service { place, format }))
+    Ok(Some(Service { target, format }))
 }
 
 fn syslog_tls(config: &LogConfig) -> Result<TlsConnector> {
@@ -95,16 +95,16 @@ fn syslog_tls(config: &LogConfig) -> Result<TlsConnector> {
 fn gelf(info: &ContainerInfo) -> Result<Service> {
     let config = &info.host.log_config;
     let given = option(config, "gelf-address");
-    let place = match given.split_once("://") {
-        Some(("udp", address)) => Place::Udp(with_port(address, GELF_PORT)),
-        Some(("tcp", address)) => Place::Tcp(with_port(address, GELF_PORT)),
+    let target = match given.split_once("://") {
+        Some(("udp", address)) => Address::Udp(with_port(address, GELF_PORT)),
+        Some(("tcp", address)) => Address::Tcp(with_port(address, GELF_PORT)),
         _ if given.is_empty() => return Err(Error::invalid("gelf-address is a required parameter")),
         _ => {
             return Err(Error::invalid(format!("gelf-address should be in form proto://address, got {given}")));
         }
     };
     let compression = match option(config, "gelf-compression-type") {
-        _ if matches!(place, Place::Tcp(_)) => Compression::None,
+        _ if matches!(target, Address::Tcp(_)) => Compression::None,
         "" | "gzip" => Compression::Gzip,
         "zlib" => Compression::Zlib,
         "none" => Compression::None,
@@ -127,19 +127,19 @@ fn gelf(info: &ContainerInfo) -> Result<Service> {
     .map(|(name, value)| (name.to_owned(), value.into()))
     .collect();
     fields.extend(chosen(info).into_iter().map(|(name, value)| (format!("_{name}"), value.into())));
-    Ok(Service { place, format: Format::Gelf { fields, compression } })
+    Ok(Service { target, format: Format::Gelf { fields, compression } })
 }
 
 fn fluentd(info: &ContainerInfo) -> Result<Service> {
     let config = &info.host.log_config;
     let given = option(config, "fluentd-address");
-    let place = match given.split_once("://") {
-        None => Place::Tcp(with_port(given, FLUENTD_PORT)),
-        Some(("tcp", address)) => Place::Tcp(with_port(address, FLUENTD_PORT)),
-        Some(("unix", path)) => Place::Unix(path.into()),
+    let target = match given.split_once("://") {
+        None => Address::Tcp(with_port(given, FLUENTD_PORT)),
+        Some(("tcp", address)) => Address::Tcp(with_port(address, FLUENTD_PORT)),
+        Some(("unix", path)) => Address::Unix(path.into()),
         Some(("tls", address)) => {
             let tls = skep_tls::client(Trust::MachineAnd(Vec::new()), None)?;
-            Place::Tls(with_port(address, FLUENTD_PORT), Arc::new(tls).into())
+            Address::Tls(with_port(address, FLUENTD_PORT), Arc::new(tls).into())
         }
         Some((scheme, _)) => return Err(Error::invalid(format!("unsupported scheme in fluentd-address: {scheme}"))),
     };
@@ -156,7 +156,7 @@ fn fluentd(info: &ContainerInfo) -> Result<Service> {
         has_nanoseconds: is("fluentd-sub-second-precision"),
         wants_receipt: is("fluentd-request-ack"),
     };
-    Ok(Service { place, format })
+    Ok(Service { target, format })
 }
 
 /// An address with its port; without a host it is this machine.

@@ -1,8 +1,9 @@
 use super::encode::Format;
-use super::service::Place;
+use super::service::Address;
 use super::*;
 use crate::container::Stream;
 use bytes::Bytes;
+use skep_model::container::ContainerInfo;
 use skep_model::shim::SyslogFormat;
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
@@ -21,7 +22,7 @@ fn shipment(dir: &Path, address: &str) -> Shipment {
         counts_bytes: false,
     };
     let container = Container::new(ContainerInfo::default(), Vec::new());
-    let (info, service) = (container.info(), Service { place: Place::Tcp(address.into()), format });
+    let (info, service) = (container.info(), Service { target: Address::Tcp(address.into()), format });
     Shipment { service, dir: dir.into(), container, info, link: None }
 }
 

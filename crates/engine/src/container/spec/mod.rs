@@ -8,7 +8,7 @@ pub(crate) mod resources;
 pub(crate) mod seccomp;
 
 use crate::container::user::User;
-use crate::container::{cdi, places};
+use crate::container::{cdi, mount_targets};
 use crate::sys::kernel::Kernel;
 use crate::sys::propagation;
 use serde_json::{Value, json};
@@ -92,7 +92,7 @@ pub(crate) struct Input<'a> {
 /// Wishes that make no sense.
 pub(crate) fn build(input: &Input<'_>) -> Result<(Value, Vec<String>)> {
     let host = &input.info.host;
-    places::check(input.info)?;
+    mount_targets::check(input.info)?;
     let security = confinement::security_options(&host.security_opt)?;
     let mut warnings = security.warnings.clone();
     let (devices, device_rules) = devices::oci(host)?;

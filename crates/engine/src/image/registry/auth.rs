@@ -2,6 +2,7 @@
 
 use super::super::RegistryAuth;
 use super::failure::{Attempt, Failure};
+use super::http;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde::Deserialize;
@@ -124,9 +125,9 @@ pub(crate) async fn answer(
             }
         }
     };
-    let response = super::client::send(request, realm).await?;
+    let response = http::send(request, realm).await?;
     let status = response.status().as_u16();
-    let body = super::client::body(response, TOKEN_BYTES_MAX, realm).await?;
+    let body = http::body(response, TOKEN_BYTES_MAX, realm).await?;
     if status != 200 {
         return Err(match Failure::from_answer(status, &body) {
             Failure::Denied(text) if login.is_some() => Failure::BadCredentials(text),

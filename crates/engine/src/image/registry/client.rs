@@ -8,20 +8,17 @@ use super::super::store::JSON_BYTES_MAX;
 use super::auth::{self, Authorization};
 use super::endpoint::{Endpoint, Trust};
 use super::failure::{Attempt, Failure};
+use super::http::{body, causes, send};
 use super::trust;
 use crate::config::Transfers;
-use bytes::Bytes;
 use reqwest::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, LINK, RANGE, WWW_AUTHENTICATE};
 use reqwest::{RequestBuilder, Response, StatusCode};
 use serde::Deserialize;
 use skep_model::image::Reference;
-use std::error::Error as _;
 use std::time::Duration;
 use tokio::sync::Mutex;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
-/// Without a single byte for so long, a transfer is dead.
-pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// An insecure registry that shakes no hands by then is spoken to in the clear.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Pages of tags that are read of one repository.
@@ -119,7 +116,9 @@ impl Client {
         if let Ok(expected) = Digest::parse(wanted)
             && expected != digest
         {
-            return Err(ImageError::DigestMismatch { expected, actual: digest }.into());
+            return Err(
+                ImageError::DigestMismatch { expected: expected.to_string(), actual: digest.to_string() }.into()
+            );
         }
         Ok(Found { media_type, digest, body })
     }
@@ -131,7 +130,11 @@ impl Client {
         let body = body(response, JSON_BYTES_MAX, &url).await?;
         let actual = Digest::of(&body);
         if actual != descriptor.digest {
-            return Err(ImageError::DigestMismatch { expected: descriptor.digest.clone(), actual }.into());
+            return Err(ImageError::DigestMismatch {
+                expected: descriptor.digest.to_string(),
+                actual: actual.to_string(),
+            }
+            .into());
         }
         Ok(body)
     }
@@ -259,34 +262,6 @@ fn check_type(told: &str, body: &[u8], url: &str) -> Attempt<()> {
     Err(Failure::Other(skep_model::Error::invalid(why)))
 }
 
-/// Sends a request; `url` is for the error text.
-pub(crate) async fn send(request: RequestBuilder, url: &str) -> Attempt<Response> {
-    let answer = tokio::time::timeout(IDLE_TIMEOUT, request.send()).await;
-    answer.map_err(|_| silent(url))?.map_err(|e| unreachable(url, &e))
-}
-
-/// The next piece of a body.
-pub(crate) async fn chunk(response: &mut Response, url: &str) -> Attempt<Option<Bytes>> {
-    let chunk = tokio::time::timeout(IDLE_TIMEOUT, response.chunk()).await;
-    chunk.map_err(|_| silent(url))?.map_err(|e| unreachable(url, &e))
-}
-
-pub(super) fn silent(url: &str) -> Failure {
-    Failure::Unreachable(format!("{url}: nothing came for {} seconds", IDLE_TIMEOUT.as_secs()))
-}
-
-/// Reads a whole body of limited size.
-pub(crate) async fn body(mut response: Response, limit: u64, url: &str) -> Attempt<Vec<u8>> {
-    let mut bytes = Vec::new();
-    while let Some(chunk) = chunk(&mut response, url).await? {
-        if (bytes.len() + chunk.len()) as u64 > limit {
-            return Err(ImageError::Limit(format!("the answer of {url} is larger than {limit} bytes")).into());
-        }
-        bytes.extend_from_slice(&chunk);
-    }
-    Ok(bytes)
-}
-
 pub(super) async fn succeeded(response: Response, url: &str) -> Attempt<Response> {
     if response.status().is_success() {
         return Ok(response);
@@ -294,32 +269,4 @@ pub(super) async fn succeeded(response: Response, url: &str) -> Attempt<Response
     let status = response.status().as_u16();
     let body = body(response, ERROR_BODY_BYTES_MAX, url).await.unwrap_or_default();
     Err(Failure::from_answer(status, &body))
-}
-
-pub(crate) fn unreachable(url: &str, error: &reqwest::Error) -> Failure {
-    if error.is_redirect() {
-        let why = format!("Get \"{url}\": the registry redirects for ever");
-        return Failure::Other(skep_model::Error::internal(why));
-    }
-    let causes = causes(error);
-    if causes.contains("InvalidContentType") {
-        return Failure::Unreachable(format!("Get \"{url}\": http: server gave HTTP response to HTTPS client"));
-    }
-    Failure::Unreachable(format!("Get \"{url}\": {causes}"))
-}
-
-/// The innermost cause is what a user can act on; the layers above only say "error sending request".
-fn causes(error: &reqwest::Error) -> String {
-    let mut texts: Vec<String> = Vec::new();
-    let mut at = error.source();
-    while let Some(cause) = at {
-        texts.push(cause.to_string());
-        at = cause.source();
-    }
-    match texts.as_slice() {
-        [] => error.to_string(),
-        [only] => only.clone(),
-        [.., before, last] if before.contains(last.as_str()) => before.clone(),
-        [.., before, last] => format!("{before}: {last}"),
-    }
 }

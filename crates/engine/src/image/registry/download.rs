@@ -5,9 +5,9 @@ use super::super::error::{ImageError, ImageResult};
 use super::super::manifest::Descriptor;
 use super::super::partial::{self, Writer};
 use super::super::store::{Pin, Store};
-use super::client::{self, Client};
+use super::client::Client;
 use super::failure::{Attempt, Failure};
-use super::{blocking, for_registry, hint, tell};
+use super::{blocking, for_registry, hint, http, tell};
 use crate::progress::ProgressSender;
 use bytes::Bytes;
 use reqwest::StatusCode;
@@ -131,7 +131,7 @@ async fn remove(path: PathBuf) {
 
 fn check(layer: &Descriptor, actual: Digest, size: u64) -> ImageResult<()> {
     if actual != layer.digest {
-        return Err(ImageError::DigestMismatch { expected: layer.digest.clone(), actual });
+        return Err(ImageError::DigestMismatch { expected: layer.digest.to_string(), actual: actual.to_string() });
     }
     if layer.size != 0 && size != layer.size {
         return Err(ImageError::Limit(format!("layer {actual}: {size} bytes instead of {}", layer.size)));
@@ -202,7 +202,7 @@ async fn fetch_once(
     let place = format!("blob {}", layer.digest);
     loop {
         let chunk = tokio::select! {
-            chunk = client::chunk(&mut response, &place) => chunk?,
+            chunk = http::chunk(&mut response, &place) => chunk?,
             // Another pull may be waiting for this layer.
             () = progress.closed() => return Err(Failure::Cancelled),
         };

@@ -5,6 +5,7 @@ mod client;
 mod download;
 mod endpoint;
 mod failure;
+mod http;
 mod login;
 pub(crate) mod plugin;
 mod pull;

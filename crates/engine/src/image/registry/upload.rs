@@ -1,8 +1,9 @@
 //! Blobs on their way to a registry.
 
 use super::super::digest::Digest;
-use super::client::{self, Client, IDLE_TIMEOUT};
+use super::client::{self, Client};
 use super::failure::{Attempt, Failure};
+use super::http::{self, IDLE_TIMEOUT};
 use reqwest::StatusCode;
 use reqwest::header::{CONTENT_LENGTH, CONTENT_TYPE, LOCATION};
 use skep_model::Error;
@@ -89,8 +90,8 @@ impl Client {
         let is_same_host = url::Url::parse(self.base()).is_ok_and(|base| base.origin() == url.origin());
         let request = if is_same_host { self.authorized(request).await } else { request };
         let response = tokio::select! {
-            response = request.send() => response.map_err(|e| client::unreachable(location, &e))?,
-            () = flow.stopped() => return Err(client::silent(location)),
+            response = request.send() => response.map_err(|e| http::unreachable(location, &e))?,
+            () = flow.stopped() => return Err(http::silent(location)),
         };
         client::succeeded(response, location).await.map(drop)
     }

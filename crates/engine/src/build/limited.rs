@@ -1,0 +1,26 @@
+//! A size limit for archives.
+
+use std::io::{self, Read};
+
+/// Fails, rather than ends, after so many bytes.
+pub(crate) struct Limited<R> {
+    inner: R,
+    left: u64,
+}
+
+impl<R> Limited<R> {
+    pub(crate) fn new(inner: R, bytes_max: u64) -> Self {
+        Self { inner, left: bytes_max }
+    }
+}
+
+impl<R: Read> Read for Limited<R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let count = self.inner.read(buffer)?;
+        self.left = self
+            .left
+            .checked_sub(count as u64)
+            .ok_or_else(|| io::Error::other("the archive is larger than allowed"))?;
+        Ok(count)
+    }
+}

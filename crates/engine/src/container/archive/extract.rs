@@ -1,0 +1,261 @@
+//! `cp` into a container: an archive is unpacked where its processes will find it. What is mounted
+//! stays mounted, and what is read-only stays as it is.
+
+use super::view::View;
+use crate::image::attributes::{Attributes, apply, attributes, set_times, times};
+use crate::image::meter::Metered;
+use crate::image::sparse::Sparse;
+use crate::image::{compress, tree};
+use crate::sys::mounts::{Below, Tree, fd_path, is_mount};
+use rustix::fs::{AtFlags, FileType, Gid, Mode, OFlags, StatVfsMountFlags, StatxFlags, Uid};
+use skep_model::{Error, Result};
+use std::ffi::OsStr;
+use std::fs::File;
+use std::io::Read;
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Component, Path, PathBuf};
+
+/// How an archive is unpacked into a container.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct PutOptions {
+    /// A directory never replaces a file, nor the reverse.
+    pub keep_kinds: bool,
+    /// All belongs to the container's user, whatever the archive says.
+    pub as_user: bool,
+}
+
+/// Where an archive goes.
+pub(crate) struct Target {
+    pub(crate) view: View,
+    pub(crate) directory: OwnedFd,
+    /// Inside the container.
+    pub(crate) path: String,
+    pub(crate) keep_kinds: bool,
+    /// Instead of the archive's owners.
+    pub(crate) owner: Option<(u32, u32)>,
+}
+
+impl Target {
+    /// Unpacks below the directory, each name resolved inside the container.
+    pub(crate) fn extract(&self, archive: impl Read) -> Result<()> {
+        let (compression, archive) = compress::detect(archive)?;
+        let (stream, meter) = Metered::new(compress::decoder(compression, archive)?);
+        let base = Tree::below(&self.view.tree, &self.directory)?;
+        let mut archive = tar::Archive::new(stream);
+        meter.expect_metadata();
+        for entry in archive.entries()? {
+            let mut entry = entry?;
+            let extended = meter.expect_content();
+            // What `git archive` says of the archive as a whole.
+            if !entry.header().entry_type().is_pax_global_extensions() {
+                self.entry(&base, &mut entry, &extended)?;
+            }
+            std::io::copy(&mut entry, &mut std::io::sink())?;
+            meter.expect_metadata();
+        }
+        // Whoever writes the archive is not done at its end, but after the padding behind it.
+        meter.expect_content();
+        std::io::copy(&mut archive.into_inner(), &mut std::io::sink())?;
+        Ok(())
+    }
+
+    fn entry(
+        &self,
+        base: &Below,
+        entry: &mut tar::Entry<'_, impl Read>,
+        extended: &[(Vec<u8>, Vec<u8>)],
+    ) -> Result<()> {
+        let sparse = Sparse::of(extended)?;
+        let named = sparse.as_ref().and_then(|sparse| sparse.name.clone());
+        let relative = below(&named.unwrap_or_else(|| entry.path_bytes().into_owned()))?;
+        let Some(name) = relative.file_name() else { return Ok(()) };
+        let parent = base.make_directories(relative.parent().unwrap_or_else(|| Path::new("")));
+        let parent = parent.map_err(|error| match error.kind() {
+            std::io::ErrorKind::ReadOnlyFilesystem => readonly(false),
+            _ => Error::from(error).context(relative.display()),
+        })?;
+        self.check_writable(&parent)?;
+        let mut attributes = attributes(entry.header(), extended)?;
+        if let Some((uid, gid)) = self.owner {
+            (attributes.uid, attributes.gid) = (Uid::from_raw(uid), Gid::from_raw(gid));
+        }
+        if let Some(users) = self.view.users {
+            attributes.uid = Uid::from_raw(users.outside(attributes.uid.as_raw()));
+            attributes.gid = Gid::from_raw(users.outside(attributes.gid.as_raw()));
+        }
+        let place = DirEntry { parent: parent.as_fd(), name: Path::new(name) };
+        let made = self.make_room(entry.header().entry_type().is_dir(), place, &relative).and_then(|present_dir| {
+            let kind = entry.header().entry_type();
+            match kind {
+                tar::EntryType::Link => link(base, entry, place),
+                tar::EntryType::Directory => directory(place, present_dir, &attributes),
+                tar::EntryType::Regular | tar::EntryType::Continuous | tar::EntryType::GNUSparse => {
+                    file(entry, sparse, place, &attributes)
+                }
+                _ => other(entry, place, &attributes),
+            }
+        });
+        made.map_err(|error| error.context(relative.display()))
+    }
+
+    /// # Errors
+    /// In Docker's words, when nobody may write there.
+    pub(crate) fn check_writable(&self, directory: &OwnedFd) -> Result<()> {
+        let mounted = rustix::fs::fstatvfs(directory).map_err(std::io::Error::from)?;
+        if !mounted.f_flag.contains(StatVfsMountFlags::RDONLY) {
+            return Ok(());
+        }
+        let root = self.view.tree.open("/", OFlags::PATH)?;
+        Err(readonly(mount_of(directory.as_fd())? == mount_of(root.as_fd())?))
+    }
+
+    /// Removes what stands at a name, except a directory that another is merged with: `true` then.
+    fn make_room(&self, is_dir: bool, DirEntry { parent, name }: DirEntry<'_>, relative: &Path) -> Result<bool> {
+        let present = rustix::fs::statat(parent, name, AtFlags::SYMLINK_NOFOLLOW).ok();
+        let Some(present) = present else { return Ok(false) };
+        let present_dir = FileType::from_raw_mode(present.st_mode) == FileType::Directory;
+        if present_dir && is_dir {
+            self.check_writable(&tree::open_dir(parent, name).map_err(std::io::Error::from)?)?;
+            return Ok(true);
+        }
+        if present_dir != is_dir && self.keep_kinds {
+            let what = if present_dir { "directory with non-directory" } else { "non-directory with directory" };
+            return Err(Error::invalid(format!("cannot overwrite {what}")));
+        }
+        if holds_mount(parent, name, present_dir)? {
+            let place = Path::new(&self.path).join(relative);
+            return Err(Error::conflict(format!(
+                "unlinkat {}: device or resource busy: something is mounted there, so write to its source instead",
+                place.display()
+            )));
+        }
+        tree::remove_tree(parent, name.as_os_str()).map_err(std::io::Error::from)?;
+        Ok(false)
+    }
+}
+
+/// A name in an open directory.
+#[derive(Clone, Copy)]
+struct DirEntry<'a> {
+    parent: BorrowedFd<'a>,
+    name: &'a Path,
+}
+
+/// An entry's name below the directory that the archive is for.
+fn below(name: &[u8]) -> Result<PathBuf> {
+    let path = Path::new(OsStr::from_bytes(name));
+    if path.components().any(|part| matches!(part, Component::ParentDir)) {
+        return Err(Error::invalid(format!("invalid path in archive: {}", path.display())));
+    }
+    Ok(path.components().filter(|part| matches!(part, Component::Normal(_))).collect())
+}
+
+fn readonly(is_root: bool) -> Error {
+    let what = if is_root { "container rootfs" } else { "mounted volume" };
+    Error::forbidden(format!("{what} is marked read-only"))
+}
+
+/// Which mount something is in.
+fn mount_of(fd: BorrowedFd<'_>) -> Result<u64> {
+    let found = rustix::fs::statx(fd, "", AtFlags::EMPTY_PATH, StatxFlags::MNT_ID);
+    Ok(found.map_err(std::io::Error::from)?.stx_mnt_id)
+}
+
+/// Whether something is mounted at a name, or below it: all that would be removed with it.
+fn holds_mount(parent: BorrowedFd<'_>, name: &Path, is_directory: bool) -> std::io::Result<bool> {
+    if is_mount(parent, name)? || !is_directory {
+        return is_mount(parent, name);
+    }
+    let root = tree::open_dir(parent, name)?;
+    let mut found = false;
+    let walked = tree::walk(
+        root.as_fd(),
+        |_, _| Ok::<bool, crate::image::ImageError>(true),
+        |node| {
+            found |= is_mount(node.parent, Path::new(node.name)).unwrap_or(false);
+            Ok(())
+        },
+    );
+    walked.map_err(std::io::Error::other)?;
+    Ok(found)
+}
+
+/// A second name of a file that the archive brought before, or that was there.
+fn link(base: &Below, entry: &tar::Entry<'_, impl Read>, place: DirEntry<'_>) -> Result<()> {
+    let target = below(&entry.link_name_bytes().unwrap_or_default())?;
+    let name = target.file_name().ok_or_else(|| Error::invalid("link without a target"))?;
+    let parent = base.make_directories(target.parent().unwrap_or_else(|| Path::new("")))?;
+    let linked = rustix::fs::linkat(&parent, name, place.parent, place.name, AtFlags::empty());
+    linked.map_err(|errno| Error::from(std::io::Error::from(errno)).context(format!("link to {}", target.display())))
+}
+
+fn directory(DirEntry { parent, name }: DirEntry<'_>, is_present: bool, attributes: &Attributes) -> Result<()> {
+    if !is_present {
+        rustix::fs::mkdirat(parent, name, attributes.mode).map_err(std::io::Error::from)?;
+    }
+    let fd = tree::open_dir(parent, name).map_err(std::io::Error::from)?;
+    apply(fd.as_fd(), attributes)?;
+    Ok(set_times(&fd, attributes.modified)?)
+}
+
+fn file(
+    entry: &mut tar::Entry<'_, impl Read>,
+    sparse: Option<Sparse>,
+    DirEntry { parent, name }: DirEntry<'_>,
+    attributes: &Attributes,
+) -> Result<()> {
+    let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+    let fd = rustix::fs::openat(parent, name, flags, Mode::RUSR | Mode::WUSR).map_err(std::io::Error::from)?;
+    let mut file = File::from(fd);
+    let size = sparse.as_ref().map_or_else(|| entry.size(), |sparse| sparse.size);
+    match sparse {
+        Some(sparse) => sparse.write(entry, &mut file).and_then(|()| file.set_len(size))?,
+        None if std::io::copy(entry, &mut file)? < size => {
+            return Err(Error::invalid("the archive ends in the middle of the file"));
+        }
+        None => {}
+    }
+    apply(file.as_fd(), attributes)?;
+    Ok(set_times(&file, attributes.modified)?)
+}
+
+/// Links, pipes and devices: they have no content, and are not opened.
+fn other(
+    entry: &tar::Entry<'_, impl Read>,
+    DirEntry { parent, name }: DirEntry<'_>,
+    attributes: &Attributes,
+) -> Result<()> {
+    let header = entry.header();
+    let device = |kind| -> std::io::Result<(FileType, u64)> {
+        let (major, minor) = (header.device_major()?, header.device_minor()?);
+        Ok((kind, rustix::fs::makedev(major.unwrap_or_default(), minor.unwrap_or_default())))
+    };
+    let node = match header.entry_type() {
+        tar::EntryType::Symlink => None,
+        tar::EntryType::Fifo => Some((FileType::Fifo, 0)),
+        tar::EntryType::Char => Some(device(FileType::CharacterDevice)?),
+        tar::EntryType::Block => Some(device(FileType::BlockDevice)?),
+        kind => return Err(Error::invalid(format!("entries of type {kind:?} cannot be copied into a container"))),
+    };
+    let made = match node {
+        None => {
+            let target = entry.link_name_bytes().ok_or_else(|| Error::invalid("link without a target"))?;
+            rustix::fs::symlinkat(OsStr::from_bytes(&target), parent, name)
+        }
+        Some((kind, device)) => rustix::fs::mknodat(parent, name, kind, attributes.mode, device),
+    };
+    made.map_err(std::io::Error::from)?;
+    let nofollow = AtFlags::SYMLINK_NOFOLLOW;
+    rustix::fs::chownat(parent, name, Some(attributes.uid), Some(attributes.gid), nofollow)
+        .map_err(std::io::Error::from)?;
+    if node.is_some() {
+        let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+        let fd = rustix::fs::openat(parent, name, flags, Mode::empty()).map_err(std::io::Error::from)?;
+        // By descriptor, so that the name cannot be made a link meanwhile.
+        std::fs::set_permissions(fd_path(&fd), PermissionsExt::from_mode(attributes.mode.as_raw_mode()))?;
+    }
+    rustix::fs::utimensat(parent, name, &times(attributes.modified), nofollow).map_err(std::io::Error::from)?;
+    Ok(())
+}

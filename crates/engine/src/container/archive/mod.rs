@@ -1,0 +1,286 @@
+//! Files in and out of a container: `cp`, `export`, `diff`. Every path is resolved
+//! with the container's root as the root, so that no link of its making leads outside.
+
+mod extract;
+mod view;
+
+use crate::config::EngineConfig;
+use crate::container::{Overlays, Registry};
+use crate::events::Events;
+use crate::image::archive_stream::{ArchiveStream, stream};
+use crate::image::pack::{Files, is_kernel_filesystem, pack_file, pack_files};
+use crate::image::tree;
+use crate::own_thread;
+use crate::paths::clean;
+use crate::rootfs::mount_points;
+use crate::shared::Shared;
+use crate::sys::mounts::{Tree, is_mount};
+use crate::volume::Volumes;
+pub use extract::PutOptions;
+use extract::Target;
+use rustix::fs::{AtFlags, FileType, Mode, OFlags, Stat};
+use skep_model::container::ContainerInfo;
+use skep_model::{Error, Result, Timestamp};
+use std::fs::File;
+use std::os::fd::{AsFd, OwnedFd};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use tokio::io::{AsyncBufRead, AsyncWriteExt};
+use tokio::net::unix::pipe;
+
+/// What a path inside a container is.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PathStat {
+    pub name: String,
+    pub size: u64,
+    /// Kind and permissions as `stat` has them.
+    pub mode: u32,
+    pub modified: Timestamp,
+    /// Where a symbolic link points, else empty.
+    pub link_target: String,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum ChangeKind {
+    Modified,
+    Added,
+    Deleted,
+}
+
+/// A difference to the image.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Change {
+    pub path: String,
+    pub kind: ChangeKind,
+}
+
+/// Reads and writes containers' files.
+pub(crate) struct Archives {
+    registry: Arc<Registry>,
+    overlays: Arc<Overlays>,
+    volumes: Arc<Volumes>,
+    config: Arc<EngineConfig>,
+    events: Arc<Events>,
+}
+
+impl Archives {
+    pub(crate) fn new(
+        shared: &Shared,
+        registry: Arc<Registry>,
+        overlays: Arc<Overlays>,
+        volumes: Arc<Volumes>,
+    ) -> Self {
+        Self { registry, overlays, volumes, config: shared.config.clone(), events: shared.events.clone() }
+    }
+
+    pub(crate) async fn stat(&self, name: &str, path: &str) -> Result<PathStat> {
+        let container = self.registry.find(name)?;
+        let info = container.info();
+        let view = self.view(&container, false).await?;
+        let asked = Asked::of(path);
+        let stat = asked.open(&view.tree).and_then(|found| asked.stat(&found));
+        stat.map_err(|error| no_such_path(&info, path, &error))
+    }
+
+    pub(crate) async fn get(&self, name: &str, path: &str) -> Result<(PathStat, ArchiveStream)> {
+        let container = self.registry.find(name)?;
+        let info = container.info();
+        let view = self.view(&container, false).await?;
+        let asked = Asked::of(path);
+        let found = asked.open(&view.tree).map_err(|error| no_such_path(&info, path, &error))?;
+        let stat = asked.stat(&found)?;
+        self.events.emit_container(&info, "archive-path", &[("path", path)]);
+        let is_directory = FileType::from_raw_mode(stat.mode) == FileType::Directory;
+        let files = Files {
+            name: (&asked.name).into(),
+            place: (&asked.place).into(),
+            without_mounts: false,
+            users: view.users,
+        };
+        let place = PathBuf::from(&asked.place);
+        let parent = if is_directory { &place } else { place.parent().unwrap_or(&place) };
+        let opened = view.tree.open(&parent.to_string_lossy(), OFlags::RDONLY | OFlags::DIRECTORY);
+        let opened = opened.map_err(|error| no_such_path(&info, path, &error))?;
+        let stream = stream(move |writer| {
+            // Nobody starts the container meanwhile.
+            let _view = view;
+            if is_directory {
+                return pack_files(&opened, files, writer);
+            }
+            pack_file(&opened, place.file_name().unwrap_or_default(), files, writer)
+        })?;
+        Ok((stat, stream))
+    }
+
+    pub(crate) async fn put(
+        &self,
+        name: &str,
+        path: &str,
+        mut archive: impl AsyncBufRead + Send + Unpin + 'static,
+        options: PutOptions,
+    ) -> Result<()> {
+        let container = self.registry.find(name)?;
+        let info = container.info();
+        self.events.emit_container(&info, "extract-to-dir", &[("path", path)]);
+        let owner = if options.as_user { self.overlays.user_of_copies(&info)? } else { None };
+        let view = self.view(&container, true).await?;
+        let place = clean(path);
+        let directory =
+            view.tree.open(&place, OFlags::RDONLY | OFlags::DIRECTORY).map_err(|error| match error.raw_os_error() {
+                Some(libc::ENOTDIR) => Error::invalid("extraction point is not a directory"),
+                _ => no_such_path(&info, path, &error),
+            })?;
+        let target = Target { view, directory, path: place, keep_kinds: options.keep_kinds, owner };
+        target.check_writable(&target.directory)?;
+        let (mut sender, receiver) = pipe::pipe()?;
+        let receiver = receiver.into_blocking_fd()?;
+        let work = own_thread::start("archive", move || target.extract(File::from(receiver)))?;
+        // A reader that stopped early has its own reason, told by its result.
+        let copied = tokio::io::copy_buf(&mut archive, &mut sender).await;
+        let _ = sender.shutdown().await;
+        drop(sender);
+        work.await.map_err(|e| Error::internal(e.to_string()))??;
+        copied
+            .map(drop)
+            .or_else(|error| if error.kind() == std::io::ErrorKind::BrokenPipe { Ok(()) } else { Err(error.into()) })
+    }
+
+    pub(crate) async fn export(&self, name: &str) -> Result<ArchiveStream> {
+        let info = self.registry.info(name)?;
+        let tree = self.overlays.tree_of(&info)?;
+        let root = tree.open("/", OFlags::RDONLY | OFlags::DIRECTORY)?;
+        self.events.emit_container(&info, "export", &[]);
+        let users = self.config.defaults.user_range(&info.host).filter(|_| info.state.status.is_running());
+        let files = Files { name: PathBuf::new(), place: "/".into(), without_mounts: true, users };
+        stream(move |writer| {
+            // The mount ends with it.
+            let _tree = tree;
+            pack_files(&root, files, writer)
+        })
+    }
+
+    pub(crate) async fn changes(&self, name: &str) -> Result<Vec<Change>> {
+        let info = self.registry.info(name)?;
+        let overlay = self.overlays.overlay_of(&info)?;
+        let work = move || -> Result<Vec<Change>> {
+            let image = Tree::of_layers(&overlay.lower)?;
+            let upper = tree::open_root(&overlay.upper).map_err(|e| Error::internal(e.to_string()))?;
+            let mut out = Vec::new();
+            collect_changes(&upper, Path::new(""), &image, &mut out)?;
+            let made = mount_points::made(&overlay.upper, &overlay.lower, &[]);
+            out.retain(|change| !made.contains(Path::new(change.path.trim_start_matches('/'))));
+            out.sort();
+            Ok(out)
+        };
+        tokio::task::spawn_blocking(work).await.map_err(|e| Error::internal(e.to_string()))?
+    }
+}
+
+fn no_such_path(info: &ContainerInfo, path: &str, error: &std::io::Error) -> Error {
+    match error.kind() {
+        std::io::ErrorKind::NotADirectory if path.ends_with('/') => Error::invalid(format!("{path}: not a directory")),
+        std::io::ErrorKind::NotFound | std::io::ErrorKind::NotADirectory => {
+            Error::not_found(format!("Could not find the file {path} in container {}", info.name))
+        }
+        _ => Error::internal(format!("{path}: {error}")),
+    }
+}
+
+/// What a client asks for by the end of a path.
+#[derive(Debug, PartialEq, Eq)]
+struct Asked {
+    /// The path itself.
+    place: String,
+    /// The name that it gets in the archive, which the client takes off again.
+    name: String,
+    /// `path/` and `path/.` mean the directory that a link leads to.
+    needs_directory: bool,
+}
+
+impl Asked {
+    fn of(path: &str) -> Self {
+        let trimmed = path.trim_end_matches('/');
+        let (place, is_content) = (clean(path), trimmed == "." || trimmed.ends_with("/."));
+        let base = Path::new(&place).file_name().map_or_else(|| "/".into(), |name| name.to_string_lossy().into_owned());
+        let name = if is_content { ".".to_owned() } else { base };
+        Self { place, name, needs_directory: is_content || trimmed.len() < path.len() }
+    }
+
+    /// Opens it to look at, not to read.
+    fn open(&self, tree: &Tree) -> std::io::Result<OwnedFd> {
+        let how = if self.needs_directory { OFlags::DIRECTORY } else { OFlags::NOFOLLOW };
+        let found = tree.open(&self.place, OFlags::PATH | how)?;
+        // What the kernel shows there is no file of the container's, nor as large as it says.
+        let is_shown = is_kernel_filesystem(&found) && !is_mount(found.as_fd(), Path::new(""))?;
+        if is_shown { Err(std::io::ErrorKind::NotFound.into()) } else { Ok(found) }
+    }
+
+    fn stat(&self, found: &OwnedFd) -> std::io::Result<PathStat> {
+        let stat = rustix::fs::fstat(found)?;
+        let link_target = if FileType::from_raw_mode(stat.st_mode) == FileType::Symlink {
+            let target = rustix::fs::readlinkat(found, "", Vec::new())?;
+            let parent = Path::new(&self.place).parent().unwrap_or_else(|| Path::new("/"));
+            clean(&parent.join(&*target.to_string_lossy()).to_string_lossy())
+        } else {
+            String::new()
+        };
+        Ok(PathStat {
+            name: self.name.clone(),
+            size: u64::try_from(stat.st_size).unwrap_or(0),
+            mode: stat.st_mode,
+            modified: modified(&stat),
+            link_target,
+        })
+    }
+}
+
+fn modified(stat: &Stat) -> Timestamp {
+    let nanoseconds = i64::try_from(stat.st_mtime_nsec).unwrap_or(0);
+    Timestamp(stat.st_mtime.saturating_mul(1_000_000_000).saturating_add(nanoseconds))
+}
+
+/// Compares an upper directory with the image below it.
+fn collect_changes(dir: &OwnedFd, prefix: &Path, image: &Tree, out: &mut Vec<Change>) -> Result<()> {
+    for name in tree::names(dir).map_err(std::io::Error::from)? {
+        let path = prefix.join(&name);
+        let shown = format!("/{}", path.display());
+        let stat =
+            rustix::fs::statat(dir, Path::new(&name), AtFlags::SYMLINK_NOFOLLOW).map_err(std::io::Error::from)?;
+        let kind = FileType::from_raw_mode(stat.st_mode);
+        let existed = image.open(&shown, OFlags::PATH | OFlags::NOFOLLOW).is_ok();
+        if kind == FileType::CharacterDevice && stat.st_rdev == 0 {
+            if existed {
+                out.push(Change { path: shown, kind: ChangeKind::Deleted });
+            }
+            continue;
+        }
+        out.push(Change { path: shown, kind: if existed { ChangeKind::Modified } else { ChangeKind::Added } });
+        if kind == FileType::Directory {
+            let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+            let child =
+                rustix::fs::openat(dir, Path::new(&name), flags, Mode::empty()).map_err(std::io::Error::from)?;
+            collect_changes(&child, &path, image, out)?;
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_end_of_a_path_says_what_is_meant() {
+        let check = |path: &str, place: &str, name: &str, needs_directory: bool| {
+            let expect = Asked { place: place.into(), name: name.into(), needs_directory };
+            assert_eq!(Asked::of(path), expect, "{path}");
+        };
+        check("/d", "/d", "d", false);
+        check("d/", "/d", "d", true);
+        check("/d/.", "/d", ".", true);
+        check("/", "/", "/", true);
+        check("/./", "/", ".", true);
+        check(".", "/", ".", true);
+        check("/a/../b", "/b", "b", false);
+    }
+}

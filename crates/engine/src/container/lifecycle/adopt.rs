@@ -1,0 +1,157 @@
+//! Opening: what lives is adopted, what ended meanwhile is recorded, what nobody can read is kept.
+
+use super::{Containers, monitor, unreadable};
+use crate::container::exec::probe_of;
+use crate::container::registry::Container;
+use crate::container::{record, shim};
+use crate::folders::subdirectories;
+use crate::id::is_id;
+use crate::state_file::Unreadable;
+use crate::sys::process;
+use futures_util::future::join_all;
+use skep_model::container::{ContainerInfo, ContainerStatus, Health, HealthStatus, RestartMode};
+use skep_model::id::ContainerId;
+use skep_model::shim::Started;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio_util::sync::CancellationToken;
+
+/// How long a start waits for the removal of containers that ended meanwhile and were to go (`--rm`).
+const REMOVALS_MAX: Duration = Duration::from_secs(5);
+
+impl Containers {
+    /// # Errors
+    /// When there may be more than were found.
+    pub(crate) async fn load(self: &Arc<Self>) -> std::io::Result<()> {
+        let (names, complete) = subdirectories(&self.config.data_root.join("containers"));
+        for id in names.into_iter().filter(|name| is_id(name)) {
+            self.load_container(ContainerId(id)).await;
+        }
+        complete
+    }
+
+    async fn load_container(self: &Arc<Self>, id: ContainerId) {
+        let dir = self.paths.container_dir(&id);
+        let file = dir.join(record::RECORD);
+        let info = match record::load(&dir) {
+            Ok(Some(info)) if info.id == id => info,
+            Ok(Some(other)) => {
+                let why = format!("it is the record of container {:?}", other.id.0);
+                return self.keep_unreadable(&id, &Unreadable::new(&file, why, Vec::new()));
+            }
+            // It was acknowledged to nobody.
+            Ok(None) if unreadable::is_half_made(&dir, &self.paths.overlay_dir(&id)) => return,
+            Ok(None) => return self.keep_unreadable(&id, &Unreadable::new(&file, "it is missing", Vec::new())),
+            Err(error) => return self.keep_unreadable(&id, &error),
+        };
+        match shim::read_started(&self.paths.run_dir(&id)) {
+            Ok(started) => {
+                let container = Container::new(info, Vec::new());
+                self.registry.insert(container.clone());
+                self.adopt(&container, started).await;
+            }
+            Err(error) => {
+                // Whether it runs is unknown until that file can be read again.
+                let bytes = serde_json::to_vec(&info).unwrap_or_default();
+                self.keep_unreadable(&id, &Unreadable { bytes, ..error });
+            }
+        }
+    }
+
+    /// Takes over a container whose shim lives; settles one that ended.
+    async fn adopt(self: &Arc<Self>, container: &Arc<Container>, started: Option<Started>) {
+        let info = container.info();
+        let run_dir = self.paths.run_dir(&info.id);
+        let alive = started.as_ref().is_some_and(|s| process::is_alive(s.shim_pid, s.shim_start_ticks));
+        // A shim writes the record and then hands over the last output: it may live on for a moment.
+        let record = shim::read_exit(&run_dir);
+        match started {
+            Some(started) if alive && record.is_none() => self.take_over(container, started).await,
+            started => {
+                let claims_to_run = info.state.status.is_running() || info.state.status == ContainerStatus::Removing;
+                if !claims_to_run && started.is_none() {
+                    return;
+                }
+                if let Some(started) = started.as_ref().filter(|_| alive) {
+                    container.lock().await.last_shim = Some((started.shim_pid, started.shim_start_ticks));
+                }
+                if let Some(started) = started
+                    && process::is_alive(started.pid, started.pid_start_ticks)
+                {
+                    process::kill(started.pid);
+                }
+                let exit = match record {
+                    Some(record) => record,
+                    None => self.end_lost(&info).await,
+                };
+                self.settle(container, &exit, false).await;
+            }
+        }
+    }
+
+    async fn take_over(self: &Arc<Self>, container: &Arc<Container>, started: Started) {
+        let mut owned = container.lock().await;
+        owned.last_shim = Some((started.shim_pid, started.shim_start_ticks));
+        owned.running = Some(started.clone());
+        self.note_unrecorded_start(container, &started);
+        let health = probe_of(&container.info().config);
+        let paused = container.info().state.status == ContainerStatus::Paused;
+        let info = container.change(|info| {
+            info.state.status = if paused { ContainerStatus::Paused } else { ContainerStatus::Running };
+            info.state.pid = started.pid;
+            info.state.started_at = started.at;
+            // Nobody is left to whom they belong.
+            info.exec_ids.clear();
+            if health.is_some() && info.state.health.is_none() {
+                info.state.health = Some(Health { status: HealthStatus::Starting, ..Health::default() });
+            }
+        });
+        self.networks.adopt_legs(&info);
+        self.watch_process(container.clone(), started);
+        self.execs.watch_health(container, &owned.run_ended);
+        self.watch_memory(container, &owned.run_ended);
+    }
+
+    /// Applies `--rm`, and restart policies once `plugins_answer` is cancelled.
+    pub(crate) async fn apply_policies(self: &Arc<Self>, plugins_answer: CancellationToken) {
+        let mut removals = Vec::new();
+        for container in self.registry.all() {
+            let info = container.info();
+            if info.state.status.is_running() || info.unreadable.is_some() || !info.plugin.is_empty() {
+                continue;
+            }
+            if info.host.auto_remove {
+                let this = self.clone();
+                removals.push(self.tasks.finish(async move { this.remove_after_exit(&container).await }));
+            } else if wants_start(&info) {
+                let (this, plugins_answer) = (self.clone(), plugins_answer.clone());
+                self.tasks.watch(async move {
+                    plugins_answer.cancelled().await;
+                    this.networks.have_come(&info).await;
+                    let tasks = this.tasks.clone();
+                    tasks.finish(async move { this.start_by_policy(&info.id).await });
+                });
+            }
+        }
+        // A plugin that does not answer holds up its own volumes, not the API.
+        let _ = tokio::time::timeout(REMOVALS_MAX, join_all(removals)).await;
+    }
+
+    async fn start_by_policy(self: Arc<Self>, id: &ContainerId) {
+        if let Err(error) = self.start(&id.0).await {
+            tracing::warn!(%id, %error, "cannot start container at engine start");
+        }
+    }
+}
+
+fn wants_start(info: &ContainerInfo) -> bool {
+    if info.state.status == ContainerStatus::Created {
+        return false;
+    }
+    match info.host.restart_policy.mode {
+        RestartMode::Always => true,
+        RestartMode::No | RestartMode::UnlessStopped | RestartMode::OnFailure => {
+            monitor::wants_restart(info, info.state.exit_code)
+        }
+    }
+}

@@ -1,0 +1,120 @@
+//! `network connect` and `disconnect`, and other changes to a container's legs.
+
+use super::Containers;
+use crate::container::record;
+use crate::container::registry::Container;
+use crate::network::endpoints::{Plan, namespace_of};
+use crate::network::legs::{check_address, clear_leg, dns_names};
+use crate::network::link_parts;
+use skep_model::container::{ContainerInfo, EndpointConfig, EndpointInfo};
+use skep_model::{Error, Result};
+use std::sync::Arc;
+
+impl Containers {
+    pub(crate) async fn network_connect(
+        self: &Arc<Self>,
+        network: &str,
+        container: &str,
+        config: EndpointConfig,
+    ) -> Result<()> {
+        let network = self.networks.find(network)?;
+        let container = self.registry.find(container)?;
+        let _owned = container.lock().await;
+        let info = container.info();
+        let name = network.spec.name.clone();
+        if info.host.network_mode == "host" || info.host.network_mode.starts_with("container:") {
+            return Err(Error::invalid(
+                "container sharing network namespace with another container or host cannot be connected to any other network",
+            ));
+        }
+        if matches!(name.as_str(), "host" | "none") {
+            return Err(Error::invalid("container cannot be connected to host network or disconnected from it"));
+        }
+        // Before the start it is only a wish, which the new one replaces.
+        if info.endpoints.get(&name).is_some_and(|leg| !leg.endpoint_id.is_empty()) {
+            return Err(Error::forbidden(format!("endpoint with name {} already exists in network {name}", info.name)));
+        }
+        check_address(&network, &config)?;
+        let wish = EndpointInfo { network_id: network.id.clone(), config, ..EndpointInfo::default() };
+        let leg = if info.state.status.is_running() && !info.sandbox_key.is_empty() {
+            self.networks.connect_running(&info, &name, &wish).await?
+        } else {
+            wish
+        };
+        let info = container.change(|info| {
+            info.endpoints.insert(name.clone(), leg);
+            // With its first real network, a container without one has left `none`.
+            info.endpoints.remove("none");
+            if info.host.network_mode == "none" {
+                info.host.network_mode.clone_from(&name);
+            }
+        });
+        record::save(&self.paths.container_dir(&info.id), &info, true)
+    }
+
+    pub(crate) async fn network_disconnect(
+        self: &Arc<Self>,
+        network: &str,
+        container: &str,
+        force: bool,
+    ) -> Result<()> {
+        let network = self.networks.find(network)?;
+        let container = match self.registry.find(container) {
+            Ok(container) => container,
+            // A leg of a container nobody knows any more.
+            Err(_) if force => return Ok(()),
+            Err(error) => return Err(error),
+        };
+        let _owned = container.lock().await;
+        let info = container.info();
+        let name = &network.spec.name;
+        let Some(mut leg) = info.endpoints.get(name).cloned() else {
+            return Err(Error::internal(format!("container {} is not connected to network {name}", info.id)));
+        };
+        if !leg.endpoint_id.is_empty() {
+            self.networks.disconnect_running(&info, &leg).await?;
+            clear_leg(&mut leg);
+        }
+        let info = container.change(|info| drop(info.endpoints.remove(name)));
+        record::save(&self.paths.container_dir(&info.id), &info, true)?;
+        self.networks.emit("disconnect", &info, &leg);
+        Ok(())
+    }
+
+    pub(crate) async fn unlink(&self, name: &str, alias: &str) -> Result<()> {
+        let container = self.registry.find(name)?;
+        let _owned = container.lock().await;
+        let mut after = (*container.info()).clone();
+        let is_it = |link: &String| link_parts(link).1 == alias;
+        let legs = after.endpoints.values_mut();
+        let removed: usize = legs.map(|leg| leg.config.links.extract_if(.., |link| is_it(link)).count()).sum();
+        if removed == 0 {
+            return Err(Error::not_found(format!("could not find link {alias} of container {name}")));
+        }
+        record::save(&self.paths.container_dir(&after.id), &after, true)?;
+        container.change(|info| info.endpoints = after.endpoints);
+        Ok(())
+    }
+
+    pub(super) async fn rename_legs(&self, container: &Container, info: &ContainerInfo) -> Arc<ContainerInfo> {
+        let names = |leg: &EndpointInfo| dns_names(info, &leg.config);
+        let info = container.change(|info| {
+            for leg in info.endpoints.values_mut().filter(|leg| !leg.dns_names.is_empty()) {
+                leg.dns_names = names(leg);
+            }
+        });
+        self.networks.rename_legs(&info).await;
+        info
+    }
+}
+
+/// Makes a plan that was carried out part of what the container is.
+pub(super) fn adopt_plan(container: &Container, plan: &Plan, shim_pid: u32) {
+    container.change(|info| {
+        for (name, leg) in &plan.endpoints {
+            info.endpoints.insert(name.clone(), leg.clone());
+        }
+        info.ports.clone_from(&plan.ports);
+        info.sandbox_key = if plan.new_namespace { namespace_of(shim_pid) } else { String::new() };
+    });
+}

@@ -1,0 +1,369 @@
+//! `create`: everything is checked before the first effect, and undone if a later one fails.
+
+use super::Containers;
+use crate::container::image_mounts::image_point;
+use crate::container::mounts::{self, Wish};
+use crate::container::registry::Container;
+use crate::container::spec::confinement::security_options;
+use crate::container::spec::{capabilities, devices, resources};
+use crate::container::users::check_users;
+use crate::container::{merge, names, record, shim, sources, sysctls};
+use crate::id::new_id;
+use crate::network::check_links;
+use crate::network::legs::leg_wishes;
+use crate::sys::mounts::{Tree, fd_path};
+use crate::volume::driver::Wanted;
+use skep_model::container::{
+    ContainerConfig, ContainerInfo, ContainerSpec, ContainerState, HostConfig, MountKind, MountPoint, RestartMode,
+};
+use skep_model::id::ContainerId;
+use skep_model::image::{ImageInfo, Reference};
+use skep_model::{Error, ErrorKind, Result, validate};
+use skep_os::now;
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+/// Attempts to find a generated name nobody has.
+const NAME_ATTEMPTS_MAX: u32 = 20;
+
+/// Clients that pull what is missing look for the name with its tag.
+fn with_tag(error: Error, name: &str) -> Error {
+    match Reference::parse(name) {
+        Ok(reference) if error.kind == ErrorKind::NotFound => {
+            Error::not_found(format!("No such image: {}", reference.with_default_tag().familiar()))
+        }
+        _ => error,
+    }
+}
+
+impl Containers {
+    pub(crate) async fn create(self: &Arc<Self>, spec: ContainerSpec) -> Result<(ContainerId, Vec<String>)> {
+        let id = ContainerId(new_id());
+        if !spec.name.is_empty() {
+            validate::object_name("container", spec.name.trim_start_matches('/'))?;
+        }
+        let wanted = &spec.config.image;
+        let image = self.images.resolve(wanted).map_err(|error| with_tag(error, wanted))?;
+        // Clients take "not found" for a missing image and fetch it.
+        Box::pin(self.create_from(id, image, spec)).await.map_err(|error| match error.kind {
+            ErrorKind::NotFound => Error::invalid(error.message),
+            _ => error,
+        })
+    }
+
+    async fn create_from(
+        self: &Arc<Self>,
+        id: ContainerId,
+        image: ImageInfo,
+        spec: ContainerSpec,
+    ) -> Result<(ContainerId, Vec<String>)> {
+        let ContainerSpec { name, config, mut host, networks, plugin, without_image_volumes, files } = spec;
+        // Most are started as soon as they are there.
+        shim::expect_start();
+        let own_volumes = without_image_volumes.then(|| config.volumes.clone());
+        let mut config = merge::with_image(config, &image.config);
+        config.volumes = own_volumes.unwrap_or(config.volumes);
+        let (path, args) = merge::command(&config)?;
+        if plugin.is_empty() {
+            self.config.defaults.complete(&mut host);
+        }
+        let host = self.complete_host(host)?;
+        let config = self.named_config(config, &host, &id)?;
+        let warnings = self.check(&config, &host)?;
+        let wishes = mounts::wishes(&config, &host)?;
+        let endpoints = leg_wishes(&self.networks, &host.network_mode, networks, &config.mac_address)?;
+        check_links(&|name| self.registry.info(name), &endpoints)?;
+        self.check_volumes_from(&host)?;
+        let reservation = self.reserve_name(&name, &id)?;
+        // Last of all: what is refused makes no folders on the host.
+        sources::prepare(&wishes).await?;
+        let dir = self.paths.container_dir(&id);
+        let text = |path: PathBuf| path.to_string_lossy().into_owned();
+        let overlay = self.paths.overlay_dir(&id);
+        let layers = self.images.layer_dirs(&image.id)?;
+        let mut info = ContainerInfo {
+            id: id.clone(),
+            plugin,
+            name: reservation.1.clone(),
+            created: now(),
+            path,
+            args,
+            state: ContainerState::default(),
+            image_id: image.id.clone(),
+            log_path: if host.log_config.driver == "json-file" {
+                text(dir.join(format!("{id}-json.log")))
+            } else {
+                String::new()
+            },
+            hostname_path: text(dir.join("hostname")),
+            hosts_path: text(dir.join("hosts")),
+            resolv_conf_path: text(dir.join("resolv.conf")),
+            lower_dir: layers.iter().map(|path| path.to_string_lossy()).collect::<Vec<_>>().join(":"),
+            merged_dir: text(overlay.join("merged")),
+            upper_dir: text(overlay.join("diff")),
+            work_dir: text(overlay.join("work")),
+            endpoints,
+            config,
+            host,
+            ..ContainerInfo::default()
+        };
+        let made = self.make(&mut info, wishes, layers).await;
+        if let Err(error) = made {
+            self.unmake(&info).await;
+            return Err(error);
+        }
+        reservation.0.keep();
+        self.registry.insert(Container::new(info.clone(), files));
+        self.events.emit_container(&info, "create", &[]);
+        Ok((id, warnings))
+    }
+
+    /// The effects: volumes, directories, the image's content of new volumes, the record.
+    async fn make(self: &Arc<Self>, info: &mut ContainerInfo, wishes: Vec<Wish>, layers: Vec<PathBuf>) -> Result<()> {
+        let mut fresh = Vec::new();
+        for wish in wishes {
+            let no_copy = wish.no_copy;
+            let point = self.mount_point(&info.id, wish).await?;
+            let copies = point.kind == MountKind::Volume && !no_copy && image_has(&point.destination, &layers);
+            info.mounts.push(point.clone());
+            if copies {
+                self.volumes.acquire(&point.name, &info.id).await?;
+                fresh.push((PathBuf::from(point.source), point.destination));
+            }
+        }
+        let inherited = self.mounts_of_others(info)?;
+        info.mounts.extend(inherited);
+        let overlay = self.paths.overlay_dir(&info.id);
+        let dir = self.paths.container_dir(&info.id);
+        let record = info.clone();
+        let work = move || {
+            make_overlay_dirs(&overlay)?;
+            std::fs::create_dir_all(&dir)?;
+            std::fs::set_permissions(&dir, std::fs::Permissions::from_mode(0o710))?;
+            for (volume, target) in &fresh {
+                populate(volume, target, &layers)?;
+            }
+            record::save(&dir, &record, true)
+        };
+        let done = tokio::task::spawn_blocking(work).await.map_err(|e| Error::internal(e.to_string()))?;
+        self.volumes.release_all(info).await;
+        done
+    }
+
+    async fn unmake(self: &Arc<Self>, info: &ContainerInfo) {
+        self.volumes.release_all(info).await;
+        let _ = std::fs::remove_dir_all(self.paths.container_dir(&info.id));
+        let _ = std::fs::remove_dir_all(self.paths.overlay_dir(&info.id));
+        for point in info.mounts.iter().filter(|point| point.kind == MountKind::Volume) {
+            self.volumes.remove_if_anonymous(&point.name, &*self.registry).await;
+        }
+    }
+
+    fn complete_host(&self, mut host: HostConfig) -> Result<HostConfig> {
+        if matches!(host.network_mode.as_str(), "" | "default") {
+            host.network_mode = "bridge".into();
+        }
+        if host.log_config.driver.is_empty() {
+            host.log_config.driver = "json-file".into();
+        }
+        if let Some(other) = host.network_mode.strip_prefix("container:") {
+            // Stored by id: names change.
+            host.network_mode = format!("container:{}", self.registry.info(other)?.id);
+        }
+        for mode in [&mut host.pid_mode, &mut host.ipc_mode] {
+            if let Some(other) = mode.strip_prefix("container:") {
+                *mode = format!("container:{}", self.registry.info(other)?.id);
+            }
+        }
+        if host.cgroupns_mode.is_empty() {
+            host.cgroupns_mode = if self.kernel.cgroup_v2 { "private" } else { "host" }.into();
+        }
+        if host.ipc_mode.is_empty() {
+            host.ipc_mode = "private".into();
+        }
+        if host.shm_size == 0 {
+            host.shm_size = 64 * 1024 * 1024;
+        }
+        Ok(host)
+    }
+
+    /// The host name has a rule for each mode of the network.
+    fn named_config(
+        &self,
+        mut config: ContainerConfig,
+        host: &HostConfig,
+        id: &ContainerId,
+    ) -> Result<ContainerConfig> {
+        let conflict = |with: &str| Err(Error::invalid(format!("conflicting options: hostname and the {with} mode")));
+        let own = || std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default().trim().to_owned();
+        if let Some(other) = host.network_mode.strip_prefix("container:") {
+            if !config.hostname.is_empty() {
+                return conflict("network");
+            }
+            // Both have one `/etc/hosts`.
+            let other = self.registry.info(other)?;
+            config.hostname.clone_from(&other.config.hostname);
+            config.domainname.clone_from(&other.config.domainname);
+        } else if host.uts_mode == "host" && !config.hostname.is_empty() {
+            return conflict("UTS");
+        } else if config.hostname.is_empty() {
+            config.hostname = if host.network_mode == "host" { own() } else { id.short().to_owned() };
+        }
+        Ok(config)
+    }
+
+    fn check(&self, config: &ContainerConfig, host: &HostConfig) -> Result<Vec<String>> {
+        resources::validate(&host.resources, &self.kernel)?;
+        capabilities::wanted(host, &self.kernel.capabilities)?;
+        let (_, device_rules) = devices::oci(host)?;
+        check_users(&self.config.defaults, host)?;
+        sysctls::check(host)?;
+        crate::container::cdi::edits(host, &self.config.defaults.device_folders)?;
+        let mut warnings = security_options(&host.security_opt)?.warnings;
+        warnings.extend(resources::oci(host, device_rules, &self.kernel).1);
+        warnings.extend(resources::rlimits(&host.ulimits, &self.kernel)?.1);
+        warnings.extend(resources::oom_score_adj(host.oom_score_adj, &self.kernel).1);
+        if host.auto_remove && host.restart_policy.mode != RestartMode::No {
+            return Err(Error::invalid("can't create 'AutoRemove' container with restart policy"));
+        }
+        if host.restart_policy.maximum_retry_count > 0 && host.restart_policy.mode != RestartMode::OnFailure {
+            return Err(Error::invalid(
+                "maximum retry count cannot be used with restart policy other than 'on-failure'",
+            ));
+        }
+        if !config.working_dir.is_empty() && !config.working_dir.starts_with('/') {
+            return Err(Error::invalid(format!(
+                "the working directory '{}' is invalid, it needs to be an absolute path",
+                config.working_dir
+            )));
+        }
+        crate::container::log_driver::check(&host.log_config)?;
+        if !config.stop_signal.is_empty() {
+            super::stop::signal_number(&config.stop_signal)?;
+        }
+        if !matches!(host.userns_mode.as_str(), "" | "host") {
+            return Err(Error::invalid(format!("invalid USER mode: {}", host.userns_mode)));
+        }
+        if !matches!(host.runtime.as_str(), "" | "runc" | "skep" | "io.containerd.runc.v2") {
+            return Err(Error::invalid(format!("unknown or invalid runtime name: {}", host.runtime)));
+        }
+        Ok(warnings)
+    }
+
+    fn check_volumes_from(&self, host: &HostConfig) -> Result<()> {
+        for other in &host.volumes_from {
+            self.registry.find(other.split(':').next().unwrap_or_default())?;
+        }
+        Ok(())
+    }
+
+    /// Mounts of the containers in `--volumes-from`, unless the target is taken.
+    fn mounts_of_others(&self, info: &ContainerInfo) -> Result<Vec<MountPoint>> {
+        let mut out: Vec<MountPoint> = Vec::new();
+        for other in &info.host.volumes_from {
+            let (name, mode) = other.split_once(':').unwrap_or((other, ""));
+            for point in &self.registry.info(name)?.mounts {
+                let taken = info.mounts.iter().chain(&out).any(|own| own.destination == point.destination);
+                if !taken {
+                    out.push(MountPoint { rw: point.rw && mode != "ro", ..point.clone() });
+                }
+            }
+        }
+        Ok(out)
+    }
+
+    pub(super) async fn mount_point(self: &Arc<Self>, id: &ContainerId, wish: Wish) -> Result<MountPoint> {
+        if wish.kind == MountKind::Bind {
+            return Ok(MountPoint {
+                kind: MountKind::Bind,
+                source: wish.source,
+                destination: wish.target,
+                mode: wish.mode,
+                rw: wish.rw,
+                propagation: if wish.propagation.is_empty() { "rprivate".into() } else { wish.propagation },
+                reach: wish.reach,
+                ..MountPoint::default()
+            });
+        }
+        if wish.kind == MountKind::Image {
+            return image_point(&self.images, wish);
+        }
+        let wanted = Wanted { name: wish.source, driver: wish.driver, options: wish.options, labels: wish.labels };
+        let (volume, _) = self.volumes.ensure(wanted, Some(id)).await?;
+        let mut source = self.volumes.mount_source(&volume);
+        if !wish.subpath.is_empty() {
+            self.volumes.acquire(&volume.name, id).await?;
+            let found = subpath(&source, &wish.subpath);
+            self.volumes.release(&volume.name, &id.0).await;
+            source = found?;
+        }
+        Ok(MountPoint {
+            kind: MountKind::Volume,
+            name: volume.name,
+            source,
+            destination: wish.target,
+            driver: volume.driver,
+            mode: if wish.mode.is_empty() { "z".into() } else { wish.mode },
+            rw: wish.rw,
+            ..MountPoint::default()
+        })
+    }
+
+    fn reserve_name(
+        &self,
+        name: &str,
+        id: &ContainerId,
+    ) -> Result<(crate::container::registry::NameReservation<'_>, String)> {
+        if !name.is_empty() {
+            let name = name.trim_start_matches('/').to_owned();
+            return Ok((self.registry.reserve(&name, id)?, name));
+        }
+        for attempt in 0..NAME_ATTEMPTS_MAX {
+            let name = names::generate(rand::random(), attempt);
+            if let Ok(reservation) = self.registry.reserve(&name, id) {
+                return Ok((reservation, name));
+            }
+        }
+        let name = id.short().to_owned();
+        Ok((self.registry.reserve(&name, id)?, name))
+    }
+}
+
+fn subpath(source: &str, wanted: &str) -> Result<String> {
+    let tree = Tree::of_directory(Path::new(source))?;
+    let fd = tree
+        .open(wanted, rustix::fs::OFlags::PATH)
+        .map_err(|_| Error::invalid(format!("cannot access path {wanted}: no such file or directory")))?;
+    Ok(std::fs::read_link(fd_path(&fd))?.to_string_lossy().into_owned())
+}
+
+/// The root of an overlay looks like its upper directory. Everybody may enter it, whatever the image's archive
+/// says of its root: that is often the mode of a temporary directory.
+fn make_overlay_dirs(overlay: &Path) -> Result<()> {
+    let upper = overlay.join("diff");
+    for dir in [&upper, &overlay.join("work"), &overlay.join("merged")] {
+        std::fs::create_dir_all(dir)?;
+    }
+    std::fs::set_permissions(overlay, std::fs::Permissions::from_mode(0o710))?;
+    Ok(std::fs::set_permissions(&upper, std::fs::Permissions::from_mode(0o755))?)
+}
+
+fn image_has(directory: &str, layers: &[PathBuf]) -> bool {
+    let flags = rustix::fs::OFlags::PATH | rustix::fs::OFlags::DIRECTORY;
+    Tree::of_layers(layers).is_ok_and(|tree| tree.open(directory, flags).is_ok())
+}
+
+/// Gives an empty volume what the image has at its place.
+fn populate(volume: &Path, target: &str, layers: &[PathBuf]) -> Result<()> {
+    if std::fs::read_dir(volume)?.next().is_some() {
+        return Ok(());
+    }
+    let Ok(tree) = Tree::of_layers(layers) else { return Ok(()) };
+    let flags = rustix::fs::OFlags::RDONLY | rustix::fs::OFlags::DIRECTORY;
+    match tree.open(target, flags) {
+        Ok(directory) => Ok(crate::volume::copy::copy_tree(&fd_path(&directory), volume)?),
+        // The image has nothing, or no directory, there.
+        Err(_) => Ok(()),
+    }
+}

@@ -1,0 +1,45 @@
+//! Telling that a container ran out of memory when it happens, and not when it ends.
+
+use super::Containers;
+use crate::container::registry::Container;
+use skep_cgroup::Groups;
+use std::path::Path;
+use std::sync::Arc;
+use tokio::io::Interest;
+use tokio_util::sync::CancellationToken;
+
+impl Containers {
+    /// Watches a container that has a limit, for as long as its run.
+    pub(super) fn watch_memory(self: &Arc<Self>, container: &Arc<Container>, run_ended: &CancellationToken) {
+        container.forget_out_of_memory();
+        let info = container.info();
+        if info.host.resources.memory_bytes <= 0 {
+            return;
+        }
+        let watched = Groups::of_path(Path::new(&self.paths.cgroup_path(&info))).watch_memory();
+        let watched =
+            watched.and_then(|(memory, fd)| Ok((memory, crate::sys::process::watch(fd, Interest::READABLE)?)));
+        let (mut memory, events) = match watched {
+            Ok(watched) => watched,
+            // Its end tells it then.
+            Err(error) => return tracing::debug!(id = %info.id, %error, "its memory cannot be watched"),
+        };
+        let (this, container, run_ended) = (self.clone(), container.clone(), run_ended.clone());
+        self.tasks.watch(async move {
+            loop {
+                let ready = tokio::select! {
+                    () = run_ended.cancelled() => return,
+                    ready = events.readable() => ready,
+                };
+                let Ok(mut ready) = ready else { return };
+                // Only that there was something matters.
+                let _ = rustix::io::read(events.get_ref(), &mut [0; 4096]);
+                ready.clear_ready();
+                if memory.has_happened() && !run_ended.is_cancelled() {
+                    container.tell_out_of_memory();
+                    this.events.emit_container(&container.info(), "oom", &[]);
+                }
+            }
+        });
+    }
+}

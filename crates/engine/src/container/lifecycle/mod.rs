@@ -1,0 +1,74 @@
+//! The state machine of containers: the verbs that change a container's record.
+
+mod adopt;
+mod change;
+mod connect;
+mod create;
+mod memory;
+mod monitor;
+mod remove;
+mod start;
+mod stop;
+mod sweep;
+mod unreadable;
+
+use crate::config::EngineConfig;
+use crate::container::{Execs, Launcher, Registry, Shipper};
+use crate::events::Events;
+use crate::image::ImageStore;
+use crate::network::Networks;
+use crate::paths::Paths;
+use crate::shared::Shared;
+use crate::sys::kernel::Kernel;
+use crate::tasks::Tasks;
+use crate::volume::Volumes;
+use std::sync::Arc;
+
+/// The parts that run a container's processes and carry their output.
+pub(crate) struct Processes {
+    pub(crate) launcher: Arc<Launcher>,
+    pub(crate) execs: Arc<Execs>,
+    pub(crate) shipper: Arc<Shipper>,
+}
+
+/// Creates, starts, stops and removes containers.
+pub(crate) struct Containers {
+    registry: Arc<Registry>,
+    images: ImageStore,
+    networks: Arc<Networks>,
+    volumes: Arc<Volumes>,
+    launcher: Arc<Launcher>,
+    execs: Arc<Execs>,
+    shipper: Arc<Shipper>,
+    config: Arc<EngineConfig>,
+    kernel: Arc<Kernel>,
+    paths: Arc<Paths>,
+    events: Arc<Events>,
+    tasks: Arc<Tasks>,
+}
+
+impl Containers {
+    pub(crate) fn new(
+        shared: &Shared,
+        registry: Arc<Registry>,
+        images: ImageStore,
+        networks: Arc<Networks>,
+        volumes: Arc<Volumes>,
+        Processes { launcher, execs, shipper }: Processes,
+    ) -> Self {
+        Self {
+            registry,
+            images,
+            networks,
+            volumes,
+            launcher,
+            execs,
+            shipper,
+            config: shared.config.clone(),
+            kernel: shared.kernel.clone(),
+            paths: shared.paths.clone(),
+            events: shared.events.clone(),
+            tasks: shared.tasks.clone(),
+        }
+    }
+}

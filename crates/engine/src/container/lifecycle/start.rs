@@ -1,0 +1,196 @@
+//! `start`: run directory, shim, network, go. What was done is undone if a step fails.
+
+use super::Containers;
+use crate::container::attach::connect_pending;
+use crate::container::exec::probe_of;
+use crate::container::launcher::{clear_run_dir, read_plan};
+use crate::container::lifecycle::connect::adopt_plan;
+use crate::container::registry::{Container, Owned};
+use crate::container::shim::{self, Outcome};
+use crate::container::{record, sources};
+use crate::network::endpoints::Plan;
+use crate::plugin;
+use futures_util::future::BoxFuture;
+use skep_model::container::{ContainerInfo, ContainerStatus, Health, HealthStatus};
+use skep_model::shim::{ExitRecord, Started};
+use skep_model::{Error, ErrorKind, Result};
+use skep_os::now;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// How long the shim of the last run may take to let go of the root filesystem.
+const LAST_SHIM_MAX: Duration = Duration::from_secs(10);
+const EXIT_CODE_NOT_STARTED: i32 = 128;
+
+impl Containers {
+    pub(crate) async fn start(self: &Arc<Self>, name: &str) -> Result<()> {
+        let container = self.registry.find(name)?;
+        let mut owned = container.lock().await;
+        let info = container.info();
+        match info.state.status {
+            ContainerStatus::Running => return Err(Error::not_modified("container already started")),
+            ContainerStatus::Paused => {
+                return Err(Error::conflict("cannot start a paused container, try unpause instead"));
+            }
+            ContainerStatus::Removing | ContainerStatus::Dead => {
+                return Err(Error::conflict("container is marked for removal and cannot be started"));
+            }
+            ContainerStatus::Restarting => container.cancel_restart(),
+            ContainerStatus::Created | ContainerStatus::Exited => {}
+        }
+        owned.backoff = None;
+        container.change(|info| info.manually_stopped = false);
+        let result = self.start_locked(&container, &mut owned).await;
+        if result.is_err() && container.info().host.auto_remove {
+            drop(owned);
+            self.remove_after_exit(&container).await;
+        }
+        result
+    }
+
+    /// Starts a container whose turn it is.
+    pub(super) async fn start_locked(self: &Arc<Self>, container: &Arc<Container>, owned: &mut Owned) -> Result<()> {
+        if let Some((pid, ticks)) = owned.last_shim.take() {
+            let _ = tokio::time::timeout(LAST_SHIM_MAX, shim::wait_gone(pid, ticks)).await;
+        }
+        let info = container.info();
+        let result = self.try_start(container, &info).await;
+        let started = match result {
+            Ok(started) => started,
+            Err(failure) => return Err(self.record_failure(container, failure)),
+        };
+        owned.last_shim = Some((started.shim_pid, started.shim_start_ticks));
+        owned.running = Some(started.clone());
+        owned.run_ended = tokio_util::sync::CancellationToken::new();
+        let info = note_start(container, &started);
+        if let Err(error) = record::save(&self.paths.container_dir(&info.id), &info, false) {
+            // It runs: its shim's record tells that, too.
+            tracing::error!(id = %info.id, %error, "cannot record a start");
+        }
+        for point in info.mounts.iter().filter(|point| !point.name.is_empty()) {
+            let access = if point.rw { "true" } else { "false" };
+            let attributes = [
+                ("container", info.id.0.as_str()),
+                ("destination", point.destination.as_str()),
+                ("driver", point.driver.as_str()),
+                ("read/write", access),
+            ];
+            self.events.emit_object("volume", "mount", &point.name, &attributes);
+        }
+        self.events.emit_container(&info, "start", &[]);
+        self.watch_process(container.clone(), started);
+        self.execs.watch_health(container, &owned.run_ended);
+        self.watch_memory(container, &owned.run_ended);
+        Ok(())
+    }
+
+    /// Makes up for a record that an engine did not live to write: its shim had started the
+    /// process by then. The record of a start says when it was.
+    pub(super) fn note_unrecorded_start(&self, container: &Container, started: &Started) {
+        let info = container.info();
+        if info.state.started_at == started.at {
+            return;
+        }
+        match read_plan(&self.paths.run_dir(&info.id)) {
+            Ok(plan) => adopt_plan(container, &plan, started.shim_pid),
+            Err(error) => tracing::error!(id = %info.id, %error, "a container that was being started has no network"),
+        }
+        container.change(|info| info.manually_stopped = false);
+        let info = note_start(container, started);
+        if let Err(error) = record::save(&self.paths.container_dir(&info.id), &info, false) {
+            tracing::error!(id = %info.id, %error, "cannot record a start");
+        }
+    }
+
+    fn record_failure(&self, container: &Container, failure: ExitRecord) -> Error {
+        drop(container.take_pending());
+        let info = container.change_at_exit(|info| {
+            // Docker leaves a container that never ran as created, one that did as exited.
+            if info.state.started_at.is_set() {
+                info.state.status = ContainerStatus::Exited;
+            } else {
+                info.state.status = ContainerStatus::Created;
+            }
+            info.state.exit_code = failure.exit_code;
+            info.state.error.clone_from(&failure.error);
+            info.state.pid = 0;
+        });
+        if let Err(error) = record::save(&self.paths.container_dir(&info.id), &info, false) {
+            tracing::error!(id = %info.id, %error, "cannot record a failed start");
+        }
+        let kind =
+            if matches!(failure.exit_code, 126 | 127) { ErrorKind::InvalidArgument } else { ErrorKind::Internal };
+        Error::new(kind, failure.error)
+    }
+
+    fn try_start<'a>(
+        self: &'a Arc<Self>,
+        container: &'a Arc<Container>,
+        info: &'a ContainerInfo,
+    ) -> BoxFuture<'a, Result<Started, ExitRecord>> {
+        Box::pin(async move {
+            let run_dir = self.paths.run_dir(&info.id);
+            plugin::run_dir::prepare(&self.paths, info).map_err(not_started)?;
+            self.volumes.acquire_all(info).await.map_err(not_started)?;
+            let planned = self.networks.plan(info, &|name| self.registry.info(name));
+            let plan = match planned {
+                Ok(plan) => plan,
+                Err(error) => {
+                    self.volumes.release_all(info).await;
+                    return Err(not_started(error));
+                }
+            };
+            let result = self.try_start_with(container, info, &plan, &run_dir).await;
+            if result.is_err() {
+                self.networks.undo(info, &plan).await;
+                self.volumes.release_all(info).await;
+                clear_run_dir(&run_dir);
+            }
+            result.inspect(|started| adopt_plan(container, &plan, started.shim_pid))
+        })
+    }
+
+    async fn try_start_with(
+        self: &Arc<Self>,
+        container: &Arc<Container>,
+        info: &ContainerInfo,
+        plan: &Plan,
+        run_dir: &Path,
+    ) -> Result<Started, ExitRecord> {
+        // The shim moves processes in some 10 ms. Again, for a container that was created long ago.
+        shim::expect_start();
+        clear_run_dir(run_dir);
+        sources::check(&info.mounts).await.map_err(not_started)?;
+        self.launcher.prepare_run_dir(container, info, plan, run_dir).map_err(not_started)?;
+        let config = self.launcher.shim_config(info, plan).await.map_err(not_started)?;
+        let starting = self.launcher.spawn(run_dir, &config).await.map_err(not_started)?;
+        self.networks.connect(info, plan, starting.pid).await.map_err(not_started)?;
+        connect_pending(container, run_dir).await.map_err(not_started)?;
+        match starting.go(run_dir).await.map_err(not_started)? {
+            Outcome::Started(started) => Ok(started),
+            Outcome::Failed(mut record) => {
+                record.error = format!("failed to create shim task: {}", record.error);
+                Err(record)
+            }
+        }
+    }
+}
+
+/// A container's state from here on.
+fn note_start(container: &Container, started: &Started) -> Arc<ContainerInfo> {
+    container.change(|info| {
+        info.state.status = ContainerStatus::Running;
+        info.state.pid = started.pid;
+        info.state.exit_code = 0;
+        info.state.oom_killed = false;
+        info.state.error = String::new();
+        info.state.started_at = started.at;
+        info.state.health =
+            probe_of(&info.config).map(|_| Health { status: HealthStatus::Starting, ..Health::default() });
+    })
+}
+
+fn not_started(error: Error) -> ExitRecord {
+    ExitRecord { exit_code: EXIT_CODE_NOT_STARTED, at: now(), oom_killed: false, error: error.message, started: false }
+}

@@ -1,0 +1,133 @@
+//! After a start: what nobody refers to is removed. Each list is either complete, or nothing is
+//! removed by it: an error must not make somebody's data look like a leftover.
+
+use super::Containers;
+use crate::container::launcher::clear_run_dir;
+use crate::container::shim;
+use crate::folders::{DYING, delete_tree, subdirectories};
+use crate::id::is_id;
+use crate::sys::process;
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+impl Containers {
+    /// Removes directories and control groups no record refers to.
+    pub(crate) async fn sweep(self: &Arc<Self>) {
+        let all = self.registry.infos();
+        let known: BTreeSet<&str> = all.iter().map(|info| info.id.as_str()).collect();
+        // Whether one runs whose record cannot be read is not for us to decide.
+        let alive = || all.iter().filter(|info| info.state.status.is_running() || info.unreadable.is_some());
+        let run_names: BTreeSet<PathBuf> = alive().map(|info| self.paths.run_dir(&info.id)).collect();
+        self.sweep_run_dirs(&run_names);
+        let mut over: BTreeSet<String> = known.iter().map(|id| (*id).to_owned()).collect();
+        for info in alive() {
+            over.remove(info.id.as_str());
+        }
+        for root in ["containers", "overlay"] {
+            over.extend(sweep_folders(&self.config.data_root.join(root), &known));
+        }
+        for volume in self.volumes.list() {
+            if !volume.made_for.is_empty() && !known.contains(volume.made_for.as_str()) {
+                self.volumes.remove_if_anonymous(&volume.name, &*self.registry).await;
+            }
+        }
+        let using = alive().map(|info| info.id.0.clone()).collect();
+        self.volumes.release_stray(&using).await;
+        self.sweep_groups(&over);
+    }
+
+    fn sweep_run_dirs(&self, alive: &BTreeSet<PathBuf>) {
+        for name in listed(&self.paths.run_root()) {
+            let dir = self.paths.run_root().join(name);
+            if !alive.contains(&dir) {
+                let dir = set_aside(&dir);
+                end_shim(&dir);
+                clear_run_dir(&dir);
+            }
+        }
+    }
+
+    /// Only empty groups below our own parent, of containers that were here and do not run: other
+    /// daemons may have the same parent.
+    fn sweep_groups(&self, over: &BTreeSet<String>) {
+        let parent = self.config.cgroup_parent.trim_matches('/');
+        if parent.is_empty() {
+            return;
+        }
+        for root in self.kernel.cgroup_roots() {
+            let dir = root.join(parent);
+            // One that is gone or in use stays as it is.
+            for name in listed(&dir).iter().filter(|name| over.contains(*name)) {
+                let _ = std::fs::remove_dir(dir.join(name));
+            }
+        }
+    }
+}
+
+/// Removes the folders of containers that are not known. Returns the ids of those.
+fn sweep_folders(root: &Path, known: &BTreeSet<&str>) -> Vec<String> {
+    let mut swept = Vec::new();
+    for name in listed(root) {
+        let id = name.strip_suffix(DYING).unwrap_or(&name).trim_start_matches('.');
+        if !is_id(id) || known.contains(name.as_str()) {
+            continue;
+        }
+        match delete_tree(&root.join(&name)) {
+            Ok(()) => swept.push(id.to_owned()),
+            Err(error) => tracing::warn!(%name, %error, "cannot remove what no record refers to"),
+        }
+    }
+    swept
+}
+
+/// Moves a run directory away. A shim that is about to start its container finds no place to
+/// say so, and ends it; one that has said so is found by what it wrote.
+fn set_aside(run_dir: &Path) -> PathBuf {
+    let aside = run_dir.with_extension("aside");
+    match std::fs::rename(run_dir, &aside) {
+        Ok(()) => aside,
+        Err(_) => run_dir.to_owned(),
+    }
+}
+
+/// A shim nobody has a record of: it ends with its container.
+fn end_shim(run_dir: &Path) {
+    let Ok(Some(started)) = shim::read_started(run_dir) else { return };
+    if process::is_alive(started.pid, started.pid_start_ticks) {
+        process::kill(started.pid);
+    }
+}
+
+/// Folders to look through for leftovers. One that cannot be seen now is found at another start.
+fn listed(dir: &Path) -> Vec<String> {
+    let (names, complete) = subdirectories(dir);
+    if let Err(error) = complete {
+        tracing::warn!(dir = %dir.display(), %error, "cannot look for all leftovers");
+    }
+    names
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_folders_of_unknown_containers_are_swept() {
+        let root = tempfile::tempdir().unwrap();
+        let (known, lost, dying) = ("a".repeat(64), "b".repeat(64), "c".repeat(64));
+        for name in [&known, &lost, &format!(".{dying}{DYING}"), "lost+found", "backup"] {
+            std::fs::create_dir(root.path().join(name)).unwrap();
+        }
+        let mut swept = sweep_folders(root.path(), &[known.as_str()].into());
+        swept.sort();
+        assert_eq!(swept, [lost, dying]);
+        let (mut left, complete) = subdirectories(root.path());
+        complete.unwrap();
+        left.sort();
+        assert_eq!(left, [known, "backup".to_owned(), "lost+found".to_owned()]);
+        assert!(matches!(subdirectories(&root.path().join("nosuch")), (names, Ok(())) if names.is_empty()));
+        std::fs::write(root.path().join("file"), "").unwrap();
+        assert!(subdirectories(&root.path().join("file")).1.is_err());
+    }
+}

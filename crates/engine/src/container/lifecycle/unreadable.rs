@@ -1,0 +1,246 @@
+//! Containers whose record cannot be read: damaged, or written by a newer version. They are shown
+//! with what can be found out, and all that they have stays until somebody removes them by force.
+
+use super::Containers;
+use crate::container::launcher::read_plan;
+use crate::container::lifecycle::connect::adopt_plan;
+use crate::container::record::RECORD;
+use crate::container::registry::{Container, refusal};
+use crate::container::{RemoveOptions, shim};
+use crate::network::legs::clear_leg;
+use crate::state_file::{self, Unreadable, take};
+use crate::sys::process;
+use serde_json::{Map, Value};
+use skep_model::Result;
+use skep_model::container::{ContainerInfo, ContainerStatus, MountKind, MountPoint};
+use skep_model::id::ContainerId;
+use skep_model::shim::Started;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// For the shim of a container that is removed by force.
+const SHIM_END_MAX: Duration = Duration::from_secs(10);
+
+/// Whether a folder without a record is what a `create` left that was cut off: neither a start nor
+/// the container has written anything.
+pub(super) fn is_half_made(folder: &Path, overlay: &Path) -> bool {
+    let names = |folder: &Path| match std::fs::read_dir(folder) {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Some(Vec::new()),
+        Err(_) => None,
+        Ok(entries) => entries.map(|entry| entry.ok().map(|entry| entry.file_name())).collect(),
+    };
+    let partial = state_file::temporary_names(RECORD);
+    names(folder).is_some_and(|names| names.iter().all(|name| partial.iter().any(|known| *name == **known)))
+        && names(&overlay.join("diff")).is_some_and(|names| names.is_empty())
+}
+
+/// What a damaged record still says. Labels and the like are left out: by them programs find what
+/// they may replace or remove without asking.
+fn salvage(id: &ContainerId, error: &Unreadable) -> ContainerInfo {
+    let mut fields = state_file::fields(&error.bytes);
+    let mut config: Map<String, Value> = take(&mut fields, "config");
+    let mut host: Map<String, Value> = take(&mut fields, "host");
+    let mounts: Option<Vec<MountPoint>> =
+        fields.remove("mounts").and_then(|mounts| serde_json::from_value(mounts).ok());
+    let mut info = ContainerInfo {
+        id: id.clone(),
+        name: take(&mut fields, "name"),
+        created: take(&mut fields, "created"),
+        path: take(&mut fields, "path"),
+        args: take(&mut fields, "args"),
+        image_id: take(&mut fields, "image_id"),
+        endpoints: take(&mut fields, "endpoints"),
+        ports: take(&mut fields, "ports"),
+        log_path: take(&mut fields, "log_path"),
+        hostname_path: take(&mut fields, "hostname_path"),
+        hosts_path: take(&mut fields, "hosts_path"),
+        resolv_conf_path: take(&mut fields, "resolv_conf_path"),
+        sandbox_key: take(&mut fields, "sandbox_key"),
+        lower_dir: take(&mut fields, "lower_dir"),
+        merged_dir: take(&mut fields, "merged_dir"),
+        upper_dir: take(&mut fields, "upper_dir"),
+        work_dir: take(&mut fields, "work_dir"),
+        ..ContainerInfo::default()
+    };
+    info.config.image = take(&mut config, "image");
+    info.config.hostname = take(&mut config, "hostname");
+    info.config.tty = take(&mut config, "tty");
+    info.host.cgroup_parent = take(&mut host, "cgroup_parent");
+    info.host.network_mode = take(&mut host, "network_mode");
+    info.state.error = format!("its record {} cannot be read ({})", error.path.display(), error.why);
+    info.unreadable =
+        Some(skep_model::container::Unreadable { reason: info.state.error.clone(), knows_mounts: mounts.is_some() });
+    info.mounts = mounts.unwrap_or_default();
+    info
+}
+
+impl Containers {
+    /// Shows a container whose record cannot be read, and keeps its name, addresses and files.
+    pub(super) fn keep_unreadable(self: &Arc<Self>, id: &ContainerId, error: &Unreadable) {
+        let run_dir = self.paths.run_dir(id);
+        let started = shim::read_started(&run_dir).ok().flatten();
+        let started = started.filter(|started| process::is_alive(started.shim_pid, started.shim_start_ticks));
+        let mut info = salvage(id, error);
+        info.state.status = ContainerStatus::Dead;
+        if let Some(started) = &started {
+            info.state.status = ContainerStatus::Running;
+            info.state.pid = started.pid;
+            info.state.started_at = started.at;
+        }
+        let container = Container::new(info, Vec::new());
+        if let Some(started) = started {
+            self.keep_network(&container, &started);
+            self.watch_unreadable(container.clone(), started);
+        }
+        let info = container.change(|info| {
+            if info.name.is_empty() {
+                // Where names are looked up, a container's own comes first.
+                let known = info.endpoints.values().find_map(|leg| leg.dns_names.first().cloned());
+                info.name = known.unwrap_or_else(|| info.id.short().to_owned());
+            }
+        });
+        self.registry.insert(container);
+        tracing::error!(
+            container = %id, name = info.name, file = %error.path.display(), reason = error.why,
+            "the record of a container cannot be read: the container is left as it is, with its data. \
+             Put a whole record in that place and start the daemon again, or remove the container by force"
+        );
+    }
+
+    /// What a damaged record does not say of the network is in the plan of the container's start.
+    fn keep_network(&self, container: &Container, started: &Started) {
+        if container.info().endpoints.is_empty() || container.info().sandbox_key.is_empty() {
+            match read_plan(&self.paths.run_dir(&container.info().id)) {
+                Ok(plan) => adopt_plan(container, &plan, started.shim_pid),
+                Err(error) => tracing::error!(id = %container.info().id, %error, "a running container has no network"),
+            }
+        }
+        self.networks.adopt_legs(&container.info());
+    }
+
+    /// It may end by itself.
+    fn watch_unreadable(self: &Arc<Self>, container: Arc<Container>, started: Started) {
+        let this = self.clone();
+        self.tasks.watch(async move {
+            shim::wait_gone(started.shim_pid, started.shim_start_ticks).await;
+            let _owned = container.lock().await;
+            this.note_unreadable_end(&container).await;
+        });
+    }
+
+    async fn note_unreadable_end(self: &Arc<Self>, container: &Container) {
+        if !container.info().state.status.is_running() {
+            return;
+        }
+        self.networks.release(&container.info()).await;
+        container.change_at_exit(|info| {
+            info.endpoints.values_mut().for_each(clear_leg);
+            info.ports.clear();
+            info.sandbox_key.clear();
+            info.state.status = ContainerStatus::Dead;
+            info.state.pid = 0;
+        });
+    }
+
+    /// Removes it only if that is the user's explicit wish.
+    pub(super) async fn remove_unreadable(
+        self: &Arc<Self>,
+        container: &Arc<Container>,
+        options: RemoveOptions,
+    ) -> Result<()> {
+        let _owned = container.lock().await;
+        let info = container.info();
+        if let Some(refusal) = refusal(&info).filter(|_| !options.force) {
+            return Err(refusal);
+        }
+        if container.is_removed() {
+            return Ok(());
+        }
+        self.end_unreadable(&info).await;
+        self.note_unreadable_end(container).await;
+        self.volumes.release_all(&info).await;
+        let own = self.volumes.list().into_iter().filter(|volume| volume.made_for == info.id).map(|volume| volume.name);
+        let mounted =
+            info.mounts.iter().filter(|point| point.kind == MountKind::Volume).map(|point| point.name.clone());
+        let volumes: Vec<String> = own.chain(mounted).collect();
+        if !options.volumes {
+            volumes.iter().try_for_each(|name| self.volumes.keep(name))?;
+        }
+        self.delete_files(&info).await.map_err(|error| error.context(format!("container {}", info.id)))?;
+        self.registry.remove(&info.id);
+        for name in volumes.iter().filter(|_| options.volumes) {
+            self.volumes.remove_if_anonymous(name, &*self.registry).await;
+        }
+        self.events.emit_container(&info, "destroy", &[]);
+        container.mark_removed();
+        Ok(())
+    }
+
+    /// Ends whatever runs of it.
+    async fn end_unreadable(&self, info: &ContainerInfo) {
+        self.end_lost(info).await;
+        let Ok(Some(started)) = shim::read_started(&self.paths.run_dir(&info.id)) else { return };
+        if process::is_alive(started.pid, started.pid_start_ticks) {
+            process::kill(started.pid);
+        }
+        let _ = tokio::time::timeout(SHIM_END_MAX, shim::wait_gone(started.shim_pid, started.shim_start_ticks)).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn record() -> ContainerInfo {
+        let mut info =
+            ContainerInfo { id: "ab".into(), name: "db".into(), image_id: "sha256:1".into(), ..Default::default() };
+        info.mounts = vec![MountPoint { name: "data".into(), ..MountPoint::default() }];
+        info.config.labels.insert("a".into(), "b".into());
+        info
+    }
+
+    fn found(bytes: &[u8]) -> ContainerInfo {
+        salvage(&"ab".into(), &Unreadable::new(Path::new("/r"), "why", bytes.to_vec()))
+    }
+
+    #[test]
+    fn a_record_with_an_unknown_word_tells_the_rest() {
+        let text = serde_json::to_string(&record()).unwrap().replace("\"created\",\"oom", "\"sleeping\",\"oom");
+        assert!(text.contains("sleeping") && serde_json::from_str::<ContainerInfo>(&text).is_err());
+        let info = found(text.as_bytes());
+        assert_eq!((info.name.as_str(), info.image_id.as_str(), info.mounts.len()), ("db", "sha256:1", 1));
+        assert!(info.config.labels.is_empty(), "nobody may take it for his own");
+        let unreadable = info.unreadable.unwrap();
+        assert!(unreadable.knows_mounts);
+        assert_eq!(unreadable.reason, "its record /r cannot be read (why)");
+    }
+
+    #[test]
+    fn whoever_lost_its_mounts_may_use_any_volume() {
+        let text = serde_json::to_vec(&record()).unwrap();
+        let half = found(&text[..text.len() / 2]);
+        assert_eq!((half.name.as_str(), half.unreadable.unwrap().knows_mounts), ("db", false));
+        let unknown_kind = String::from_utf8(text).unwrap().replace("\"kind\":\"bind\"", "\"kind\":\"cloud\"");
+        assert!(!found(unknown_kind.as_bytes()).unreadable.unwrap().knows_mounts);
+        let none = serde_json::to_vec(&ContainerInfo::default()).unwrap();
+        assert!(found(&none).unreadable.unwrap().knows_mounts);
+        assert!(!found(b"").unreadable.unwrap().knows_mounts);
+    }
+
+    #[test]
+    fn only_an_untouched_folder_is_half_made() {
+        let folder = tempfile::tempdir().unwrap();
+        let (own, overlay) = (folder.path().join("own"), folder.path().join("overlay"));
+        assert!(is_half_made(&own, &overlay));
+        std::fs::create_dir_all(overlay.join("diff")).unwrap();
+        std::fs::create_dir(&own).unwrap();
+        std::fs::write(own.join("container.json.tmp"), "").unwrap();
+        assert!(is_half_made(&own, &overlay));
+        std::fs::write(overlay.join("diff/data"), "").unwrap();
+        assert!(!is_half_made(&own, &overlay));
+        std::fs::remove_file(overlay.join("diff/data")).unwrap();
+        std::fs::write(own.join("hosts"), "").unwrap();
+        assert!(!is_half_made(&own, &overlay));
+    }
+}

@@ -1,0 +1,104 @@
+//! A container's root filesystem: its image's layers below its own.
+
+use crate::config::EngineConfig;
+use crate::container::user::{self, User};
+use crate::container::{image_mounts, spec};
+use crate::image::ImageStore;
+use crate::paths::Paths;
+use crate::shared::Shared;
+use crate::sys::mounts::Tree;
+use skep_model::Result;
+use skep_model::container::ContainerInfo;
+use skep_model::shim::{ImageMount, OverlayMount};
+use std::collections::BTreeMap;
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+/// Finds and opens containers' layers.
+pub(crate) struct Overlays {
+    images: ImageStore,
+    config: Arc<EngineConfig>,
+    paths: Arc<Paths>,
+}
+
+impl Overlays {
+    pub(crate) fn new(shared: &Shared, images: ImageStore) -> Self {
+        Self { images, config: shared.config.clone(), paths: shared.paths.clone() }
+    }
+
+    /// Layers are asked for anew: the record's are for people.
+    pub(super) fn overlay_of(&self, info: &ContainerInfo) -> Result<OverlayMount> {
+        let mut lower = self.images.layer_dirs(&info.image_id)?;
+        let overlay = self.paths.overlay_dir(&info.id);
+        lower.push(base_layer(&self.config.data_root)?);
+        Ok(OverlayMount { lower, upper: overlay.join("diff"), work: overlay.join("work") })
+    }
+
+    /// The container's files while it does not run.
+    pub(super) fn tree_of(&self, info: &ContainerInfo) -> Result<Tree> {
+        if info.state.status.is_running() && info.state.pid != 0 {
+            return Ok(Tree::of_directory(Path::new(&format!("/proc/{}/root", info.state.pid)))?);
+        }
+        let overlay = self.overlay_of(info)?;
+        Ok(Tree::of_overlay(&overlay.lower, &overlay.upper, &overlay.work)?)
+    }
+
+    /// To whom `cp --archive` gives what it brings: to the container's user, if it has one.
+    pub(super) fn user_of_copies(&self, info: &ContainerInfo) -> Result<Option<(u32, u32)>> {
+        if info.config.user.is_empty() {
+            return Ok(None);
+        }
+        self.user_of(info).map(|user| Some((user.uid, user.gid)))
+    }
+
+    pub(super) fn user_of(&self, info: &ContainerInfo) -> Result<User> {
+        let overlay = self.overlay_of(info)?;
+        let mut layers = vec![overlay.upper];
+        layers.extend(overlay.lower);
+        let tree = Tree::of_layers(&layers)?;
+        let passwd = tree.read_text("etc/passwd").unwrap_or_default();
+        let group = tree.read_text("etc/group").unwrap_or_default();
+        user::resolve(&info.config.user, &info.host.group_add, &passwd, &group)
+    }
+
+    /// Modes of the image's folders that a tmpfs covers without one of its own.
+    pub(super) fn covered_modes(&self, info: &ContainerInfo) -> Result<BTreeMap<String, u32>> {
+        let mut wanted = spec::tmpfs_without_mode(info).peekable();
+        if wanted.peek().is_none() {
+            return Ok(BTreeMap::new());
+        }
+        let overlay = self.overlay_of(info)?;
+        let tree = Tree::of_layers(&[vec![overlay.upper], overlay.lower].concat())?;
+        let mode = |target: &str| {
+            let folder = tree.open(target, rustix::fs::OFlags::PATH | rustix::fs::OFlags::DIRECTORY).ok()?;
+            Some((target.to_owned(), rustix::fs::fstat(folder).ok()?.st_mode & 0o7777))
+        };
+        Ok(wanted.filter_map(mode).collect())
+    }
+
+    /// Prepares the images that a container mounts beside its own.
+    pub(super) fn image_mounts(&self, info: &ContainerInfo) -> Result<Vec<ImageMount>> {
+        image_mounts::prepare(&self.images, info, &self.paths.run_dir(&info.id))
+    }
+}
+
+/// The layer below every image: what programs look for in a container and images lack.
+fn base_layer(data_root: &Path) -> Result<PathBuf> {
+    let layer = data_root.join("base-layer");
+    let (mark, mounts) = (layer.join(".dockerenv"), layer.join("etc/mtab"));
+    if mark.exists() && mounts.is_symlink() {
+        return Ok(layer);
+    }
+    std::fs::create_dir_all(layer.join("etc"))?;
+    for folder in [&layer, &layer.join("etc")] {
+        std::fs::set_permissions(folder, std::fs::Permissions::from_mode(0o755))?;
+    }
+    match std::os::unix::fs::symlink("/proc/mounts", &mounts) {
+        Err(error) if error.kind() != std::io::ErrorKind::AlreadyExists => return Err(error.into()),
+        _ => {}
+    }
+    std::fs::write(&mark, "")?;
+    std::fs::set_permissions(&mark, std::fs::Permissions::from_mode(0o755))?;
+    Ok(layer)
+}

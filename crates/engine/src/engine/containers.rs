@@ -1,0 +1,147 @@
+//! Verbs on containers. `name` is an id, a unique id prefix, or a name with or without a slash.
+
+use super::Engine;
+use crate::container::{
+    self, AttachOptions, Attached, LogLine, LogOptions, RemoveOptions, Stats, WaitCondition, WaitResult,
+};
+use crate::shared::Shared;
+use futures_util::future::BoxFuture;
+use skep_model::Result;
+use skep_model::container::{ContainerInfo, ContainerSpec, Resources, RestartPolicy};
+use skep_model::id::ContainerId;
+use std::sync::Arc;
+use tokio::sync::mpsc;
+
+impl Engine {
+    /// Returns the id and warnings. 404 `No such image: x:latest`; 409 `Conflict. The
+    /// container name "/x" is already in use by container "ID". ...`
+    pub fn create(&self, spec: ContainerSpec) -> BoxFuture<'_, Result<(ContainerId, Vec<String>)>> {
+        Box::pin(async move {
+            let containers = self.containers.clone();
+            self.shared.tasks.run(async move { containers.create(spec).await }).await
+        })
+    }
+
+    /// `NotModified` when it runs already.
+    pub async fn start(&self, name: &str) -> Result<()> {
+        let containers = self.containers.clone();
+        let name = name.to_owned();
+        self.shared.tasks.run(async move { containers.start(&name).await }).await
+    }
+
+    /// Signal, wait, SIGKILL. `timeout_s`: `None` is the container's own, -1 waits for ever.
+    pub async fn stop(&self, name: &str, timeout_s: Option<i64>, signal: Option<&str>) -> Result<()> {
+        let containers = self.containers.clone();
+        let name = name.to_owned();
+        let signal = signal.map(str::to_owned);
+        self.shared.tasks.run(async move { containers.stop(&name, timeout_s, signal.as_deref()).await }).await
+    }
+
+    pub async fn restart(&self, name: &str, timeout_s: Option<i64>, signal: Option<&str>) -> Result<()> {
+        let containers = self.containers.clone();
+        let name = name.to_owned();
+        let signal = signal.map(str::to_owned);
+        self.shared.tasks.run(async move { containers.restart(&name, timeout_s, signal.as_deref()).await }).await
+    }
+
+    /// `signal`: name with or without SIG, or number.
+    pub async fn kill(&self, name: &str, signal: &str) -> Result<()> {
+        let containers = self.containers.clone();
+        let (name, signal) = (name.to_owned(), signal.to_owned());
+        self.shared.tasks.run(async move { containers.kill(&name, &signal).await }).await
+    }
+
+    pub async fn pause(&self, name: &str) -> Result<()> {
+        let containers = self.containers.clone();
+        let name = name.to_owned();
+        self.shared.tasks.run(async move { containers.pause(&name).await }).await
+    }
+
+    pub async fn unpause(&self, name: &str) -> Result<()> {
+        let containers = self.containers.clone();
+        let name = name.to_owned();
+        self.shared.tasks.run(async move { containers.unpause(&name).await }).await
+    }
+
+    pub async fn remove(&self, name: &str, options: RemoveOptions) -> Result<()> {
+        let containers = self.containers.clone();
+        let name = name.to_owned();
+        self.shared.tasks.run(async move { containers.remove(&name, options).await }).await
+    }
+
+    pub async fn rename(&self, name: &str, new_name: &str) -> Result<()> {
+        let containers = self.containers.clone();
+        let (name, new_name) = (name.to_owned(), new_name.to_owned());
+        self.shared.tasks.run(async move { containers.rename(&name, &new_name).await }).await
+    }
+
+    /// Takes a link of `--link` away; a container that runs goes on knowing it until its next start.
+    ///
+    /// # Errors
+    /// There is no such container, or it has no such link.
+    pub async fn unlink(&self, name: &str, alias: &str) -> Result<()> {
+        let containers = self.containers.clone();
+        let (name, alias) = (name.to_owned(), alias.to_owned());
+        self.shared.tasks.run(async move { containers.unlink(&name, &alias).await }).await
+    }
+
+    /// Changes limits and restart policy of a live container; returns warnings.
+    pub async fn update(
+        &self,
+        name: &str,
+        resources: Resources,
+        restart: Option<RestartPolicy>,
+    ) -> Result<Vec<String>> {
+        let containers = self.containers.clone();
+        let name = name.to_owned();
+        self.shared.tasks.run(async move { containers.update(&name, resources, restart).await }).await
+    }
+
+    /// `No such container: x`
+    pub fn inspect(&self, name: &str) -> Result<Arc<ContainerInfo>> {
+        Ok(self.registry.find_any(name)?.info())
+    }
+
+    /// All containers, newest first, without those of plugins.
+    pub fn list(&self) -> Vec<Arc<ContainerInfo>> {
+        self.registry.visible()
+    }
+
+    /// Bytes of the writable layer, and of the whole root filesystem.
+    pub async fn size(&self, name: &str) -> Result<(u64, u64)> {
+        self.containers.size(name).await
+    }
+
+    /// Registers at once (so that nothing between is missed), resolves at the event.
+    pub fn wait(
+        &self,
+        name: &str,
+        condition: WaitCondition,
+    ) -> Result<impl Future<Output = WaitResult> + Send + 'static + use<>> {
+        container::wait(&self.registry, name, condition)
+    }
+
+    /// Before start too: the clients are connected before the process runs.
+    pub async fn attach(&self, name: &str, options: AttachOptions) -> Result<Attached> {
+        self.stdio.attach(name, options).await
+    }
+
+    pub async fn resize(&self, name: &str, height: u16, width: u16) -> Result<()> {
+        self.stdio.resize(name, height, width).await
+    }
+
+    pub async fn logs(&self, name: &str, options: LogOptions) -> Result<mpsc::Receiver<LogLine>> {
+        self.logs.read(name, options).await
+    }
+
+    /// `ps` titles and rows.
+    pub async fn top(&self, name: &str, ps_args: &str) -> Result<(Vec<String>, Vec<Vec<String>>)> {
+        let Shared { kernel, paths, events, .. } = &*self.shared;
+        container::top(&*self.registry.info(name)?, ps_args, kernel, paths, events)
+    }
+
+    /// What the kernel counted of a running container; zeros if it does not run.
+    pub async fn stats(&self, name: &str) -> Result<Stats> {
+        Ok(container::stats(&*self.registry.info(name)?, &self.shared.kernel, &self.shared.paths))
+    }
+}

@@ -1,0 +1,27 @@
+//! Verbs on execs.
+
+use super::Engine;
+use crate::container::Attached;
+use skep_model::Result;
+use skep_model::container::{ExecConfig, ExecInfo};
+
+impl Engine {
+    pub async fn exec_create(&self, name: &str, config: ExecConfig) -> Result<String> {
+        self.execs.create(name, config)
+    }
+
+    /// `None` when detached.
+    pub async fn exec_start(&self, id: &str, detach: bool, console_size: (u16, u16)) -> Result<Option<Attached>> {
+        let execs = self.execs.clone();
+        let id = id.to_owned();
+        self.shared.tasks.run(async move { execs.start(&id, detach, console_size).await }).await
+    }
+
+    pub async fn exec_resize(&self, id: &str, height: u16, width: u16) -> Result<()> {
+        self.execs.resize(id, height, width).await
+    }
+
+    pub fn exec_inspect(&self, id: &str) -> Result<ExecInfo> {
+        self.execs.inspect(id)
+    }
+}

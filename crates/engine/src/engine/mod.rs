@@ -1,0 +1,90 @@
+//! The engine's public face: each verb finds its container, network or volume, and
+//! runs to its end even if the caller goes away.
+
+mod containers;
+mod execs;
+mod files;
+mod images;
+mod networks;
+mod open;
+mod plugins;
+mod volumes;
+
+use crate::attach::Attach;
+use crate::build::Builds;
+use crate::config::EngineConfig;
+use crate::container::{Archives, Containers, Execs, Logs, Registry, Shipper, Stdio};
+use crate::events::Events;
+use crate::image::ImageStore;
+use crate::image_usage::Images;
+use crate::network::Networks;
+use crate::plugin::Installed;
+use crate::plugin_manager::PluginManager;
+use crate::shared::Shared;
+use crate::sys::kernel::Kernel;
+use crate::volume::Volumes;
+use futures_util::future::BoxFuture;
+use skep_model::Result;
+use std::sync::Arc;
+
+/// Everything of this machine. Cheap to clone; all clones are one engine.
+#[derive(Clone)]
+pub struct Engine {
+    shared: Arc<Shared>,
+    registry: Arc<Registry>,
+    images: Arc<Images>,
+    networks: Arc<Networks>,
+    installed: Arc<Installed>,
+    volumes: Arc<Volumes>,
+    containers: Arc<Containers>,
+    execs: Arc<Execs>,
+    archives: Arc<Archives>,
+    logs: Arc<Logs>,
+    stdio: Arc<Stdio>,
+    shipper: Arc<Shipper>,
+    plugins: Arc<PluginManager>,
+    builds: Arc<Builds>,
+}
+
+impl Engine {
+    /// Reads the data root, adopts the containers whose shims live, records the exits
+    /// of those that ended meanwhile, tells [`Attach`] the resulting local state,
+    /// removes what nothing refers to, and applies restart policies. Work on
+    /// containers runs on the present runtime, whoever asks for it.
+    pub fn open(config: EngineConfig, attach: Arc<dyn Attach>) -> BoxFuture<'static, Result<Self>> {
+        Box::pin(async move {
+            let engine = Self::assemble(config, attach).await?;
+            engine.recover().await?;
+            Ok(engine)
+        })
+    }
+
+    pub fn images(&self) -> &ImageStore {
+        self.images.store()
+    }
+
+    /// What builds keep besides images.
+    pub fn builds(&self) -> &Builds {
+        &self.builds
+    }
+
+    pub fn events(&self) -> &Events {
+        &self.shared.events
+    }
+
+    /// What this machine can do.
+    pub fn kernel(&self) -> &Kernel {
+        &self.shared.kernel
+    }
+
+    /// Stops accepting work and waits for what is under way. Containers go on.
+    pub async fn shutdown(&self) {
+        self.shared.tasks.shutdown().await;
+    }
+}
+
+impl AsRef<Builds> for Engine {
+    fn as_ref(&self) -> &Builds {
+        &self.builds
+    }
+}

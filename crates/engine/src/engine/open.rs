@@ -1,0 +1,98 @@
+//! Wires the parts of the engine, and recovers the state that the last daemon left.
+
+use super::Engine;
+use crate::attach::Attach;
+use crate::build::{self, Builds, StepContainers};
+use crate::config::EngineConfig;
+use crate::container::{Archives, Containers, Execs, Launcher, Logs, Overlays, Processes, Registry, Shipper, Stdio};
+use crate::image::ImageStore;
+use crate::image_usage::Images;
+use crate::network::{self, Networks};
+use crate::plugin::Installed;
+use crate::plugin_manager::PluginManager;
+use crate::roots;
+use crate::shared::Shared;
+use crate::volume::Volumes;
+use skep_model::Result;
+use std::sync::Arc;
+use tokio_util::sync::CancellationToken;
+
+impl Engine {
+    /// Builds the parts from the bottom up: each can hold only those before it, so there is no cycle.
+    pub(super) async fn assemble(config: EngineConfig, netd: Arc<dyn Attach>) -> Result<Self> {
+        roots::prepare(&config.data_root, &config.exec_root)?;
+        network::mend(&config.data_root)?;
+        let store = ImageStore::open(&config).await?;
+        let shared = Arc::new(Shared::new(config));
+        let networks = Arc::new(Networks::open(&shared, netd)?);
+        let installed = Arc::new(Installed::open(&shared)?);
+        let volumes = Arc::new(Volumes::open(&shared, installed.clone())?);
+
+        let registry = Arc::new(Registry::default());
+        let overlays = Arc::new(Overlays::new(&shared, store.clone()));
+        let launcher = Arc::new(Launcher::new(&shared, registry.clone(), overlays.clone()));
+        let execs = Arc::new(Execs::new(&shared, registry.clone(), launcher.clone()));
+        let archives = Arc::new(Archives::new(&shared, registry.clone(), overlays, volumes.clone()));
+        let logs = Arc::new(Logs::new(&shared, registry.clone()));
+        let stdio = Arc::new(Stdio::new(&shared, registry.clone(), logs.clone()));
+        let shipper = Arc::new(Shipper::new(&shared, registry.clone(), logs.clone()));
+        let processes = Processes { launcher, execs: execs.clone(), shipper: shipper.clone() };
+        let containers = Arc::new(Containers::new(
+            &shared,
+            registry.clone(),
+            store.clone(),
+            networks.clone(),
+            volumes.clone(),
+            processes,
+        ));
+
+        let images = Arc::new(Images::new(&shared, store, registry.clone()));
+        let plugins = Arc::new(PluginManager::new(
+            &shared,
+            installed.clone(),
+            registry.clone(),
+            containers.clone(),
+            logs.clone(),
+            images.clone(),
+            volumes.clone(),
+        ));
+        let steps = Arc::new(StepContainers::new(&shared, registry.clone(), containers.clone(), stdio.clone()));
+        let builds = Arc::new(Builds::open(&shared, images.clone(), steps));
+        Ok(Self {
+            shared,
+            registry,
+            images,
+            networks,
+            installed,
+            volumes,
+            containers,
+            execs,
+            archives,
+            logs,
+            stdio,
+            shipper,
+            plugins,
+            builds,
+        })
+    }
+
+    /// Adopts containers, removes leftovers, and starts plugins before the containers that may need their volumes.
+    pub(super) async fn recover(&self) -> Result<()> {
+        match self.containers.load().await {
+            Ok(()) => {
+                self.containers.sweep().await;
+                self.plugins.sweep().await;
+            }
+            Err(error) => {
+                tracing::error!(%error, "not all containers can be listed: nothing that seems unused is removed");
+            }
+        }
+        self.shipper.ship_remains();
+        self.networks.sync(&self.registry.infos()).await?;
+        let plugins_answer = CancellationToken::new();
+        self.plugins.start_enabled(plugins_answer.clone());
+        self.containers.apply_policies(plugins_answer).await;
+        build::remove_leftovers(&self.builds).await;
+        Ok(())
+    }
+}

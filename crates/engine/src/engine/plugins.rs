@@ -1,0 +1,89 @@
+//! Verbs on managed plugins. `name` is a name, an id or a unique id prefix.
+
+use super::Engine;
+use crate::image::RegistryAuth;
+use crate::plugin::{PluginInfo, Privilege};
+use crate::progress::ProgressSender;
+use skep_model::Result;
+use tokio::io::AsyncRead;
+
+impl Engine {
+    pub fn plugin_list(&self) -> Vec<PluginInfo> {
+        self.installed.list()
+    }
+
+    /// `plugin "x" not found`
+    pub fn plugin_inspect(&self, name: &str) -> Result<PluginInfo> {
+        self.installed.get(name)
+    }
+
+    /// What a plugin of a registry wants of this machine.
+    pub async fn plugin_privileges(&self, remote: &str, auth: Option<RegistryAuth>) -> Result<Vec<Privilege>> {
+        self.plugins.privileges(remote, auth).await
+    }
+
+    /// Pulls a plugin, disabled. `granted` must be all that it wants.
+    pub async fn plugin_install(
+        &self,
+        remote: &str,
+        alias: &str,
+        granted: Vec<Privilege>,
+        auth: Option<RegistryAuth>,
+        progress: ProgressSender,
+    ) -> Result<String> {
+        let plugins = self.plugins.clone();
+        let (remote, alias) = (remote.to_owned(), alias.to_owned());
+        self.shared.tasks.run(async move { plugins.install(&remote, &alias, &granted, auth, progress).await }).await
+    }
+
+    /// Puts another version in the place of a plugin that is disabled.
+    pub async fn plugin_upgrade(
+        &self,
+        name: &str,
+        remote: &str,
+        granted: Vec<Privilege>,
+        auth: Option<RegistryAuth>,
+        progress: ProgressSender,
+    ) -> Result<()> {
+        let plugins = self.plugins.clone();
+        let (name, remote) = (name.to_owned(), remote.to_owned());
+        self.shared.tasks.run(async move { plugins.upgrade(&name, &remote, &granted, auth, progress).await }).await
+    }
+
+    /// Makes a plugin of an archive with `config.json` and `rootfs/`.
+    pub async fn plugin_create(&self, name: &str, archive: impl AsyncRead + Send + Unpin + 'static) -> Result<String> {
+        let plugins = self.plugins.clone();
+        let name = name.to_owned();
+        self.shared.tasks.run(async move { plugins.create(&name, archive).await }).await
+    }
+
+    /// Starts it. `timeout_s` for its first answer; 0 is 30.
+    pub async fn plugin_enable(&self, name: &str, timeout_s: u64) -> Result<()> {
+        let plugins = self.plugins.clone();
+        let name = name.to_owned();
+        self.shared.tasks.run(async move { plugins.enable(&name, timeout_s).await }).await
+    }
+
+    /// `force`: also while volumes need it.
+    pub async fn plugin_disable(&self, name: &str, force: bool) -> Result<()> {
+        let plugins = self.plugins.clone();
+        let name = name.to_owned();
+        self.shared.tasks.run(async move { plugins.disable(&name, force).await }).await
+    }
+
+    pub async fn plugin_set(&self, name: &str, settings: Vec<String>) -> Result<()> {
+        let plugins = self.plugins.clone();
+        let name = name.to_owned();
+        self.shared.tasks.run(async move { plugins.set(&name, &settings).await }).await
+    }
+
+    pub async fn plugin_remove(&self, name: &str, force: bool) -> Result<PluginInfo> {
+        let plugins = self.plugins.clone();
+        let name = name.to_owned();
+        self.shared.tasks.run(async move { plugins.remove(&name, force).await }).await
+    }
+
+    pub async fn plugin_push(&self, name: &str, auth: Option<RegistryAuth>, progress: ProgressSender) -> Result<()> {
+        self.plugins.push(name, auth, progress).await
+    }
+}

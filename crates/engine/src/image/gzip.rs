@@ -1,0 +1,19 @@
+//! Writes a layer's compressed blob, and hashes it on the way.
+
+use super::digest::Hashing;
+use super::error::{ImageError, ImageResult};
+use flate2::write::GzEncoder;
+use std::fs::File;
+use std::io::BufWriter;
+use std::path::Path;
+
+/// Fast rather than small: layers are compressed while somebody waits.
+pub(crate) const GZIP_LEVEL: u32 = 1;
+
+/// A gzip file being written, hashed as it goes.
+pub(crate) type Gzip = GzEncoder<Hashing<BufWriter<File>>>;
+
+pub(crate) fn encoder(path: &Path) -> ImageResult<Gzip> {
+    let file = File::create(path).map_err(ImageError::file("making", path))?;
+    Ok(GzEncoder::new(Hashing::new(BufWriter::new(file)), flate2::Compression::new(GZIP_LEVEL)))
+}

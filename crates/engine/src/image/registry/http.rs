@@ -1,0 +1,67 @@
+//! Sends requests and reads their bodies, within limits of time and size.
+
+use super::super::error::ImageError;
+use super::failure::{Attempt, Failure};
+use bytes::Bytes;
+use reqwest::{RequestBuilder, Response};
+use std::error::Error as _;
+use std::time::Duration;
+
+/// Without a single byte for so long, a transfer is dead.
+pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Sends a request; `url` is for the error text.
+pub(crate) async fn send(request: RequestBuilder, url: &str) -> Attempt<Response> {
+    let answer = tokio::time::timeout(IDLE_TIMEOUT, request.send()).await;
+    answer.map_err(|_| silent(url))?.map_err(|e| unreachable(url, &e))
+}
+
+/// Reads a whole body of limited size.
+pub(crate) async fn body(mut response: Response, limit: u64, url: &str) -> Attempt<Vec<u8>> {
+    let mut bytes = Vec::new();
+    while let Some(chunk) = chunk(&mut response, url).await? {
+        if (bytes.len() + chunk.len()) as u64 > limit {
+            return Err(ImageError::Limit(format!("the answer of {url} is larger than {limit} bytes")).into());
+        }
+        bytes.extend_from_slice(&chunk);
+    }
+    Ok(bytes)
+}
+
+/// The next piece of a body.
+pub(crate) async fn chunk(response: &mut Response, url: &str) -> Attempt<Option<Bytes>> {
+    let chunk = tokio::time::timeout(IDLE_TIMEOUT, response.chunk()).await;
+    chunk.map_err(|_| silent(url))?.map_err(|e| unreachable(url, &e))
+}
+
+pub(super) fn silent(url: &str) -> Failure {
+    Failure::Unreachable(format!("{url}: nothing came for {} seconds", IDLE_TIMEOUT.as_secs()))
+}
+
+pub(crate) fn unreachable(url: &str, error: &reqwest::Error) -> Failure {
+    if error.is_redirect() {
+        let why = format!("Get \"{url}\": the registry redirects for ever");
+        return Failure::Other(skep_model::Error::internal(why));
+    }
+    let causes = causes(error);
+    if causes.contains("InvalidContentType") {
+        return Failure::Unreachable(format!("Get \"{url}\": http: server gave HTTP response to HTTPS client"));
+    }
+    Failure::Unreachable(format!("Get \"{url}\": {causes}"))
+}
+
+/// The innermost cause is what a user can act on; the layers above only say "error sending request".
+pub(super) fn causes(error: &reqwest::Error) -> String {
+    let mut texts: Vec<String> = Vec::new();
+    let mut at = error.source();
+    while let Some(cause) = at {
+        texts.push(cause.to_string());
+        at = cause.source();
+    }
+    match texts.as_slice() {
+        [] => error.to_string(),
+        [only] => only.clone(),
+        [.., before, last] if before.contains(last.as_str()) => before.clone(),
+        [.., before, last] => format!("{before}: {last}"),
+    }
+}

@@ -1,0 +1,75 @@
+//! Changes to images that containers may stand against, and their events.
+
+use crate::container::Registry;
+use crate::events::Events;
+use crate::image::{ImageStore, InUse, Removed};
+use crate::shared::Shared;
+use skep_model::Result;
+use skep_model::container::ContainerInfo;
+use skep_model::image::ImageInfo;
+use std::sync::Arc;
+
+/// The image store, together with the containers that use it.
+pub(crate) struct Images {
+    store: ImageStore,
+    registry: Arc<Registry>,
+    events: Arc<Events>,
+}
+
+impl Images {
+    pub(crate) fn new(shared: &Shared, store: ImageStore, registry: Arc<Registry>) -> Self {
+        Self { store, registry, events: shared.events.clone() }
+    }
+
+    pub(crate) fn store(&self) -> &ImageStore {
+        &self.store
+    }
+
+    /// Gives an image one more name. Blocks briefly.
+    pub(crate) fn tag(&self, name: &str, target: &str) -> Result<()> {
+        self.store.tag(name, target)?;
+        self.events.emit_image("tag", &self.store.resolve(target)?.id, target);
+        Ok(())
+    }
+
+    pub(crate) fn remove(&self, name: &str, force: bool) -> Result<Vec<Removed>> {
+        self.remove_with(|images, in_use| images.remove(name, force, in_use))
+    }
+
+    /// Removes images with what containers use known.
+    pub(crate) fn remove_with(
+        &self,
+        remove: impl FnOnce(&ImageStore, InUse<'_>) -> Result<Vec<Removed>>,
+    ) -> Result<Vec<Removed>> {
+        let all = self.registry.infos();
+        let mounts = |info: &ContainerInfo, image_id: &str| {
+            info.mounts.iter().filter_map(|point| point.image.as_ref()).any(|image| image.id == image_id)
+        };
+        let in_use = |image_id: &str| {
+            all.iter()
+                // Nobody can tell which one a container has whose record is lost.
+                .filter(|info| info.image_id == image_id || info.image_id.is_empty() || mounts(info, image_id))
+                .map(|info| (info.id.0.clone(), info.state.status.is_running()))
+                .collect()
+        };
+        let before = self.store.list();
+        let removed = remove(&self.store, &in_use)?;
+        for one in &removed {
+            match one {
+                Removed::Untagged(name) => {
+                    let has_it =
+                        |image: &&ImageInfo| image.repo_tags.iter().chain(&image.repo_digests).any(|own| own == name);
+                    if let Some(image) = before.iter().find(has_it) {
+                        self.events.emit_image("untag", &image.id, &image.id);
+                    }
+                }
+                // Layers are told of in the same way, and are no images.
+                Removed::Deleted(id) if before.iter().any(|image| image.id == *id) => {
+                    self.events.emit_image("delete", id, id)
+                }
+                Removed::Deleted(_) => {}
+            }
+        }
+        Ok(removed)
+    }
+}

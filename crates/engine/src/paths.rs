@@ -1,0 +1,85 @@
+//! Locations of containers and plugins below the data root, the exec root and the parent control group.
+
+use crate::config::EngineConfig;
+use skep_model::container::ContainerInfo;
+use skep_model::id::ContainerId;
+use std::path::PathBuf;
+
+/// Characters of an id in the name of its run directory: socket paths are short.
+const RUN_DIR_ID_LENGTH: usize = 16;
+
+#[derive(Debug)]
+pub(crate) struct Paths {
+    data_root: PathBuf,
+    exec_root: PathBuf,
+    cgroup_parent: String,
+}
+
+impl Paths {
+    pub(crate) fn new(config: &EngineConfig) -> Self {
+        Self {
+            data_root: config.data_root.clone(),
+            exec_root: config.exec_root.clone(),
+            cgroup_parent: config.cgroup_parent.clone(),
+        }
+    }
+
+    pub(crate) fn container_dir(&self, id: &ContainerId) -> PathBuf {
+        self.data_root.join("containers").join(&id.0)
+    }
+
+    pub(crate) fn overlay_dir(&self, id: &ContainerId) -> PathBuf {
+        self.data_root.join("overlay").join(&id.0)
+    }
+
+    pub(crate) fn run_root(&self) -> PathBuf {
+        self.exec_root.join("c")
+    }
+
+    pub(crate) fn run_dir(&self, id: &ContainerId) -> PathBuf {
+        self.run_root().join(id.0.get(..RUN_DIR_ID_LENGTH).unwrap_or(&id.0))
+    }
+
+    pub(crate) fn exec_run_dir(&self, container: &ContainerId, exec: &str) -> PathBuf {
+        self.run_dir(container).join("exec").join(exec.get(..RUN_DIR_ID_LENGTH).unwrap_or(exec))
+    }
+
+    /// Returns libcontainer's state directory.
+    pub(crate) fn runtime_root(&self) -> PathBuf {
+        self.exec_root.join("runtime")
+    }
+
+    pub(crate) fn cgroup_path(&self, info: &ContainerInfo) -> String {
+        let parent = match info.host.cgroup_parent.as_str() {
+            "" => self.cgroup_parent.as_str(),
+            own => own,
+        };
+        clean(&format!("/{parent}/{}", info.id))
+    }
+
+    /// The file the shim logs to; other parts know it only if the driver is json-file.
+    pub(crate) fn log_path(&self, info: &ContainerInfo) -> PathBuf {
+        self.container_dir(&info.id).join(format!("{}-json.log", info.id))
+    }
+
+    pub(crate) fn plugin_run_root(&self) -> PathBuf {
+        self.exec_root.join("p")
+    }
+
+    pub(crate) fn plugin_run_dir(&self, id: &str) -> PathBuf {
+        self.plugin_run_root().join(id.get(..RUN_DIR_ID_LENGTH).unwrap_or(id))
+    }
+}
+
+/// Without `.`, `..` and doubled slashes; what it names is not looked at.
+pub(crate) fn clean(path: &str) -> String {
+    let mut parts: Vec<&str> = Vec::new();
+    for part in path.split('/') {
+        match part {
+            "" | "." => {}
+            ".." => drop(parts.pop()),
+            part => parts.push(part),
+        }
+    }
+    format!("/{}", parts.join("/"))
+}

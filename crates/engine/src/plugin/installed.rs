@@ -1,0 +1,162 @@
+//! Records of managed plugins.
+//!
+//! `<data root>/plugins/<id>/` holds `plugin.json`, our record, and `config.json`, byte by byte as the registry has it.
+
+use super::call::{Address, Plugin};
+use super::config::{self, PluginConfig, Settings};
+use crate::folders::{delete_tree, is_dying, subdirectories};
+use crate::mutex::lock;
+use crate::paths::Paths;
+use crate::shared::Shared;
+use crate::state_file::{self, Unreadable};
+use serde::{Deserialize, Serialize};
+use skep_model::id::ContainerId;
+use skep_model::image::Reference;
+use skep_model::{Error, Result};
+use skep_os::Durability;
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex};
+
+const RECORD: &str = "plugin.json";
+
+/// A plugin that was installed.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct PluginInfo {
+    pub id: String,
+    /// With its tag; what volumes call their driver.
+    pub name: String,
+    /// Where it came from, in full.
+    pub reference: String,
+    pub enabled: bool,
+    pub settings: Settings,
+    pub config: PluginConfig,
+    /// It runs in.
+    pub container: ContainerId,
+}
+
+/// All that are installed, by id.
+#[derive(Debug)]
+pub(crate) struct Installed {
+    root: PathBuf,
+    table: Mutex<BTreeMap<String, PluginInfo>>,
+    /// Ids of those whose record cannot be read. What they have stays.
+    unreadable: Mutex<BTreeSet<String>>,
+    paths: Arc<Paths>,
+}
+
+impl Installed {
+    pub(crate) fn open(shared: &Shared) -> Result<Self> {
+        let (root, paths) = (shared.config.data_root.join("plugins"), shared.paths.clone());
+        crate::roots::make(&root)?;
+        let (mut table, mut unreadable) = (BTreeMap::new(), BTreeSet::new());
+        let (names, complete) = subdirectories(&root);
+        if let Err(error) = complete {
+            tracing::error!(folder = %root.display(), %error, "plugins may be missing until the daemon starts again");
+            unreadable.insert(String::new());
+        }
+        for name in names {
+            let folder = root.join(&name);
+            match load(&folder.join(RECORD)) {
+                Ok(Some(plugin)) if plugin.id == name => drop(table.insert(name, plugin)),
+                _ if is_dying(&name) => {
+                    if let Err(error) = delete_tree(&folder) {
+                        tracing::warn!(%error, "what is left of a removed plugin stays");
+                    }
+                }
+                Ok(None) => drop(unreadable.insert(name)),
+                other => {
+                    let reason = other.err().map_or_else(|| "it is another plugin's".to_owned(), |error| error.why);
+                    tell_unreadable(&folder, &reason);
+                    unreadable.insert(name);
+                }
+            }
+        }
+        Ok(Self { root, table: Mutex::new(table), unreadable: Mutex::new(unreadable), paths })
+    }
+
+    /// Whether what this plugin has may belong to one whose record cannot be read.
+    pub(crate) fn is_unreadable(&self, id: &str) -> bool {
+        lock(&self.unreadable).iter().any(|known| known.is_empty() || known.starts_with(id))
+    }
+
+    /// Folders without a record: their plugins were never installed whole, or the record is lost.
+    pub(crate) fn without_record(&self) -> Vec<String> {
+        let unreadable = lock(&self.unreadable);
+        unreadable.iter().filter(|id| !id.is_empty() && !self.folder(id).join(RECORD).exists()).cloned().collect()
+    }
+
+    pub(crate) fn list(&self) -> Vec<PluginInfo> {
+        lock(&self.table).values().cloned().collect()
+    }
+
+    /// By id, name with or without `:latest`, or unique id prefix.
+    ///
+    /// # Errors
+    /// `plugin "x" not found`
+    pub(crate) fn get(&self, name: &str) -> Result<PluginInfo> {
+        let table = lock(&self.table);
+        let full = Reference::parse(name).map(|reference| reference.with_default_tag().familiar());
+        let by_name = table.values().find(|plugin| full.as_ref().is_ok_and(|full| plugin.name == *full));
+        let mut by_prefix = table.values().filter(|plugin| !name.is_empty() && plugin.id.starts_with(name));
+        let found = by_name.or_else(|| by_prefix.next().filter(|_| by_prefix.next().is_none()));
+        found.cloned().ok_or_else(|| Error::not_found(format!("plugin \"{name}\" not found")))
+    }
+
+    pub(crate) fn folder(&self, id: &str) -> PathBuf {
+        self.root.join(id)
+    }
+
+    pub(crate) fn save(&self, plugin: PluginInfo) -> Result<()> {
+        let bytes = serde_json::to_vec(&plugin).map_err(|error| Error::internal(error.to_string()))?;
+        state_file::write(&self.folder(&plugin.id).join(RECORD), &bytes, Durability::Durable)?;
+        lock(&self.table).insert(plugin.id.clone(), plugin);
+        Ok(())
+    }
+
+    pub(crate) fn forget(&self, id: &str) -> Result<()> {
+        lock(&self.table).remove(id);
+        lock(&self.unreadable).remove(id);
+        delete_tree(&self.folder(id))
+    }
+
+    /// The enabled plugin that a volume's driver names.
+    ///
+    /// # Errors
+    /// It is disabled.
+    pub(crate) fn managed_plugin(&self, name: &str) -> Result<Option<Plugin>> {
+        let Ok(plugin) = self.get(name) else { return Ok(None) };
+        if !plugin.enabled {
+            return Err(Error::conflict(format!("plugin {} found but disabled", plugin.name)));
+        }
+        Ok(Some(self.callable(&plugin)))
+    }
+
+    /// All that can be asked now.
+    pub(crate) fn enabled_plugins(&self) -> Vec<Plugin> {
+        self.list().iter().filter(|plugin| plugin.enabled).map(|plugin| self.callable(plugin)).collect()
+    }
+
+    pub(crate) fn callable(&self, plugin: &PluginInfo) -> Plugin {
+        let dir = self.paths.plugin_run_dir(&plugin.id);
+        Plugin {
+            name: plugin.name.clone(),
+            address: Address::Unix(dir.join("s").join(&plugin.config.interface.socket)),
+            mounts: Some((plugin.config.propagated_mount.clone().into(), dir.join("m"))),
+        }
+    }
+}
+
+pub(crate) fn tell_unreadable(folder: &Path, reason: &str) {
+    tracing::error!(
+        file = %folder.join(RECORD).display(), reason,
+        "the record of a plugin cannot be read: the plugin is left as it is and cannot be used. \
+         Put the file back and start the daemon again, or install the plugin anew and delete the folder"
+    );
+}
+
+fn load(path: &Path) -> Result<Option<PluginInfo>, Unreadable> {
+    let Some(bytes) = state_file::read_bytes(path)? else { return Ok(None) };
+    config::read(&bytes).map(Some).map_err(|error| Unreadable::new(path, error, bytes))
+}

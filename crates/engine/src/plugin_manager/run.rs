@@ -1,0 +1,268 @@
+//! How a managed plugin runs: a container with what its config wants, its socket in a folder
+//! of ours, and a place whose mounts the host sees.
+
+use crate::container::{LogOptions, mounts};
+use crate::id::new_id;
+use crate::plugin::{PluginInfo, config, run_dir, tell_unreadable};
+use crate::plugin_manager::PluginManager;
+use futures_util::future::join_all;
+use skep_model::container::{
+    ContainerConfig, ContainerSpec, DeviceMapping, HostConfig, LogConfig, Mount, MountKind, RestartMode, RestartPolicy,
+};
+use skep_model::{Error, Result};
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio_util::sync::CancellationToken;
+
+/// Where plugins make their socket.
+const SOCKETS: &str = "/run/docker/plugins";
+/// For a plugin to answer after its start, unless the client says otherwise.
+const START_TIMEOUT: Duration = Duration::from_secs(30);
+/// Between two looks whether a socket is there.
+const POLL: Duration = Duration::from_millis(20);
+/// One that ends again and again is not waited for.
+const RESTARTS_MAX: u32 = 2;
+/// Lines of a plugin's output in the error of a failed start.
+const LINES_SHOWN: u64 = 5;
+/// Of a plugin's log, which nobody else limits.
+const LOG_OPTIONS: [(&str, &str); 2] = [("max-size", "1m"), ("max-file", "2")];
+
+impl PluginManager {
+    /// The container as the config and the settings want it.
+    pub(super) fn plugin_container(&self, plugin: &PluginInfo, image: &str) -> Result<ContainerSpec> {
+        let (config, settings) = (&plugin.config, &plugin.settings);
+        let place = self.paths.plugin_run_dir(&plugin.id);
+        let bind = |source: PathBuf, target: &str, propagation: &str| Mount {
+            source: source.to_string_lossy().into_owned(),
+            target: target.to_owned(),
+            propagation: propagation.to_owned(),
+            ..Mount::default()
+        };
+        let mut wanted = vec![bind(place.join("s"), SOCKETS, "")];
+        if !config.propagated_mount.is_empty() {
+            wanted.push(bind(place.join("m"), &config.propagated_mount, "rshared"));
+        }
+        for own in &settings.mounts {
+            wanted.extend(read_mount(own)?);
+        }
+        run_dir::make(&self.paths, &plugin.id)?;
+        let device = |device: &config::Device| {
+            let path = device.path.clone().filter(|path| !path.is_empty())?;
+            Some(DeviceMapping {
+                path_in_container: path.clone(),
+                path_on_host: path,
+                cgroup_permissions: "rwm".into(),
+            })
+        };
+        let host_or_own = |is_host: bool| if is_host { "host".to_owned() } else { String::new() };
+        let host = HostConfig {
+            mounts: wanted,
+            devices: settings.devices.iter().filter_map(device).collect(),
+            device_cgroup_rules: if config.linux.allow_all_devices { vec!["a *:* rwm".into()] } else { Vec::new() },
+            cap_add: config.linux.capabilities.clone(),
+            network_mode: match config.network.kind.as_str() {
+                "" | "null" => "none".into(),
+                kind => kind.to_owned(),
+            },
+            ipc_mode: host_or_own(config.ipc_host),
+            pid_mode: host_or_own(config.pid_host),
+            restart_policy: RestartPolicy { mode: RestartMode::UnlessStopped, maximum_retry_count: 0 },
+            log_config: LogConfig {
+                options: LOG_OPTIONS.iter().map(|&(name, value)| (name.to_owned(), value.to_owned())).collect(),
+                ..LogConfig::default()
+            },
+            ..HostConfig::default()
+        };
+        let user = &config.user;
+        let config = ContainerConfig {
+            image: image.to_owned(),
+            entrypoint: Some(config.entrypoint.clone()),
+            cmd: Some(settings.args.clone()),
+            env: settings.env.clone(),
+            working_dir: config.working_dir.clone(),
+            user: if user.uid == 0 && user.gid == 0 { String::new() } else { format!("{}:{}", user.uid, user.gid) },
+            ..ContainerConfig::default()
+        };
+        // While it is upgraded a plugin has two.
+        let name = format!("plugin-{}", new_id());
+        Ok(ContainerSpec { name, config, host, plugin: plugin.id.clone(), ..ContainerSpec::default() })
+    }
+
+    /// Starts a plugin and waits until it answers.
+    pub(crate) async fn enable(self: &Arc<Self>, name: &str, timeout_s: u64) -> Result<()> {
+        let _turn = self.turn.lock().await;
+        let mut plugin = self.installed.get(name)?;
+        if plugin.enabled {
+            return Err(Error::conflict(format!("plugin {} is already enabled", plugin.name)));
+        }
+        let limit = if timeout_s == 0 { START_TIMEOUT } else { Duration::from_secs(timeout_s) };
+        let started = match self.containers.start(plugin.container.as_str()).await {
+            Ok(()) => self.plugin_answers(&plugin, limit).await,
+            Err(error) => Err(error),
+        };
+        if let Err(error) = started {
+            let said = self.last_words(&plugin).await;
+            let _ = self.containers.stop(plugin.container.as_str(), Some(0), None).await;
+            return Err(Error { message: format!("{}{said}", error.message), ..error });
+        }
+        plugin.enabled = true;
+        self.installed.save(plugin.clone())?;
+        self.events.emit_object("plugin", "enable", &plugin.name, &[("name", &plugin.name)]);
+        Ok(())
+    }
+
+    async fn plugin_answers(&self, plugin: &PluginInfo, limit: Duration) -> Result<()> {
+        let callable = self.installed.callable(plugin);
+        let container = self.registry.find(plugin.container.as_str())?;
+        let restarts = container.info().restart_count;
+        let wait = async {
+            loop {
+                let answered = callable.implements(crate::plugin::volume_driver::SUBSYSTEM).await;
+                let info = container.info();
+                let ends = !info.state.status.is_running() || info.restart_count > restarts + RESTARTS_MAX;
+                match answered {
+                    Ok(true) => return Ok(()),
+                    Ok(false) => return Err(Error::invalid(format!("plugin {} is no volume driver", plugin.name))),
+                    Err(error) if ends => return Err(error),
+                    Err(_) => tokio::time::sleep(POLL).await,
+                }
+            }
+        };
+        let late =
+            |_| Error::unavailable(format!("plugin {} does not answer after {} s", plugin.name, limit.as_secs()));
+        tokio::time::timeout(limit, wait).await.map_err(late)?
+    }
+
+    /// The end of a plugin's output, to say why it does not run.
+    async fn last_words(self: &Arc<Self>, plugin: &PluginInfo) -> String {
+        let options = LogOptions { stdout: true, stderr: true, tail: Some(LINES_SHOWN), ..LogOptions::default() };
+        let Ok(mut lines) = self.logs.read(plugin.container.as_str(), options).await else { return String::new() };
+        let mut text = String::new();
+        while let Some(line) = lines.recv().await {
+            text += &String::from_utf8_lossy(&line.data);
+        }
+        if text.trim().is_empty() { String::new() } else { format!("; its last words: {}", text.trim()) }
+    }
+
+    pub(crate) async fn disable(self: &Arc<Self>, name: &str, force: bool) -> Result<()> {
+        let _turn = self.turn.lock().await;
+        let mut plugin = self.installed.get(name)?;
+        if !plugin.enabled {
+            return Err(Error::conflict(format!("plugin {} is already disabled", plugin.name)));
+        }
+        if !force {
+            self.check_plugin_unused(&plugin)?;
+        }
+        plugin.enabled = false;
+        self.installed.save(plugin.clone())?;
+        let stopped = self.containers.stop(plugin.container.as_str(), None, None).await;
+        if let Err(error) = stopped
+            && error.kind != skep_model::ErrorKind::NotModified
+        {
+            return Err(error);
+        }
+        self.events.emit_object("plugin", "disable", &plugin.name, &[("name", &plugin.name)]);
+        Ok(())
+    }
+
+    /// After a start: what no record speaks of goes, and what runs and should not is stopped.
+    pub(crate) async fn sweep(self: &Arc<Self>) {
+        let plugins = self.installed.list();
+        let known: BTreeSet<&str> = plugins.iter().map(|plugin| plugin.container.as_str()).collect();
+        let containers = self.registry.all();
+        for id in self.installed.without_record() {
+            let mut own = containers.iter().map(|container| container.info()).filter(|info| info.plugin == id);
+            // An install that was cut off has started nothing.
+            if own.any(|info| info.state.started_at.is_set()) {
+                tell_unreadable(&self.installed.folder(&id), "it is missing");
+            } else if let Err(error) = self.installed.forget(&id) {
+                tracing::warn!(plugin = id, %error, "what an install left that was cut off stays");
+            }
+        }
+        for info in containers.iter().map(|container| container.info()).filter(|info| !info.plugin.is_empty()) {
+            // While it is upgraded a plugin has two containers.
+            if !known.contains(info.id.as_str()) && !self.installed.is_unreadable(&info.plugin) {
+                self.discard_plugin(&info.id, &info.image_id).await;
+            }
+        }
+        for entry in std::fs::read_dir(self.paths.plugin_run_root()).into_iter().flatten().flatten() {
+            let place = entry.file_name().to_string_lossy().into_owned();
+            let has_plugin = plugins.iter().any(|plugin| plugin.id.starts_with(&place));
+            if !has_plugin && !self.installed.is_unreadable(&place) {
+                run_dir::clear(&self.paths, &place);
+            }
+        }
+        let used: BTreeSet<String> = self.registry.all().iter().map(|one| one.info().image_id.clone()).collect();
+        // A container whose record is lost may have any image.
+        let spared = |image: &String| used.contains(image) || used.contains("");
+        for image in self.images.store().of_plugins().iter().filter(|image| !spared(image)) {
+            let _ = self.images.remove(image, true);
+        }
+        for plugin in plugins.iter().filter(|plugin| !plugin.enabled) {
+            let _ = self.containers.stop(plugin.container.as_str(), Some(0), None).await;
+        }
+    }
+
+    /// Brings enabled plugins up before those who need their volumes. `ready` is cancelled when
+    /// they answer, or do not in time.
+    pub(crate) fn start_enabled(self: &Arc<Self>, ready: CancellationToken) {
+        let enabled: Vec<PluginInfo> = self.installed.list().into_iter().filter(|plugin| plugin.enabled).collect();
+        if enabled.is_empty() {
+            return ready.cancel();
+        }
+        let this = self.clone();
+        self.tasks.finish(async move {
+            // Side by side: each may take as long as it likes to answer.
+            let starts = enabled.iter().map(async |plugin| {
+                if let Err(error) = this.start_plugin_again(plugin).await {
+                    tracing::error!(plugin = plugin.name, %error, "a plugin does not run; its volumes cannot be mounted");
+                }
+            });
+            join_all(starts).await;
+            ready.cancel();
+        });
+    }
+
+    async fn start_plugin_again(self: &Arc<Self>, plugin: &PluginInfo) -> Result<()> {
+        let info = self.registry.info(plugin.container.as_str())?;
+        let place = self.paths.plugin_run_dir(&plugin.id).join("m");
+        let cut_off = !crate::sys::propagation::is_shared_mount(&place).unwrap_or(false);
+        if info.state.status.is_running() && cut_off {
+            // We were started in another mount namespace: nothing it mounts would reach us.
+            self.containers.stop(plugin.container.as_str(), None, None).await?;
+        }
+        match self.containers.start(plugin.container.as_str()).await {
+            Err(error) if error.kind != skep_model::ErrorKind::NotModified => return Err(error),
+            _ => {}
+        }
+        self.plugin_answers(plugin, START_TIMEOUT).await
+    }
+}
+
+/// `None`: one whose source was left open.
+fn read_mount(own: &config::Mount) -> Result<Option<Mount>> {
+    let has = |word: &str| own.options.iter().any(|option| option == word);
+    let propagation = own.options.iter().find(|option| mounts::is_propagation(option));
+    let mut mount = Mount {
+        target: own.destination.clone(),
+        readonly: has("ro"),
+        propagation: propagation.cloned().unwrap_or_default(),
+        ..Mount::default()
+    };
+    match own.kind.as_str() {
+        "tmpfs" => mount.kind = MountKind::Tmpfs,
+        "bind" | "" => {
+            let Some(source) = own.source.clone().filter(|source| !source.is_empty()) else { return Ok(None) };
+            if !std::path::Path::new(&source).exists() {
+                std::fs::create_dir_all(&source)?;
+            }
+            mount.source = source;
+        }
+        other => {
+            return Err(Error::not_implemented(format!("mounts of the type {other} are not supported in plugins")));
+        }
+    }
+    Ok(Some(mount))
+}

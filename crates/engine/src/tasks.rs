@@ -1,0 +1,69 @@
+//! Spawns the engine's tasks, and ends them at shutdown.
+
+use futures_util::FutureExt;
+use skep_model::{Error, Result};
+use tokio::runtime::Handle;
+use tokio::task::JoinHandle;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+
+/// Runs all work on the runtime that opened the engine, so that it never holds up the threads that serve clients.
+pub(crate) struct Tasks {
+    runtime: Handle,
+    /// Verbs under way; a shutdown waits for them.
+    verbs: TaskTracker,
+    closing: CancellationToken,
+}
+
+impl Tasks {
+    pub(crate) fn on_current_runtime() -> Self {
+        Self { runtime: Handle::current(), verbs: TaskTracker::new(), closing: CancellationToken::new() }
+    }
+
+    pub(crate) fn runtime(&self) -> &Handle {
+        &self.runtime
+    }
+
+    /// Runs a verb to its end even if its caller goes away: a half-started container
+    /// is worse than one nobody waits for.
+    pub(crate) async fn run<T: Send + 'static>(
+        &self,
+        verb: impl Future<Output = Result<T>> + Send + 'static,
+    ) -> Result<T> {
+        if self.closing.is_cancelled() {
+            return Err(Error::unavailable("the engine is shutting down"));
+        }
+        match self.verbs.spawn_on(verb.boxed(), &self.runtime).await {
+            Ok(result) => result,
+            Err(error) => Err(Error::internal(format!("engine task failed: {error}"))),
+        }
+    }
+
+    /// Spawns a task that lives until it ends or the engine closes.
+    pub(crate) fn watch(&self, task: impl Future<Output = ()> + Send + 'static) {
+        let closing = self.closing.clone();
+        let task = async move {
+            tokio::select! {
+                () = closing.cancelled() => {}
+                () = task => {}
+            }
+        };
+        self.runtime.spawn(task.boxed());
+    }
+
+    /// Spawns follow-up work that a shutdown waits for, and accepts it during one.
+    pub(crate) fn finish(&self, work: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {
+        self.verbs.spawn(work)
+    }
+
+    pub(crate) fn is_closing(&self) -> bool {
+        self.closing.is_cancelled()
+    }
+
+    /// Refuses new verbs, drops the watchers and waits for the verbs under way.
+    pub(crate) async fn shutdown(&self) {
+        self.closing.cancel();
+        self.verbs.close();
+        self.verbs.wait().await;
+    }
+}

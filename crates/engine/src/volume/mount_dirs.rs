@@ -1,0 +1,95 @@
+//! Mount points of volumes below the exec root, and the containers that use each.
+
+use crate::mutex::lock;
+use skep_model::Result;
+use skep_model::id::ContainerId;
+use std::collections::HashMap;
+use std::os::unix::fs::PermissionsExt;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, Weak};
+use tokio::sync::OwnedMutexGuard;
+
+/// The mount points, with a lock for each.
+#[derive(Debug)]
+pub(crate) struct MountDirs {
+    root: PathBuf,
+    turns: Mutex<HashMap<String, Weak<tokio::sync::Mutex<()>>>>,
+}
+
+impl MountDirs {
+    pub(super) fn new(root: PathBuf) -> Self {
+        Self { root, turns: Mutex::default() }
+    }
+
+    /// Where the content of a volume is while somebody uses it.
+    pub(super) fn of(&self, name: &str) -> PathBuf {
+        self.root.join(name).join("fs")
+    }
+
+    /// Waits until nobody else mounts, unmounts or removes this volume.
+    pub(super) async fn turn(&self, name: &str) -> OwnedMutexGuard<()> {
+        let turn = {
+            let mut turns = lock(&self.turns);
+            turns.retain(|_, held| held.strong_count() > 0);
+            match turns.get(name).and_then(Weak::upgrade) {
+                Some(held) => held,
+                None => {
+                    let fresh = Arc::default();
+                    turns.insert(name.to_owned(), Arc::downgrade(&fresh));
+                    fresh
+                }
+            }
+        };
+        turn.lock_owned().await
+    }
+
+    /// # Errors
+    /// When there may be more.
+    pub(super) fn users(&self, name: &str) -> std::io::Result<Vec<String>> {
+        let entries = match std::fs::read_dir(self.root.join(name).join("users")) {
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(Vec::new()),
+            other => other?,
+        };
+        entries.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect()
+    }
+
+    /// Whether it is certain that nobody uses it.
+    pub(super) fn is_unused(&self, name: &str) -> bool {
+        match self.users(name) {
+            Ok(users) => users.is_empty(),
+            Err(error) => {
+                tracing::warn!(volume = name, %error, "a volume stays mounted: its users cannot be listed");
+                false
+            }
+        }
+    }
+
+    pub(super) fn add(&self, name: &str, user: &ContainerId) -> Result<()> {
+        let users = self.root.join(name).join("users");
+        std::fs::create_dir_all(&users)?;
+        // Whoever may come here sees what containers see.
+        std::fs::set_permissions(&self.root, std::fs::Permissions::from_mode(0o700))?;
+        std::fs::create_dir_all(self.of(name))?;
+        std::fs::write(users.join(&user.0), "")?;
+        Ok(())
+    }
+
+    /// Returns whether it was one, and the last.
+    pub(super) fn take_off(&self, name: &str, user: &str) -> bool {
+        let was_one = std::fs::remove_file(self.root.join(name).join("users").join(user)).is_ok();
+        was_one && self.is_unused(name)
+    }
+
+    /// Only empty directories go: a mount that could not be undone stays in sight.
+    pub(super) fn forget(&self, name: &str) {
+        let folder = self.root.join(name);
+        for path in [folder.join("fs"), folder.join("users"), folder] {
+            let _ = std::fs::remove_dir(path);
+        }
+    }
+
+    pub(super) fn names(&self) -> Vec<String> {
+        let entries = std::fs::read_dir(&self.root).into_iter().flatten().flatten();
+        entries.filter_map(|entry| entry.file_name().into_string().ok()).collect()
+    }
+}

@@ -1,0 +1,103 @@
+//! The volumes that are found at a start. One whose record is damaged keeps its content and its name.
+
+use super::{DATA, RECORD, Record};
+use crate::folders::{is_dying, subdirectories};
+use crate::state_file::{self, Unreadable, take};
+use skep_model::volume::VolumeInfo;
+use skep_model::{Error, Result, Timestamp, validate};
+use skep_os::Durability;
+use std::collections::BTreeMap;
+use std::path::Path;
+
+/// The driver of a volume of which nobody knows where its content is. No plugin has such a name.
+pub(crate) const UNKNOWN: &str = "(unknown)";
+
+/// Reads all records below `root`.
+pub(super) fn load(root: &Path) -> BTreeMap<String, Record> {
+    let (names, complete) = subdirectories(root);
+    if let Err(error) = complete {
+        tracing::error!(folder = %root.display(), %error, "volumes may be missing until the daemon starts again");
+    }
+    names.into_iter().filter_map(|name| Some((name.clone(), load_one(&root.join(&name), &name)?))).collect()
+}
+
+fn load_one(folder: &Path, name: &str) -> Option<Record> {
+    if name.starts_with('.') && is_dying(name) {
+        let _ = std::fs::remove_dir_all(folder);
+        return None;
+    }
+    // Whatever else lies there is not ours.
+    validate::object_name("volume", name).ok()?;
+    let path = folder.join(RECORD);
+    let error = match state_file::read::<Record>(&path) {
+        Ok(Some(record)) if record.info.name == name => return Some(record),
+        Ok(Some(_)) if is_dying(name) => {
+            let _ = std::fs::remove_dir_all(folder);
+            return None;
+        }
+        Ok(Some(record)) => {
+            Unreadable::new(&path, format!("it is the record of the volume {:?}", record.info.name), Vec::new())
+        }
+        Ok(None) => {
+            remove_half_made(folder);
+            if !folder.exists() {
+                return None;
+            }
+            Unreadable::new(&path, "it is missing", Vec::new())
+        }
+        Err(error) => error,
+    };
+    Some(rebuild(folder, name, &error))
+}
+
+/// Removes what a create left that was cut off before its record was there: an empty folder for
+/// the data, and a part of the record. Whatever holds anything else stays.
+fn remove_half_made(folder: &Path) {
+    for name in state_file::temporary_names(RECORD) {
+        let _ = std::fs::remove_file(folder.join(name));
+    }
+    let _ = std::fs::remove_dir(folder.join(DATA));
+    let _ = std::fs::remove_dir(folder);
+}
+
+/// Makes a new record for a directory of ours. If the content may be elsewhere, on another machine
+/// or with a plugin, the volume is only listed, and its record stays as it is.
+fn rebuild(folder: &Path, name: &str, error: &Unreadable) -> Record {
+    let data = folder.join(DATA);
+    let mut fields = state_file::fields(&error.bytes);
+    let says_so = fields.get("driver").is_some_and(|driver| driver == "local")
+        && fields.get("options").and_then(|options| options.as_object()).is_some_and(serde_json::Map::is_empty);
+    let is_here = says_so || std::fs::read_dir(&data).is_ok_and(|mut entries| entries.next().is_some());
+    let created = std::fs::metadata(folder).and_then(|metadata| metadata.modified());
+    let info = VolumeInfo {
+        name: name.to_owned(),
+        driver: if is_here { "local" } else { UNKNOWN }.into(),
+        mountpoint: data.to_string_lossy().into_owned(),
+        created: created.map(|at| Timestamp::from_chrono(at.into())).unwrap_or_default(),
+        labels: take(&mut fields, "labels"),
+        ..VolumeInfo::default()
+    };
+    let record = Record { info, sealed_options: String::new() };
+    let (file, reason) = (error.path.display(), &error.why);
+    if !is_here {
+        tracing::error!(
+            volume = name, %file, reason,
+            "the record of a volume cannot be read, so nobody knows where its content is: put the file back and \
+             start the daemon again, or remove the volume with --force and create it anew"
+        );
+    } else if let Err(error) = write_anew(&error.path, &record) {
+        tracing::error!(volume = name, %file, reason, %error, "the record of a volume is damaged; its content is used as it is");
+    } else {
+        tracing::error!(volume = name, %file, reason, "the record of a volume was damaged: it has a new one, perhaps without labels");
+    }
+    record
+}
+
+fn write_anew(path: &Path, record: &Record) -> Result<()> {
+    match state_file::put_aside(path) {
+        Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(error.into()),
+        _ => {}
+    }
+    let bytes = serde_json::to_vec(record).map_err(|error| Error::internal(error.to_string()))?;
+    state_file::write(path, &bytes, Durability::Durable)
+}
