@@ -1,4 +1,4 @@
-//! What the engine must be told at start.
+//! The engine's configuration.
 
 use ipnet::IpNet;
 use skep_model::container::{HostConfig, LogConfig, Ulimit};
@@ -50,7 +50,7 @@ impl Default for Transfers {
     }
 }
 
-/// What containers and networks are like that do not say otherwise.
+/// Default settings of containers and networks.
 #[derive(Debug, Clone, Default)]
 pub struct Defaults {
     pub no_new_privileges: bool,
@@ -67,13 +67,13 @@ pub struct Defaults {
     pub seccomp_profile: String,
     /// Users of the host that containers' users are; `None` are the same.
     pub users: Option<UserRange>,
-    /// What `host-gateway` stands for; without any, the default bridge's own address.
+    /// The addresses of `host-gateway`; without any, the default bridge's own address.
     pub host_gateways: Vec<IpAddr>,
     /// Folders that describe devices; without any, the usual ones.
     pub device_folders: Vec<PathBuf>,
     /// Where networks take their subnets from; none is Docker's own choice.
     pub address_pools: Vec<AddressPool>,
-    /// Of networks with the driver `bridge`, but for the default one.
+    /// Default options of networks with the driver `bridge`, except the default bridge.
     pub network_options: BTreeMap<String, String>,
     pub bridge: DefaultBridge,
     /// Whether this host forwards packets stays as it is.

@@ -4,7 +4,7 @@
 use skep_model::image::host_architecture;
 use std::path::Path;
 
-/// What is registered, one file each.
+/// Holds one file for each registered binary format.
 const REGISTERED: &str = "/proc/sys/fs/binfmt_misc";
 /// `e_machine` of ELF files at this byte says what they are for.
 const MACHINE_AT: usize = 18;
@@ -43,7 +43,7 @@ pub fn runs(architecture: &str) -> bool {
     architecture.is_empty() || architecture == own || narrow || emulated().contains(&architecture)
 }
 
-/// What an entry is for: enabled, with the emulator opened at its registration (`F`), so that a container needs
+/// Returns an entry's architecture if it is enabled and its emulator is kept open (`F`), so that a container needs
 /// none of its own.
 fn architecture(entry: &str) -> Option<&'static str> {
     let value = |name: &str| entry.lines().find_map(|line| line.strip_prefix(name)).map(str::trim);

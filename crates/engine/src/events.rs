@@ -1,4 +1,4 @@
-//! What happened, for `docker events` and for the agent.
+//! The event bus, for `docker events` and for the agent.
 
 use skep_model::Timestamp;
 use skep_model::container::ContainerInfo;
@@ -12,7 +12,7 @@ const HISTORY_MAX: usize = 1024;
 /// Events a slow subscriber may lag behind before it loses the oldest.
 const SUBSCRIBER_LAG_MAX: usize = 1024;
 
-/// Whose event it is.
+/// The origin of an event.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Scope {
     /// This machine's.
@@ -89,7 +89,7 @@ impl Events {
         self.emit(Event { kind, action, id, attributes, at: now(), scope: Scope::Local });
     }
 
-    /// What happened to an image. Some are told of by their id, some by the name that was asked for.
+    /// Emits an image event. Some carry the image's id, some the name that was asked for.
     pub(crate) fn emit_image(&self, action: &str, id: &str, name: &str) {
         self.emit_object("image", action, id, &[("name", name)]);
     }

@@ -5,7 +5,7 @@ use std::path::Path;
 
 /// Ends the name of a folder that is being removed.
 pub(crate) const DYING: &str = ".removing";
-/// Of a directory that is not empty yet.
+/// Attempts to remove a directory that is still being written to.
 const REMOVE_TRIES: usize = 3;
 
 /// Names of the folders in `dir`, and an error if there may be more.

@@ -1,4 +1,4 @@
-//! What fuzzers feed: the parsers of foreign bytes that no other crate sees.
+//! Entry points for fuzzers: the private parsers of untrusted input.
 
 use crate::{build, container, image, plugin};
 

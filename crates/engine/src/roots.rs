@@ -1,4 +1,4 @@
-//! Who may look below the data root and the exec root: root alone. Images hold set-user-id programs
+//! Closes the data root and the exec root to all but root. Images hold set-user-id programs
 //! with faults known since, and volumes and records hold what their owners keep from others.
 //! Containers need no way through these folders: what is mounted is reached by its mount.
 

@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 
 /// Only root reads what users set: variables and options hold passwords.
 const MODE: u32 = 0o600;
-/// What the names of files that were put aside end with.
+/// The suffix of files that were put aside.
 const ASIDE: &str = "damaged";
 /// Files put aside in one place; more are a sign that something else is wrong.
 const ASIDE_MAX: u32 = 1000;
@@ -38,7 +38,7 @@ impl Unreadable {
 /// Reads a file; `None` if there is none. One that others could read is closed to them.
 ///
 /// # Errors
-/// Whatever else keeps it from being read: an error of the disk, damage, an unknown word.
+/// An I/O error, damage, or an unknown value.
 pub(crate) fn read<T: DeserializeOwned>(path: &Path) -> Result<Option<T>, Unreadable> {
     let Some(bytes) = read_bytes(path)? else { return Ok(None) };
     match serde_json::from_slice(&bytes) {

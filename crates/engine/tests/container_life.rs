@@ -228,7 +228,7 @@ async fn a_container_whose_shim_is_killed_ends_with_all_its_processes() {
     machine.close().await;
 }
 
-/// Of a container that runs one process of its name.
+/// Kills the shim of a container that runs one process of its name.
 fn kill_shim_of(machine: &Machine, id: &ContainerId) {
     let pid = machine.engine.inspect(&id.0).unwrap().state.pid;
     let shim = processes_with(&id.0[..16]).into_iter().find(|&found| found != pid).unwrap();

@@ -185,7 +185,7 @@ async fn rights_are_limited_unless_given() {
     machine.close().await;
 }
 
-/// What the kernel says of the reading process.
+/// Prints the capabilities and seccomp state of the process that runs it.
 const RIGHTS: &str =
     "grep -E '^(CapInh|CapPrm|CapEff|CapBnd|CapAmb|NoNewPrivs|Seccomp):' /proc/self/status | tr -d '\\t\\n'";
 const DEFAULT_RIGHTS: &str = "CapInh:0000000000000000CapPrm:00000000a80425fbCapEff:00000000a80425fb\

@@ -1,4 +1,4 @@
-//! What builds keep besides images, and getting rid of it.
+//! The builder's state, and pruning of its caches.
 
 use super::cache;
 use super::cache_mounts::{CacheMounts, CacheRecord};
@@ -22,7 +22,7 @@ pub struct Builds {
     tasks: Arc<Tasks>,
 }
 
-/// What a prune spares.
+/// Filters of a prune.
 #[derive(Debug, Clone, Default)]
 pub struct PruneOptions {
     /// Also forget the results of steps, and remove images that only they keep.
@@ -35,7 +35,7 @@ pub struct PruneOptions {
     pub id: Option<String>,
 }
 
-/// What a prune removed.
+/// The ids and bytes that a prune removed.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Pruned {
     pub ids: Vec<String>,

@@ -36,14 +36,14 @@ pub(crate) struct Cache {
     learned: Vec<(String, String)>,
 }
 
-/// What a step's result depends on.
+/// The inputs that determine a step's result.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Step<'a> {
     /// Image id, empty for scratch.
     pub(crate) parent: &'a str,
     pub(crate) created_by: &'a str,
     pub(crate) config: &'a ContainerConfig,
-    /// Whatever else decides, for example where a copy comes from.
+    /// Further inputs, for example the source of a copy.
     pub(crate) extra: &'a [&'a str],
 }
 

@@ -39,7 +39,7 @@ pub(crate) struct CacheWish {
     pub(crate) gid: u32,
 }
 
-/// What a cache begins with: layers, topmost first, and a path in them.
+/// A cache's initial content: layers, topmost first, and a path in them.
 pub(crate) type Beginning = (Vec<PathBuf>, String);
 
 /// A cache as it is on disk.

@@ -1,4 +1,4 @@
-//! What a Dockerfile could say better, by the rules and in the words of BuildKit's checks. Pure.
+//! Lints a Dockerfile, with the rules and messages of BuildKit's checks. Pure.
 
 use super::args::BuildArgs;
 use super::expand;
@@ -46,7 +46,7 @@ pub struct Target {
     pub name: String,
     pub base: String,
     pub platform: String,
-    /// What is built when none is named.
+    /// Whether this stage is built when no target is named.
     pub is_default: bool,
     pub line: usize,
 }
@@ -68,7 +68,7 @@ pub fn targets(text: &str) -> skep_model::Result<Vec<Target>> {
     Ok(stages.into_iter().enumerate().map(target).collect())
 }
 
-/// What checking gave.
+/// The result of linting a Dockerfile.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Checked {
     pub warnings: Vec<Warning>,
@@ -125,7 +125,7 @@ impl Findings {
         self.0.push(Warning { rule, description, detail, line });
     }
 
-    /// What the text shows before its meaning is known.
+    /// Runs the checks that need only the text of the lines.
     fn lines(&mut self, lines: &[Line]) {
         let keyword = |line: &Line| line.text.split_whitespace().next().unwrap_or_default().to_owned();
         let is_lower = |word: &str| word.chars().all(char::is_lowercase);
@@ -171,7 +171,7 @@ impl Findings {
         }
     }
 
-    /// What each `FROM` stands on.
+    /// Checks the base of each `FROM`.
     fn bases(&mut self, dockerfile: &Dockerfile) {
         let mut args = BuildArgs::new(&std::collections::BTreeMap::new(), "");
         for step in &dockerfile.global_args {
@@ -365,7 +365,7 @@ impl Findings {
     }
 }
 
-/// What a stage leaves to those that build on it.
+/// Facts that a stage passes on to the stages based on it.
 #[derive(Debug, Clone, Default)]
 struct Known {
     /// Variables; `None` where the base image is not here.

@@ -1,4 +1,4 @@
-//! What a build asks of the one who wants it: secrets, an SSH agent, credentials.
+//! Requests of a build to its client: secrets, an SSH agent, credentials.
 
 use crate::image::RegistryAuth;
 use async_trait::async_trait;

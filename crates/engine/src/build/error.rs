@@ -1,4 +1,4 @@
-//! What can end a build, with the text the user sees.
+//! Errors that end a build, with the text the user sees.
 
 use super::expand::ExpandError;
 use super::parse::ParseError;

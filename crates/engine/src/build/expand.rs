@@ -220,7 +220,7 @@ impl<'a> Expander<'a> {
         name
     }
 
-    /// What `${...}` stands for; the opening is consumed.
+    /// Expands `${...}`; the opening is already consumed.
     fn braces(&mut self) -> Result<String, ExpandError> {
         match self.peek(0) {
             None => return Err(ExpandError::MissingBrace),

@@ -1,4 +1,4 @@
-//! What a build is made of: a tar of its client, or what is behind an address.
+//! Receives a build's context: a tar from the client, or the content at a URL.
 
 use super::context;
 use super::copy::{SourceTree, is_archive};
@@ -19,11 +19,11 @@ const PLAIN_HOST: &str = "github.com/";
 pub enum Context {
     /// Possibly compressed.
     Tar(Box<dyn AsyncRead + Send + Unpin>),
-    /// Of a git repository, of an archive, or of a Dockerfile that needs no files.
+    /// The URL of a git repository, an archive, or a Dockerfile that needs no files.
     Address(String),
 }
 
-/// What a name means to `FROM` and `--from`, whatever the Dockerfile and registries say.
+/// A source for `FROM` and `--from` that overrides stages and images of its name.
 pub enum NamedContext {
     Image(String),
     /// A folder of the context itself, which then is no part of it.

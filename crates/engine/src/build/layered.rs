@@ -10,7 +10,7 @@ use std::os::fd::AsFd;
 use std::os::unix::fs::{FileTypeExt, MetadataExt, PermissionsExt};
 use std::path::{Component, Path, PathBuf};
 
-/// What a path of stacked layers is.
+/// The content at a path of stacked layers.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Part {
     /// Directories to be stacked, topmost first.
@@ -18,7 +18,7 @@ pub(crate) enum Part {
     File(PathBuf),
 }
 
-/// What `path` is in the layers (topmost first). Links are followed as in the image.
+/// Looks up `path` in the layers (topmost first). Links are followed as in the image.
 ///
 /// # Errors
 /// It is not there.
@@ -76,7 +76,7 @@ fn missing(path: &str) -> BuildError {
     BuildError::Instruction(format!("the source of a mount is not there: {path}"))
 }
 
-/// What one layer says of a path.
+/// The result of looking up a path in one layer.
 enum Look {
     Nothing,
     /// Gone in this layer: those below do not count.

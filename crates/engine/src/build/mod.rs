@@ -53,13 +53,13 @@ use std::sync::Arc;
 pub(crate) use step_containers::StepContainers;
 use tokio::io::AsyncRead;
 
-/// What a build is made of.
+/// The sources of a build, and its client.
 pub struct BuildInput {
     pub context: Context,
     /// The Dockerfile's text if it is not in the context. The context is then taken as it
     /// is: its sender has left out what is to be ignored.
     pub dockerfile: Option<String>,
-    /// What else than images and stages names stand for.
+    /// Named contexts (`--build-context`).
     pub named: BTreeMap<String, NamedContext>,
     pub client: Arc<dyn BuildClient>,
 }
@@ -116,7 +116,7 @@ pub fn ignore_patterns(text: &str) -> Result<Vec<String>> {
 
 const DEFAULT_DOCKERFILE: &str = "Dockerfile";
 
-/// What a build made.
+/// The images that a build made.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Built {
     /// Id of the image that has the tags: the one that runs here, else the first.

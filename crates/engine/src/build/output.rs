@@ -1,4 +1,4 @@
-//! What the user sees of a build.
+//! Prints a build's progress.
 //!
 //! Stages run side by side. As text their lines come in the order of the Dockerfile: each
 //! stage writes into a lane of its own, and the [`Printer`] empties lane after lane. As
@@ -49,11 +49,11 @@ pub(crate) struct Printer {
     warnings: u32,
     /// Steps told so far.
     steps: Arc<AtomicU32>,
-    /// What the steps are for, where a build is for several platforms.
+    /// The current platform of a multi-platform build.
     platform: String,
 }
 
-/// What a stage has told while stages before it run.
+/// A stage's output, buffered while earlier stages run.
 #[derive(Debug, Default)]
 struct Lane {
     pieces: VecDeque<Progress>,
@@ -220,7 +220,7 @@ impl Output {
         if self.style == Style::Events { self.check() } else { self.send(Progress::Stream(text.into())).await }
     }
 
-    /// What a command wrote, or a warning.
+    /// Prints a command's output, or a warning.
     pub(crate) async fn log(&self, text: String, is_error: bool) -> BuildResult<()> {
         if self.style != Style::Events {
             // In red, as the classic builder has it, whoever reads it.

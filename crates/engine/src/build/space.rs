@@ -18,7 +18,7 @@ use tokio::sync::oneshot;
 /// Permissions of an image's root when nothing is below it.
 const ROOT_MODE: u32 = 0o755;
 
-/// What the work can do beyond plain file calls.
+/// Operations that the work may use beyond plain file calls.
 #[derive(Debug, Default)]
 pub(crate) struct Space {
     is_private: bool,

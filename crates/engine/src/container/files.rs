@@ -12,7 +12,7 @@ use std::os::unix::fs::{OpenOptionsExt, PermissionsExt, fchown};
 use std::path::{Path, PathBuf};
 
 const DIRECTORY: &str = "files";
-/// What a container with `--ipc shareable` has at `/dev/shm`.
+/// The directory that a container with `--ipc shareable` mounts at `/dev/shm`.
 pub(crate) const SHARED_MEMORY: &str = "shm";
 
 /// Writes `files` below `run_dir` and says where in the container they go.

@@ -29,7 +29,7 @@ pub(super) fn image_point(store: &ImageStore, wish: Wish) -> Result<MountPoint> 
     })
 }
 
-/// What the shim mounts, and the directories for it.
+/// Returns the images for the shim to mount, and creates their mount points.
 pub(super) fn prepare(store: &ImageStore, info: &ContainerInfo, run_dir: &Path) -> Result<Vec<ImageMount>> {
     let mut mounts = Vec::new();
     for (number, (point, image)) in images(info).enumerate() {

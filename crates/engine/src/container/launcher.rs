@@ -18,7 +18,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// What a start was given of the network, in its run directory.
+/// The file in the run directory that holds a start's network plan.
 const PLAN: &str = "network.json";
 /// Below the exec root: empty but in the mounts of a container's shim.
 const USERS_DIR: &str = "users";

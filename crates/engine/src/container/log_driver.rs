@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 /// Names of all log drivers.
 pub const LOG_DRIVERS: [&str; 7] = ["fluentd", "gelf", "journald", "json-file", "local", "none", "syslog"];
 const FILES_DEFAULT: u32 = 1;
-/// What `local`, and the file beside a log service, may take.
+/// The default size limit of `local`, and of the cache file beside a log service.
 const ROTATED_BYTES: u64 = 20 * 1024 * 1024;
 const ROTATED_FILES: u32 = 5;
 const JOURNAL_SOCKET: &str = "/run/systemd/journal/socket";
@@ -156,7 +156,7 @@ fn journal_fields(info: &ContainerInfo, tag: String) -> BTreeMap<String, String>
     fields
 }
 
-/// What goes with each line of a container's log, as `logs --details` shows it.
+/// Returns the attributes of each log line, as `logs --details` shows them.
 #[must_use]
 pub fn log_details(info: &ContainerInfo) -> BTreeMap<String, String> {
     let mut details = chosen(info);

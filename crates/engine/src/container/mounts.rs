@@ -1,4 +1,4 @@
-//! What the user wants mounted: parsing and checking, before any effect.
+//! Parses and validates requested mounts, before any effect.
 
 use crate::paths::clean;
 use crate::volume::driver::check_volume_name;

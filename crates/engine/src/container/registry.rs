@@ -14,7 +14,7 @@ use std::sync::{Arc, Mutex, RwLock};
 use tokio::sync::{OwnedMutexGuard, watch};
 use tokio_util::sync::CancellationToken;
 
-/// What others may see of a container without waiting.
+/// A container's state, readable without its lock.
 #[derive(Debug, Clone)]
 pub(crate) struct Snapshot {
     pub(crate) info: Arc<ContainerInfo>,
@@ -48,7 +48,7 @@ enum GivenFiles {
     Forgotten,
 }
 
-/// What only the holder of the lock may touch.
+/// State guarded by the container's lock.
 #[derive(Debug, Default)]
 pub(crate) struct Owned {
     /// Set while a process runs.
@@ -161,7 +161,7 @@ impl Container {
         lock(&self.restart).clone()
     }
 
-    /// Those who attached before the process runs.
+    /// Takes the clients that attached before the process runs.
     pub(crate) fn take_pending(&self) -> Vec<PendingAttach> {
         std::mem::take(&mut *lock(&self.pending))
     }
@@ -309,7 +309,7 @@ impl VolumeUsers for Registry {
     }
 }
 
-/// What everybody is told who wants more than to look at it.
+/// Returns the error for operations on a container whose record cannot be read.
 pub(crate) fn refusal(info: &ContainerInfo) -> Option<Error> {
     let unreadable = info.unreadable.as_ref()?;
     Some(Error::conflict(format!(

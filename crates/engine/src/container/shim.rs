@@ -157,7 +157,7 @@ pub(crate) async fn wait_exit(run_dir: &Path, started: &Started) -> Option<ExitR
     record
 }
 
-/// What is said of a container whose shim is gone without a record.
+/// Returns the exit record for a container whose shim died without writing one.
 pub(crate) fn lost() -> ExitRecord {
     ExitRecord {
         exit_code: EXIT_CODE_LOST,

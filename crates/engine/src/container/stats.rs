@@ -1,4 +1,4 @@
-//! What the kernel counted of a container.
+//! Reads a container's resource counters from the kernel.
 
 use crate::paths::Paths;
 use crate::sys::kernel::Kernel;
@@ -28,7 +28,7 @@ pub struct CpuCounters {
     pub total_ns: u64,
     pub user_ns: u64,
     pub system_ns: u64,
-    /// Of the whole machine, over all processors.
+    /// CPU time of the whole machine, over all processors.
     pub machine_ns: u64,
     pub online: u32,
     pub periods: u64,

@@ -4,7 +4,7 @@ use skep_model::container::{ContainerInfo, HostConfig};
 use skep_model::{Error, Result};
 use std::collections::BTreeMap;
 
-/// What an IPC namespace has of its own, beside `fs.mqueue.`.
+/// The sysctls of an IPC namespace, besides `fs.mqueue.`.
 const OF_IPC: [&str; 8] = [
     "kernel.msgmax",
     "kernel.msgmnb",
@@ -35,7 +35,7 @@ pub(super) fn check(host: &HostConfig) -> Result<()> {
     Ok(())
 }
 
-/// Those that the shim sets in the network that it makes for the container.
+/// Returns the sysctls that the shim sets in the network namespace it creates.
 pub(super) fn of_new_network(info: &ContainerInfo, is_new: bool) -> BTreeMap<String, String> {
     let mut out = defaults(info, is_new);
     let own = info.host.sysctls.iter().filter(|(name, _)| is_new && name.starts_with("net."));
@@ -43,7 +43,7 @@ pub(super) fn of_new_network(info: &ContainerInfo, is_new: bool) -> BTreeMap<Str
     out
 }
 
-/// What Docker sets in networks of its own making, so that nobody needs to be root to listen on port 80 or to ping.
+/// Returns Docker's sysctls for new network namespaces, which let any user listen on port 80 and ping.
 fn defaults(info: &ContainerInfo, is_new: bool) -> BTreeMap<String, String> {
     let ports = ("net.ipv4.ip_unprivileged_port_start", "0");
     let ping = ("net.ipv4.ping_group_range", "0 2147483647");

@@ -2,7 +2,7 @@
 
 use skep_model::{Error, Result};
 
-/// Who a process runs as.
+/// The identity that a process runs as.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct User {
     pub(crate) uid: u32,

@@ -5,7 +5,7 @@ use skep_model::container::HostConfig;
 use skep_model::{Error, Result};
 
 /// # Errors
-/// What needs rights over the host, in Docker's words.
+/// An option that needs privileges on the host, in Docker's words.
 pub(crate) fn check_users(defaults: &Defaults, host: &HostConfig) -> Result<()> {
     if defaults.user_range(host).is_none() {
         return Ok(());

@@ -140,7 +140,7 @@ impl Engine {
         container::top(&*self.registry.info(name)?, ps_args, kernel, paths, events)
     }
 
-    /// What the kernel counted of a running container; zeros if it does not run.
+    /// Reads a container's resource counters; zeros if it does not run.
     pub async fn stats(&self, name: &str) -> Result<Stats> {
         Ok(container::stats(&*self.registry.info(name)?, &self.shared.kernel, &self.shared.paths))
     }

@@ -6,7 +6,7 @@ use skep_model::Result;
 use tokio::io::AsyncBufRead;
 
 impl Engine {
-    /// What is at a path. `Could not find the file x in container y` is 404.
+    /// Returns a path's metadata. `Could not find the file x in container y` is 404.
     pub async fn archive_stat(&self, name: &str, path: &str) -> Result<PathStat> {
         self.archives.stat(name, path).await
     }

@@ -63,7 +63,7 @@ impl Engine {
         self.images.store()
     }
 
-    /// What builds keep besides images.
+    /// Returns the builder, for its caches.
     pub fn builds(&self) -> &Builds {
         &self.builds
     }
@@ -72,7 +72,7 @@ impl Engine {
         &self.shared.events
     }
 
-    /// What this machine can do.
+    /// Returns the features of this machine's kernel.
     pub fn kernel(&self) -> &Kernel {
         &self.shared.kernel
     }

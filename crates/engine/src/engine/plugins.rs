@@ -17,7 +17,7 @@ impl Engine {
         self.installed.get(name)
     }
 
-    /// What a plugin of a registry wants of this machine.
+    /// Returns the privileges that a plugin in a registry requires.
     pub async fn plugin_privileges(&self, remote: &str, auth: Option<RegistryAuth>) -> Result<Vec<Privilege>> {
         self.plugins.privileges(remote, auth).await
     }

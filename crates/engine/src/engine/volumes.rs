@@ -23,7 +23,7 @@ impl Engine {
         self.volumes.find_anywhere(name).await
     }
 
-    /// Those made here.
+    /// Lists the volumes that were created here.
     pub fn volume_list(&self) -> Vec<VolumeInfo> {
         self.volumes.list()
     }

@@ -1,4 +1,4 @@
-//! What a tar says of an entry besides its content: owner, mode, time and extended attributes,
+//! The metadata of a tar entry: owner, mode, time and extended attributes,
 //! checked, and set on what is open.
 
 use super::whiteout;
@@ -12,14 +12,14 @@ use std::os::unix::ffi::OsStringExt;
 pub(super) const DEFAULT_ACCESS_XATTR: &str = "system.posix_acl_default";
 const PAX_XATTR_PREFIX: &[u8] = b"SCHILY.xattr.";
 
-/// What an entry's header and extensions say, checked.
+/// Validated metadata from an entry's header and extensions.
 pub(crate) struct Attributes {
     pub(crate) mode: Mode,
     pub(crate) uid: Uid,
     pub(crate) gid: Gid,
     pub(crate) modified: Timespec,
     pub(crate) xattrs: Vec<(OsString, Vec<u8>)>,
-    /// Of a directory, for what is made in it.
+    /// A directory's default ACL.
     pub(crate) default_access: Option<Vec<u8>>,
 }
 

@@ -15,7 +15,7 @@ use std::sync::Arc;
 
 pub(super) const ROOTFS_KIND: &str = "layers";
 
-/// What begins a digest cannot be a name.
+/// Prefixes of digests, which cannot be image names.
 const DIGEST_ALGORITHMS: [&str; 3] = ["sha256", "sha384", "sha512"];
 
 /// A name given to an image: with a tag, never with a digest.

@@ -25,7 +25,7 @@ impl Digest {
         Ok(Self(hex.to_owned()))
     }
 
-    /// Of bytes in memory.
+    /// Hashes bytes in memory.
     pub(crate) fn of(bytes: &[u8]) -> Self {
         Self(hex::encode(Sha256::digest(bytes)))
     }

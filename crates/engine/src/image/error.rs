@@ -1,4 +1,4 @@
-//! What can go wrong with images, before it becomes a user-visible error.
+//! Errors of the image store, before they become user-visible errors.
 
 use skep_model::{Error, ErrorKind};
 use std::path::{Path, PathBuf};

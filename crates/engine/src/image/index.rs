@@ -1,4 +1,4 @@
-//! What the store holds, in memory: images, their names and layers. Pure; the store
+//! The store's index in memory: images, their names and layers. Pure; the store
 //! swaps a changed copy in after writing it to disk.
 
 use super::config::{self, ImageConfig};
@@ -24,7 +24,7 @@ pub(crate) struct LayerRecord {
     pub(crate) tar_size: u64,
     /// The compressed tar; `None` when it can be made again from the directory.
     pub(crate) blob: Option<BlobRecord>,
-    /// What the directory lacks to make the tar again is beside it.
+    /// Whether a tar-split file beside the directory allows rebuilding the tar.
     #[serde(default)]
     pub(crate) tar_split: bool,
 }
@@ -37,7 +37,7 @@ pub(crate) struct BlobRecord {
     pub(crate) zstd: bool,
 }
 
-/// What the store remembers of an image besides its config.
+/// An image's metadata besides its config.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct ImageRecord {
@@ -191,7 +191,7 @@ impl Index {
         }
     }
 
-    /// What a layer must contain, says an image that uses it.
+    /// Returns a layer's diff id, according to an image that uses it.
     pub(crate) fn content_of(&self, chain_id: &Digest) -> Option<Digest> {
         self.images.values().find_map(|image| {
             let at = image.chain.iter().position(|layer| layer == chain_id)?;
@@ -311,7 +311,7 @@ impl Index {
         }
     }
 
-    /// What `inspect` shows.
+    /// Describes an image for `inspect`.
     pub(crate) fn info(&self, image: &Image) -> ImageInfo {
         let (digests, tags): (Vec<_>, Vec<_>) = image.names.iter().partition(|name| name.digest.is_some());
         let config = &image.config;

@@ -17,7 +17,7 @@ use std::thread::ScopedJoinHandle;
 
 const PIPE_BUFFER_BYTES: usize = 64 * 1024;
 
-/// What to keep of a layer besides its unpacked content.
+/// The data to keep of a layer besides its unpacked content.
 pub(crate) enum Keep {
     /// Nothing: packing the directory again gives the same tar.
     Directory,
@@ -25,7 +25,7 @@ pub(crate) enum Keep {
     Blob(BlobRecord),
     /// Compress the tar while it passes: a foreign tar cannot be made again from the directory.
     Compress,
-    /// What the directory lacks to make the tar again.
+    /// The tar-split data, which rebuilds the tar from the directory.
     Split,
 }
 
@@ -38,7 +38,7 @@ pub(crate) struct Unpacked {
     kept: Kept,
 }
 
-/// What makes the tar of an unpacked layer again.
+/// The data from which an unpacked layer's tar is rebuilt.
 enum Kept {
     Directory,
     Split,

@@ -256,7 +256,7 @@ fn key(name: &Path) -> ImageResult<PathBuf> {
 
 /// A layer that need not be unpacked, for the store has one of the digest that is its name.
 ///
-/// What the archive has under that name is not looked at, and never used: an archive that lies
+/// Finds a stored layer by its name in the archive, whose own content is then ignored: an archive that lies
 /// gets the layer that it names.
 fn known(store: &Arc<Store>, name: &Path) -> Option<Content> {
     let hex = name.strip_prefix(BLOBS).ok()?.to_str()?;

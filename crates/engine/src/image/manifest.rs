@@ -47,7 +47,7 @@ pub(crate) fn descriptor(media_type: &str, digest: &Digest, size: u64) -> Descri
     Descriptor { media_type: media_type.to_owned(), digest: digest.clone(), size, platform, annotations }
 }
 
-/// What a manifest of an index is for.
+/// The platform of a manifest in an index.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Platform {
@@ -80,7 +80,7 @@ pub(crate) struct ImageList {
     pub(crate) manifests: Vec<Descriptor>,
 }
 
-/// What a manifest body turned out to be.
+/// A parsed manifest body.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Document {
     Image(Manifest),
@@ -139,7 +139,7 @@ const ALIASES: [(&str, &str, &str); 8] = [
 const ARCHITECTURES: [&str; 9] = ["amd64", "arm64", "arm", "386", "ppc64le", "s390x", "riscv64", "loong64", "mips64le"];
 
 impl Platform {
-    /// What an image says that it is for.
+    /// Returns the platform that an image declares.
     pub(crate) fn of(config: &ImageConfig) -> Self {
         let (architecture, os) = (config.architecture.clone(), config.os.clone());
         Self { architecture, os, variant: config.variant.clone() }

@@ -73,7 +73,7 @@ impl std::fmt::Debug for RegistryAuth {
     }
 }
 
-/// What `rmi` did, in order.
+/// One effect of `rmi`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Removed {
     Untagged(String),
@@ -93,7 +93,7 @@ pub struct NewLayer {
 pub struct NewImage {
     /// Image id to build on; `None` is scratch.
     pub parent: Option<String>,
-    /// What it is for without a parent, as `os/architecture`; empty is this machine's.
+    /// The platform of an image without a parent, as `os/architecture`; empty is this machine's.
     pub platform: String,
     /// `None` for a step that changes only the config.
     pub layer: Option<NewLayer>,
@@ -428,7 +428,7 @@ async fn blocking<T: Send + 'static>(work: impl FnOnce() -> ImageResult<T> + Sen
     }
 }
 
-/// What a registry says of a reference.
+/// A registry's description of a reference.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RemoteDescriptor {
     pub media_type: String,

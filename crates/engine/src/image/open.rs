@@ -1,6 +1,6 @@
 //! Finds the images at a start, whatever state their files are in.
 //!
-//! What a damaged file said is found elsewhere as far as it goes: a list of images in the configs
+//! The content of a damaged file is recovered as far as possible: a list of images in the configs
 //! that lie there, the record of a layer in its content and its image. While something is not
 //! certain, nothing counts as unused.
 
@@ -208,7 +208,7 @@ impl Store {
         })
     }
 
-    /// What cannot be removed is found again at the next start.
+    /// Removes unused content; failures are retried at the next start.
     fn drop_unused(&self, index: &mut Index) {
         for layer in index.take_unused_layers(|_| false) {
             if let Err(error) = tree::remove_path(&self.layer_path(&layer.chain_id)) {
@@ -237,7 +237,7 @@ fn digest_of(path: &Path) -> Option<Digest> {
     Digest::parse(&format!("sha256:{}", path.file_name()?.to_str()?)).ok()
 }
 
-/// What is in a folder, and whether that is all.
+/// Lists a folder, and returns whether the list is complete.
 fn children(folder: &Path) -> (Vec<PathBuf>, bool) {
     let mut complete = true;
     let mut note = |error: std::io::Error| {

@@ -4,7 +4,7 @@ use std::fs;
 
 const LIST: &str = "image/repositories.json";
 
-/// What becomes of a file: gone, empty, cut in half, with some random bytes, with a word from the
+/// Ways to damage a file: gone, empty, cut in half, with some random bytes, with a word from the
 /// future, unreadable.
 fn damages() -> [fn(&Path); 6] {
     [

@@ -28,7 +28,7 @@ use tar::{EntryType, Header};
 const HEADER_NAME_BYTES_MAX: usize = 100;
 /// The kernel's limits for one attribute and for the list of names.
 const XATTR_BYTES_MAX: usize = 64 * 1024;
-/// What a program may do without being root.
+/// The extended attribute that holds file capabilities.
 const CAPABILITY_XATTR: &str = "security.capability";
 /// From `linux/magic.h`: proc, sysfs, cgroup, cgroup2, devpts, mqueue, debugfs, tracefs, securityfs, bpf.
 const KERNEL_FILESYSTEMS: [u32; 10] = [
@@ -44,7 +44,7 @@ const KERNEL_FILESYSTEMS: [u32; 10] = [
     0xcafe_4a11,
 ];
 
-/// What a directory is.
+/// The kind of directory being packed.
 pub(crate) enum Content {
     /// Its marks of overlayfs, deleted names and opaque directories, become `.wh.` names.
     Layer {
@@ -60,7 +60,7 @@ pub(crate) struct Files {
     pub(crate) name: PathBuf,
     /// Where the container has it.
     pub(crate) place: PathBuf,
-    /// What is mounted shows as the empty file or directory that it covers.
+    /// Packs each mount point as an empty file or directory.
     pub(crate) without_mounts: bool,
     /// They are seen from outside of a container that has users of its own.
     pub(crate) users: Option<UserRange>,

@@ -13,7 +13,7 @@ const DIRECTORY: &str = "partial";
 const AGE_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 const BUFFER_BYTES: usize = 256 * 1024;
 
-/// What is written to while a blob comes.
+/// Writes and hashes a blob during its download.
 pub(crate) type Writer = Hashing<BufWriter<File>>;
 
 /// Where the beginning of a blob is kept, below the store's root.

@@ -15,14 +15,14 @@ use std::sync::Arc;
 /// Which containers (id, running) use an image id.
 pub type InUse<'a> = &'a dyn Fn(&str) -> Vec<(String, bool)>;
 
-/// What is to be done, decided on an index. The changed index is applied as one.
+/// A removal, planned on a copy of the index and applied as one change.
 struct Removal<'a> {
     index: &'a mut Index,
     in_use: InUse<'a>,
     done: Vec<Removed>,
     /// Images that are gone, with the layers that may go with them.
     gone: Vec<Arc<Image>>,
-    /// What untagged images it was made from go too.
+    /// Also removes untagged parent images.
     with_parents: bool,
 }
 

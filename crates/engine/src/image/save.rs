@@ -28,7 +28,7 @@ const CHUNK_BYTES: usize = 64 * 1024;
 const CHUNKS_AHEAD: usize = 8;
 const LAYOUT: &[u8] = br#"{"imageLayoutVersion":"1.0.0"}"#;
 
-/// What goes into the archive, pinned.
+/// The archive's content, pinned against removal.
 pub(crate) struct Plan {
     images: Vec<(Arc<Image>, BTreeSet<Reference>)>,
     layers: BTreeMap<Digest, Arc<LayerRecord>>,

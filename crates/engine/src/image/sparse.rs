@@ -10,7 +10,7 @@ const BLOCK_BYTES: u64 = 512;
 /// Digits of the largest number, and the end of its line.
 const LINE_BYTES_MAX: usize = 21;
 
-/// What the extended header says of a sparse file.
+/// The description of a sparse file in a PAX header.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Sparse {
     /// The entry's own name is one that nobody should see.

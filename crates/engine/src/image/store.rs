@@ -77,7 +77,7 @@ impl Drop for Temporary {
 }
 
 impl Store {
-    /// Of images that are still to be found.
+    /// Creates a store whose index is not loaded yet.
     pub(super) fn new(root: PathBuf) -> Self {
         Self {
             root,
@@ -127,7 +127,7 @@ impl Store {
 
     // --- the index ---
 
-    /// What is there now; a snapshot.
+    /// Returns a snapshot of the index.
     pub(crate) fn index(&self) -> Arc<Index> {
         Arc::clone(&self.index.read().unwrap_or_else(PoisonError::into_inner))
     }

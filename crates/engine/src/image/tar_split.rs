@@ -16,9 +16,9 @@ use std::io::{self, BufReader, BufWriter, Read, Write};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
-/// Of the split tar, in the layer's directory.
+/// The tar-split file, in the layer's directory.
 const FILE_NAME: &str = "tar-split.zst";
-/// Of the compressed tar, in the layer's directory until it goes among the blobs.
+/// The compressed tar, in the layer's directory until it moves to the blobs.
 pub(crate) const WHOLE_FILE_NAME: &str = "tar.gz";
 const ZSTD_LEVEL: i32 = 1;
 /// Names come from one entry's metadata, which is limited to this.

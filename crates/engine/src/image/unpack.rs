@@ -31,7 +31,7 @@ const TRAILER_BYTES_MAX: u64 = 64 * 1024 * 1024;
 /// Permissions of parents that no entry describes.
 const IMPLIED_DIRECTORY_MODE: Mode = Mode::from_raw_mode(0o755);
 
-/// What was written.
+/// A summary of the unpacked content.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct Unpacked {
     /// Content bytes of regular files.
@@ -350,7 +350,7 @@ impl<'a> Unpacker<'a> {
     }
 }
 
-/// What was at a name before.
+/// The state of a path before an entry is written to it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Room {
     Free,

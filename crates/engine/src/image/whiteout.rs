@@ -14,7 +14,7 @@ const METADATA_PREFIX: &[u8] = b".wh..wh.";
 /// In a tar, the name that makes its directory opaque.
 pub(crate) const OPAQUE_NAME: &str = ".wh..wh..opq";
 
-/// What a name in a tar means beyond being a name.
+/// The whiteout meaning of a name in a tar.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Mark<'a> {
     /// The directory that holds it is opaque.

@@ -44,7 +44,7 @@ impl Networks {
         Ok(id)
     }
 
-    /// What another network holds for this one.
+    /// Completes a specification from the network that `--config-from` names.
     fn configured(&self, spec: NetworkSpec) -> Result<NetworkSpec> {
         let from = self.find(&spec.config_from)?.spec;
         if !from.config_only {

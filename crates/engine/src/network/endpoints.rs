@@ -19,7 +19,7 @@ use std::net::IpAddr;
 use std::path::Path;
 use std::sync::Once;
 
-/// What a start needs of the network, all reserved.
+/// The addresses, ports and network files of one start, all reserved.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 pub(crate) struct Plan {
     pub(crate) new_namespace: bool,
@@ -256,7 +256,7 @@ impl Networks {
         state.ports.release(&info.id);
     }
 
-    /// Of a container found running.
+    /// Reserves the addresses and ports of a container that was found running.
     pub(crate) fn adopt_legs(&self, info: &ContainerInfo) {
         let mut state = self.lock();
         for leg in info.endpoints.values().filter(|leg| !leg.endpoint_id.is_empty()) {

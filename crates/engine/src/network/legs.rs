@@ -93,7 +93,7 @@ pub(crate) fn check_address(network: &NetworkInfo, config: &EndpointConfig) -> R
     Ok(())
 }
 
-/// What remains of a leg when its container does not run: the wishes.
+/// Resets the leg of a stopped container to the user's configuration.
 pub(crate) fn clear_leg(leg: &mut EndpointInfo) {
     *leg = EndpointInfo { network_id: leg.network_id.clone(), config: leg.config.clone(), ..EndpointInfo::default() };
 }
@@ -197,7 +197,7 @@ impl State {
     }
 }
 
-/// What others on a network with names may call a container, its own name first.
+/// Returns a container's DNS names on a network, its own name first.
 pub fn dns_names(info: &ContainerInfo, config: &EndpointConfig) -> Vec<String> {
     let own = [info.name.as_str()].into_iter();
     let all = own.chain(config.aliases.iter().map(String::as_str)).chain([info.id.short(), &info.config.hostname]);

@@ -212,7 +212,7 @@ impl State {
         Some(info)
     }
 
-    /// Those that were made here; the swarm gives names of its own.
+    /// Returns the networks created here; the swarm's names are separate.
     fn local_records(&self) -> impl Iterator<Item = &NetworkInfo> {
         self.records.values().filter(|record| record.scope == NetworkScope::Local)
     }
@@ -263,7 +263,7 @@ fn predefined(name: &str) -> NetworkInfo {
     NetworkInfo { id: NetworkId(new_id()), created: now(), spec, ..NetworkInfo::default() }
 }
 
-/// What netd is to make of a network; `None` where there is nothing to make here.
+/// Returns a network's desired state for netd; `None` if there is nothing to create here.
 pub(crate) fn desired(info: &NetworkInfo) -> Option<DesiredNetwork> {
     let option = |key: &str| info.spec.options.get(key).map(String::as_str);
     let enabled = |key: &str| !matches!(option(key), Some("false" | "0"));

@@ -61,7 +61,7 @@ impl PortTable {
         Ok(bound)
     }
 
-    /// Of a container that was found running.
+    /// Reserves the ports of a container that was found running.
     pub(crate) fn adopt(&mut self, container: &ContainerId, bound: &Bound) {
         for (key, bindings) in bound {
             for binding in bindings {

@@ -41,7 +41,7 @@ pub(crate) fn extra_hosts(host: &HostConfig, gateways: &[IpAddr]) -> Vec<(String
     host.extra_hosts.iter().flat_map(parse).collect()
 }
 
-/// What the user or the daemon's configuration asks of name resolution.
+/// DNS settings from the user or the daemon's configuration.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct Wishes {
     pub(crate) servers: Vec<IpAddr>,

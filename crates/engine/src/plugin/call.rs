@@ -68,7 +68,7 @@ impl Plugin {
     /// Asks and waits for at most `limit`.
     ///
     /// # Errors
-    /// What the plugin says, or why it cannot be asked. The request is never repeated in
+    /// The plugin's errors, or failures to reach it. The request is never repeated in
     /// them: it may hold a password.
     pub(crate) async fn call<T: DeserializeOwned>(
         &self,

@@ -121,7 +121,7 @@ pub struct RootFs {
     pub diff_ids: Vec<String>,
 }
 
-/// What holds now: the config's values, changed by `plugin set`.
+/// The effective settings: the config's values, changed by `plugin set`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all(serialize = "PascalCase"))]
 pub struct Settings {
@@ -163,7 +163,7 @@ fn fold(value: Value) -> Value {
 
 impl PluginConfig {
     /// # Errors
-    /// What no plugin can do without, and places outside of its socket's folder.
+    /// A required field is missing, or a path leads outside the socket's folder.
     pub(crate) fn check(&self) -> Result<()> {
         let bad = |why: &str| Err(Error::invalid(format!("invalid plugin config: {why}")));
         if self.entrypoint.is_empty() {
@@ -206,7 +206,7 @@ impl PluginConfig {
         other.env.iter().fold(self.settings(), known)
     }
 
-    /// What its user has to grant. The words are Docker's, and clients send them back.
+    /// Returns the privileges that the user must grant. The words are Docker's, and clients send them back.
     #[must_use]
     pub fn privileges(&self) -> Vec<Privilege> {
         let mut out = Vec::new();
@@ -258,7 +258,7 @@ impl PluginConfig {
     /// Changes settings by `NAME=value`, `NAME.source=`, `NAME.path=` and `args=`.
     ///
     /// # Errors
-    /// What the plugin does not have or does not let its user set. Nothing is changed then.
+    /// A setting that is unknown or not settable. Nothing is changed then.
     pub(crate) fn set(&self, settings: &Settings, wishes: &[String]) -> Result<Settings> {
         let mut next = settings.clone();
         for wish in wishes {

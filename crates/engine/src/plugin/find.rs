@@ -76,7 +76,7 @@ impl SearchPath {
         self.traces().iter().filter_map(find).collect()
     }
 
-    /// What they are called, unreadable ones too.
+    /// Returns the names of all plugins, unreadable ones too.
     pub(crate) fn names(&self) -> Vec<String> {
         self.traces().into_iter().filter(|name| !matches!(self.find(name), Ok(None))).collect()
     }

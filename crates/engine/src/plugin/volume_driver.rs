@@ -1,4 +1,4 @@
-//! What a volume plugin is asked: the subsystem `VolumeDriver`.
+//! Calls to volume plugins: the subsystem `VolumeDriver`.
 
 use super::Plugin;
 use serde::{Deserialize, Serialize};

@@ -35,7 +35,7 @@ const CONFIG_BYTES_MAX: u64 = 1 << 20;
 /// Bytes of a plugin that is made here.
 const CONTENT_BYTES_MAX: u64 = 8 << 30;
 
-/// What becomes a plugin: its image, its config as the registry has it.
+/// A plugin's image, and its config as the registry has it.
 struct Material {
     image: String,
     config: Vec<u8>,
@@ -80,7 +80,7 @@ impl PluginManager {
         }
     }
 
-    /// What a plugin of a registry wants of this machine.
+    /// Returns the privileges that a plugin in a registry requires.
     pub(crate) async fn privileges(&self, remote: &str, auth: Option<RegistryAuth>) -> Result<Vec<Privilege>> {
         let reference = Reference::parse(remote)?.with_default_tag();
         let config: PluginConfig = config::read(&self.images.store().plugin_config(&reference, auth.as_ref()).await?)?;

@@ -26,7 +26,7 @@ const POLL: Duration = Duration::from_millis(20);
 const RESTARTS_MAX: u32 = 2;
 /// Lines of a plugin's output in the error of a failed start.
 const LINES_SHOWN: u64 = 5;
-/// Of a plugin's log, which nobody else limits.
+/// Rotation of a plugin's log, which nothing else limits.
 const LOG_OPTIONS: [(&str, &str); 2] = [("max-size", "1m"), ("max-file", "2")];
 
 impl PluginManager {

@@ -1,4 +1,4 @@
-//! What happens in a build, step by step: for clients that show steps side by side.
+//! Events of a build's steps, for clients that show steps side by side.
 
 use skep_model::Timestamp;
 

@@ -1,4 +1,4 @@
-//! What a writable layer changed, as `docker diff` lists it.
+//! The changes in a writable layer, as `docker diff` lists them.
 
 use crate::image::tree;
 use crate::image::{ImageError, ImageResult, is_opaque};
@@ -71,7 +71,7 @@ struct Lower {
     roots: Vec<OwnedFd>,
 }
 
-/// What one layer says of a path.
+/// The result of looking up a path in one layer.
 #[derive(Debug, PartialEq, Eq)]
 enum Found {
     /// It has it. `merges`: a directory that the layers below add to.

@@ -24,7 +24,7 @@ const OVERLAYFS_MAGIC: i64 = 0x794c_7630;
 /// The directories of one container's writable layer. Plain paths: making a value does no IO.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Rootfs {
-    /// What the container wrote.
+    /// The container's writable layer.
     pub upper: PathBuf,
     /// overlayfs's own.
     pub work: PathBuf,
@@ -69,7 +69,7 @@ impl Rootfs {
         tree::remove_path(&base(data_root, container_id)).map_err(Error::from)
     }
 
-    /// What the shim mounts. `lower`: topmost first.
+    /// Returns the overlay for the shim to mount. `lower`: topmost first.
     pub fn overlay(&self, lower: Vec<PathBuf>) -> OverlayMount {
         OverlayMount { lower, upper: self.upper.clone(), work: self.work.clone() }
     }
@@ -84,7 +84,7 @@ impl Rootfs {
         work(mounted.path())
     }
 
-    /// What differs from the layers below, sorted by path: `docker diff`. Blocking.
+    /// Lists the differences from the layers below, sorted by path: `docker diff`. Blocking.
     pub fn changes(&self, lower: &[PathBuf]) -> Result<Vec<Change>> {
         changes::changes(&self.upper, lower).map_err(Error::from)
     }

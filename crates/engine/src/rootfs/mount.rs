@@ -47,7 +47,7 @@ pub(super) fn mount_overlay(overlay: &OverlayMount, at: &Path) -> Result<Mounted
     mount(&overlay.lower, Some((&overlay.upper, &overlay.work)), at)
 }
 
-/// What the kernel is told to stack layers.
+/// The options of an overlay mount.
 pub(crate) struct Stack {
     pub(crate) options: CString,
     /// Named in the options: to be kept until they are mounted.
@@ -55,7 +55,7 @@ pub(crate) struct Stack {
 }
 
 impl Stack {
-    /// Of layers, topmost first, with changes going to `upper`, which needs a `work` directory beside it.
+    /// Stacks layers, topmost first, with changes going to `upper`, which needs a `work` directory beside it.
     pub(crate) fn new(lower: &[PathBuf], upper: Option<(&Path, &Path)>) -> Result<Self> {
         let mut more = String::new();
         if let Some((upper, work)) = upper {

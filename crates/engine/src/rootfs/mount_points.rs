@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 /// Where every container has a mount; parents after what is in them.
 const ALWAYS: [&str; 7] = ["proc", "sys", "dev", "etc/hosts", "etc/hostname", "etc/resolv.conf", "etc"];
 
-/// What in `upper` is empty and was made for a mount, relative to it. `layers` are the image's, topmost
+/// Returns the empty mount points that were created in `upper`, relative to it. `layers` are the image's, topmost
 /// first; `mounts` further mount points, absolute.
 pub(crate) fn made(upper: &Path, layers: &[PathBuf], mounts: &[String]) -> BTreeSet<PathBuf> {
     let mut made = BTreeSet::new();
@@ -49,7 +49,7 @@ fn with_parents(mounts: &[String]) -> Vec<String> {
     paths
 }
 
-/// What the image has at a path.
+/// Returns the metadata of a path in the image.
 fn below(layers: &[PathBuf], path: &str) -> Option<Metadata> {
     let found = layers.iter().find_map(|layer| layer.join(path).symlink_metadata().ok())?;
     let is_whiteout = found.file_type().is_char_device() && found.rdev() == 0;

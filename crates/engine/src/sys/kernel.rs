@@ -1,4 +1,4 @@
-//! What this machine lets us do, read once when the engine opens.
+//! The kernel's features and our privileges, probed once when the engine opens.
 
 use std::collections::BTreeSet;
 use std::fs;

@@ -13,7 +13,7 @@ use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::path::{Path, PathBuf};
 
 const OPTION_LENGTH_MAX: usize = 255;
-/// Of accounts: a directory service with 100,000 users exports some 10 MB.
+/// The size limit of passwd and group files: a directory service with 100,000 users exports some 10 MB.
 const TEXT_BYTES_MAX: u64 = 64 << 20;
 
 /// A tree to look into: image layers, possibly with a container's changes on top, or

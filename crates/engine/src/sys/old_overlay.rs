@@ -17,7 +17,7 @@ const STACK_BYTES: usize = 128 * 1024;
 /// read-only, and returns the root.
 ///
 /// # Errors
-/// What the kernel says.
+/// The kernel's error.
 pub(super) fn mount(lower: &[PathBuf], writable: Option<(&Path, &Path)>) -> io::Result<OwnedFd> {
     let first = lower.first().ok_or(io::ErrorKind::NotFound)?;
     std::thread::scope(|scope| {

@@ -27,7 +27,7 @@ impl Program {
         Self { path: path.to_owned(), readonly }
     }
 
-    /// What to execute.
+    /// Returns the path to execute.
     pub(crate) fn executable(&self) -> PathBuf {
         match &self.readonly {
             Some(fd) => PathBuf::from(format!("/proc/self/fd/{}", fd.as_raw_fd())),

@@ -4,7 +4,7 @@ use skep_model::container::MountPoint;
 use skep_model::{Error, Result};
 use std::path::{Path, PathBuf};
 
-/// What the container mounts below appears on the host.
+/// Returns whether the container's mounts propagate to the host.
 pub(crate) fn goes_out(propagation: &str) -> bool {
     matches!(propagation, "shared" | "rshared")
 }

@@ -14,7 +14,7 @@ const ATTEMPTS_MAX: u32 = 64;
 /// walked a `..`, since it cannot tell then whether the walk stayed inside.
 ///
 /// # Errors
-/// Those of openat2(2); EAGAIN only after many attempts.
+/// The errors of openat2(2); EAGAIN only after many attempts.
 pub(crate) fn openat2(
     root: impl AsFd,
     path: impl AsRef<Path>,

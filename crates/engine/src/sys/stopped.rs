@@ -21,7 +21,7 @@ pub(crate) struct Bind {
     /// Absolute path inside the container.
     pub(crate) target: String,
     pub(crate) readonly: bool,
-    /// What of the mounts below the source comes along.
+    /// The treatment of mounts below the source.
     pub(crate) reach: BindReach,
 }
 
@@ -29,7 +29,7 @@ pub(crate) struct Bind {
 /// does. Blocking.
 ///
 /// # Errors
-/// What the kernel says, with the place.
+/// The kernel's error, with the mount point.
 pub(crate) fn tree(overlay: &OverlayMount, readonly_root: bool, binds: Vec<Bind>) -> io::Result<Tree> {
     let work = move || {
         old_overlay::enter_own_namespace()?;

@@ -1,4 +1,4 @@
-//! Who keeps a volume: a directory of ours, a program, or a plugin.
+//! Volume drivers: a local directory, sshfs, or a plugin.
 
 use super::records::{Records, Use};
 use super::{VolumeUsers, Volumes, filesystem, sshfs};
@@ -10,7 +10,7 @@ use skep_model::{Error, Result, Timestamp, validate};
 use skep_os::now;
 use std::collections::BTreeMap;
 
-/// Who is to be asked.
+/// The driver that provides a volume.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Driver {
     /// A directory, or a file system that the kernel mounts.
@@ -19,7 +19,7 @@ pub(crate) enum Driver {
     Plugin(Plugin),
 }
 
-/// What somebody wants of a volume.
+/// A request for a volume.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Wanted {
     /// Empty: one gets a name.
@@ -62,7 +62,7 @@ impl Volumes {
         }
     }
 
-    /// Of a volume that is there.
+    /// Returns the driver of an existing volume.
     pub(crate) fn driver_of(&self, volume: &VolumeInfo) -> Result<Driver> {
         if let Some(refusal) = self.records.refusal(volume) {
             return Err(refusal);

@@ -6,13 +6,13 @@ use nix::mount::MsFlags;
 use skep_model::{Error, Result};
 use std::path::Path;
 
-/// What mount(2) is given.
+/// The arguments of mount(2).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct FileSystem {
     pub(crate) device: String,
     pub(crate) kind: String,
     pub(crate) flags: MsFlags,
-    /// What the file system itself understands.
+    /// Options specific to the file system.
     pub(crate) data: Vec<String>,
 }
 
@@ -119,7 +119,7 @@ impl FileSystem {
     /// Blocking, for as long as another machine takes.
     ///
     /// # Errors
-    /// What the kernel says, and never the options: they may hold a password.
+    /// The kernel's error, never with the options: they may hold a password.
     pub(crate) fn mount(&self, at: &Path) -> Result<()> {
         let data = self.data.join(",");
         let data = (!data.is_empty()).then_some(data.as_str());

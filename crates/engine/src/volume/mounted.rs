@@ -99,7 +99,7 @@ impl Volumes {
         }
     }
 
-    /// What fails is told to the log: the container has ended anyway, and the next use or start
+    /// Unmounts a volume and only logs failures: the container has ended anyway, and the next use or start
     /// tries again.
     async fn unmount_volume(&self, name: &str, turn: OwnedMutexGuard<()>) {
         if let Err(error) = clear(&self.records.mount_dirs.of(name)).await {

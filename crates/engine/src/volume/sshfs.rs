@@ -15,7 +15,7 @@ use tokio::process::Command;
 pub(crate) const NAMES: [&str; 3] = ["sshfs", "vieux/sshfs", "vieux/sshfs:latest"];
 const PROGRAM: &str = "sshfs";
 const MOUNT_TIMEOUT: Duration = Duration::from_secs(30);
-/// Of what the program says when it fails.
+/// The limit on sshfs's error output.
 const COMPLAINT_BYTES_MAX: usize = 2000;
 /// Ours unless the user gives another value: (name, value). A lost connection is made again,
 /// and a host's key is trusted when it is first seen and never changes.

@@ -1,4 +1,4 @@
-//! What the build tests share: an engine on a data root of its own, and contexts as tars.
+//! Fixtures of the build tests: an engine on a data root of its own, and contexts as tars.
 #![allow(dead_code, unreachable_pub, clippy::unwrap_used)] // Not every test program uses all of it.
 
 use skep_engine::attach::NoNetwork;
@@ -33,7 +33,7 @@ pub fn normal(output: &str) -> String {
     output.lines().map(|text| line(text) + "\n").collect()
 }
 
-/// What `build` takes.
+/// Wraps a tar as the input of `build`.
 pub fn input(tar: Vec<u8>, given: Given) -> BuildInput {
     BuildInput::of_tar(Box::new(std::io::Cursor::new(tar)), Arc::new(given))
 }

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
-/// What a request said: method and path, header lines in lower case.
+/// A received request: method and path, header lines in lower case.
 pub struct Request {
     pub line: String,
     pub headers: HashMap<String, String>,

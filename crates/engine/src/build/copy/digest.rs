@@ -1,4 +1,4 @@
-//! What the cache knows a copy by.
+//! The cache key of a copy.
 
 use super::owner;
 use super::source::{Entry, Item, Kind, SourceTree};

@@ -70,7 +70,7 @@ pub(crate) enum Kind {
     Device(bool, u64),
 }
 
-/// What one source path stands for.
+/// The resolved content of one source path.
 #[derive(Debug, Clone)]
 pub(crate) enum Item {
     /// The directory's content goes to the destination. The first entry is the directory itself.
@@ -275,7 +275,7 @@ fn leave_out(items: Vec<Item>, patterns: &[String]) -> BuildResult<Vec<Item>> {
     Ok(items.into_iter().filter(is_kept).map(|item| item.without(&excludes)).collect())
 }
 
-/// What one path, which is no pattern, stands for.
+/// Resolves one literal path.
 pub(crate) fn one(tree: &SourceTree, path: &str) -> BuildResult<Item> {
     let cleaned = clean(path);
     let below = cleaned.trim_start_matches("../").trim_start_matches("..");
@@ -314,7 +314,7 @@ fn matches(tree: &SourceTree, text: &str) -> BuildResult<Vec<PathBuf>> {
     Ok(found)
 }
 
-/// What a path or pattern, in which `**` spans directories, matches below the tree's root, or below
+/// Finds the matches of a path or pattern, in which `**` spans directories, below the tree's root or below
 /// the part before `/./`, with the directories on the way there.
 fn with_parents(tree: &SourceTree, text: &str) -> BuildResult<Option<Item>> {
     let (base, rest) = text.split_once("/./").unwrap_or(("", text));
@@ -392,7 +392,7 @@ fn walk(tree: &SourceTree, real: &Path) -> BuildResult<Vec<Entry>> {
     Ok(entries)
 }
 
-/// What a client sends belongs to root, and has no devices. A pipe is left out later where the builder
+/// Gives an entry of the context to root, and refuses devices. A pipe is left out later where the builder
 /// knows none.
 fn checked(tree: &SourceTree, entry: Entry) -> BuildResult<Entry> {
     if !tree.0.is_context {

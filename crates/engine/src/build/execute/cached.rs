@@ -5,7 +5,7 @@ use super::State;
 use super::stage::StageBuilder;
 use crate::build::error::BuildResult;
 
-/// What an image of `--cache-from` did next after the same beginning.
+/// The next step of a `--cache-from` image that has the same history so far.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Candidate {
     pub(super) created_by: String,
@@ -53,7 +53,7 @@ impl StageBuilder<'_> {
         self.go_on(state, image).await
     }
 
-    /// What the images of `--cache-from` did after a beginning like this one.
+    /// Returns the next steps of the `--cache-from` images whose history matches `state`.
     pub(super) fn candidates(&self, state: &State) -> BuildResult<Vec<Candidate>> {
         let sources = &self.build.sources;
         if sources.is_empty() {

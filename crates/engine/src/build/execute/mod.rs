@@ -37,7 +37,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-/// What runs a shell-form command unless SHELL says otherwise.
+/// Runs shell-form commands unless SHELL says otherwise.
 const DEFAULT_SHELL: [&str; 2] = ["/bin/sh", "-c"];
 
 /// One build under way, as its stages share it.
@@ -65,10 +65,10 @@ pub(crate) struct Build<'a> {
     stopped: CancellationToken,
 }
 
-/// What can be copied from that is no image.
+/// Sources of copies other than images.
 pub(crate) struct Files {
     pub(crate) context: SourceTree,
-    /// What names stand for, by their normal form.
+    /// Named contexts, by their normalised names.
     pub(crate) named: BTreeMap<String, Named>,
 }
 
@@ -86,7 +86,7 @@ enum Outcome {
 struct State {
     /// `None` is scratch.
     image: Option<String>,
-    /// What scratch is for; empty is this machine's platform.
+    /// The platform of `scratch`; empty is this machine's.
     platform: String,
     config: ContainerConfig,
     author: String,
@@ -104,7 +104,7 @@ impl State {
         self.image.as_deref().unwrap_or_default()
     }
 
-    /// What the next step is made from, for the cache: scratch differs by its platform.
+    /// Returns the next step's parent for the cache key: `scratch` differs by its platform.
     fn base(&self) -> &str {
         self.image.as_deref().unwrap_or(&self.platform)
     }
@@ -114,7 +114,7 @@ impl State {
     }
 }
 
-/// What a step adds to the history and the file system.
+/// A step's addition to the history and the file system.
 struct Change {
     created_by: String,
     layer: Option<NewLayer>,
@@ -245,7 +245,7 @@ impl<'a> Build<'a> {
         }
     }
 
-    /// What a name stands for that is neither a stage nor left to the registries.
+    /// Returns the named context of that name.
     fn named(&self, name: &str) -> Option<&Named> {
         self.files.named.get(&given::normal(name)).filter(|_| !self.files.named.is_empty())
     }

@@ -32,7 +32,7 @@ pub(crate) async fn remove_leftovers(builds: &Builds) {
     }
 }
 
-/// What is to be executed.
+/// The command of a `RUN` step.
 enum Work {
     Words(Vec<String>),
     /// A here-document that names its own interpreter.

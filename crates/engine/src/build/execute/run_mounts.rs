@@ -1,4 +1,4 @@
-//! What `RUN --mount` shows to a command, and how the cache knows it.
+//! The mounts of `RUN --mount`, and their part of the cache key.
 
 use super::State;
 use super::stage::StageBuilder;
@@ -33,7 +33,7 @@ pub(super) struct Resolved {
     mount: RunMount,
     /// Absolute and clean.
     target: String,
-    /// What a bind or the beginning of a cache is made of.
+    /// The source of a bind, or a cache's initial content.
     source: Option<Found>,
 }
 
@@ -47,13 +47,13 @@ impl Resolved {
 }
 
 enum Found {
-    /// Of the context.
+    /// A path in the context.
     Path(PathBuf),
-    /// Of an image or a stage.
+    /// The layers of an image or a stage.
     Layers(Vec<PathBuf>),
 }
 
-/// What a step's container gets. Caches and sockets are given back when it is dropped.
+/// The mounts of a step's container. Dropping it releases caches and sockets.
 #[derive(Default)]
 pub(super) struct Shown {
     /// With their places in the instruction: a mount may lie below one that is named before it.
@@ -142,7 +142,7 @@ impl StageBuilder<'_> {
         clean(&wanted)
     }
 
-    /// What a bind shows or a cache begins with, and a digest or id of that.
+    /// Resolves the source of a bind or a cache's initial content, with its digest or id.
     async fn mount_source(&mut self, mount: &RunMount) -> BuildResult<(Option<Found>, String)> {
         let is_cache = mount.kind == RunMountKind::Cache;
         if !matches!(mount.kind, RunMountKind::Bind | RunMountKind::Cache) || (is_cache && mount.from.is_none()) {

@@ -16,7 +16,7 @@ use std::str::FromStr;
 const PORT_RANGE_MAX: u32 = 65_536;
 const SIGNAL_NUMBER_MAX: i32 = 64;
 
-/// What words are expanded with.
+/// The context in which words are expanded.
 pub(super) struct Settings<'a> {
     pub(super) args: &'a mut BuildArgs,
     pub(super) escape: char,

@@ -7,7 +7,7 @@ const SET_USER: u32 = 0o4000;
 const SET_GROUP: u32 = 0o2000;
 const STICKY: u32 = 0o1000;
 
-/// What becomes of a file's permission bits.
+/// A change of a file's permission bits.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Chmod {
     Bits(u32),

@@ -23,7 +23,7 @@ pub(crate) fn step(line: &Line, escape: char) -> Result<Step, ParseError> {
     Ok(Step { line: line.number, text: line.text.clone(), instruction })
 }
 
-/// What may not follow `ONBUILD`.
+/// Refuses instructions that may not follow `ONBUILD`.
 pub(crate) fn check_trigger(step: &Step) -> Result<(), ParseError> {
     let refused = match step.instruction {
         Instruction::Onbuild(_) => "Chaining ONBUILD via `ONBUILD ONBUILD` isn't allowed",

@@ -94,7 +94,7 @@ pub(crate) struct Transfer {
     pub(crate) excludes: Vec<String>,
     /// Directories on the way to a source are copied too.
     pub(crate) parents: bool,
-    /// Of what is behind the one address of an ADD.
+    /// The expected digest of the download of an ADD with one URL.
     pub(crate) checksum: Option<String>,
     pub(crate) keep_git_dir: bool,
     /// Whether archives are unpacked; `None` is the keyword's habit.

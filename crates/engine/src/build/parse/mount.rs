@@ -12,7 +12,7 @@ pub(crate) struct RunMount {
     pub(crate) source: String,
     /// Stage or image.
     pub(crate) from: Option<String>,
-    /// Of a cache, a secret or an agent; empty is the kind's own.
+    /// Names the cache, secret or agent; empty is the kind's default.
     pub(crate) id: String,
     /// A secret is given as this variable, and as a file only where that has a target.
     pub(crate) env: String,
@@ -38,7 +38,7 @@ pub(crate) enum RunMountKind {
     Ssh,
 }
 
-/// Who may use a cache at the same time.
+/// The rule for concurrent users of a cache.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) enum Sharing {
     #[default]

@@ -28,7 +28,7 @@ use std::sync::Arc;
 use tokio::io::{AsyncBufRead, AsyncWriteExt};
 use tokio::net::unix::pipe;
 
-/// What a path inside a container is.
+/// Metadata of a path inside a container.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PathStat {
     pub name: String,
@@ -186,7 +186,7 @@ fn no_such_path(info: &ContainerInfo, path: &str, error: &std::io::Error) -> Err
     }
 }
 
-/// What a client asks for by the end of a path.
+/// A requested path, with the meaning of a trailing `/` or `/.`.
 #[derive(Debug, PartialEq, Eq)]
 struct Asked {
     /// The path itself.

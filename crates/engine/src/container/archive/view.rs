@@ -1,4 +1,4 @@
-//! What `cp` works on: a container's files as its processes see them, running or not.
+//! A container's files as its processes see them, running or not: for `cp`.
 
 use crate::container::registry::{Container, Owned};
 use crate::container::{Archives, shim, sources};
@@ -73,7 +73,7 @@ fn running(info: &ContainerInfo) -> Result<Option<Tree>> {
     Ok(tree.transpose()?)
 }
 
-/// What a start would mount, except for memory, which is empty again by then, and images.
+/// Returns the mounts that a start would make, except tmpfs, which starts empty, and images.
 fn binds(info: &ContainerInfo) -> Vec<Bind> {
     let points = info.mounts.iter().filter(|point| point.kind.has_path());
     let mut binds: Vec<Bind> = points

@@ -36,7 +36,7 @@ struct Device {
     container_edits: Edits,
 }
 
-/// What changes in a container.
+/// CDI's changes to a container's specification.
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub(crate) struct Edits {
@@ -84,7 +84,7 @@ pub(crate) fn is_device_name(text: &str) -> bool {
     !text.starts_with('/') && !vendor.is_empty() && !class.is_empty() && !class.contains('/') && !name.is_empty()
 }
 
-/// What all devices that a container asks for need. `folders` describe them; without any, the usual ones.
+/// Collects the edits of all requested devices from the specifications in `folders`, or in the default folders.
 ///
 /// # Errors
 /// A device that no file describes.

@@ -15,7 +15,7 @@ const START_INTERVAL_DEFAULT: Duration = Duration::from_secs(5);
 const RETRIES_DEFAULT: u32 = 3;
 const LOG_MAX: usize = 5;
 const OUTPUT_MAX: usize = 4096;
-/// What a probe that took too long ends with.
+/// The exit code of a probe that timed out.
 const EXIT_CODE_TIMEOUT: i32 = -1;
 
 /// A probe with its defaults filled in.
@@ -54,7 +54,7 @@ pub(crate) fn probe_of(config: &ContainerConfig) -> Option<Probe> {
     })
 }
 
-/// What a probe's result makes of the health.
+/// Returns the health status and failing streak after a probe.
 pub(crate) fn judge(before: HealthStatus, streak: u32, ok: bool, starting: bool, retries: u32) -> (HealthStatus, u32) {
     match (ok, starting && before == HealthStatus::Starting) {
         (true, _) => (HealthStatus::Healthy, 0),

@@ -1,4 +1,4 @@
-//! What happens when a process ends: record, network, restart or removal.
+//! Handles the exit of a container's process: record, network, restart or removal.
 
 use super::Containers;
 use crate::container::launcher::clear_run_dir;

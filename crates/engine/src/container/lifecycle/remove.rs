@@ -10,7 +10,7 @@ use skep_model::{Error, Result};
 use std::path::Path;
 use std::sync::Arc;
 
-/// Of a removal by force, against who starts the container again and again.
+/// Attempts of a forced removal, which may race with restarts.
 const FORCE_TRIES: usize = 5;
 
 impl Containers {

@@ -35,7 +35,7 @@ pub(super) fn is_half_made(folder: &Path, overlay: &Path) -> bool {
         && names(&overlay.join("diff")).is_some_and(|names| names.is_empty())
 }
 
-/// What a damaged record still says. Labels and the like are left out: by them programs find what
+/// Recovers the intact fields of a damaged record. Labels and the like are left out: by them programs find what
 /// they may replace or remove without asking.
 fn salvage(id: &ContainerId, error: &Unreadable) -> ContainerInfo {
     let mut fields = state_file::fields(&error.bytes);
@@ -108,7 +108,7 @@ impl Containers {
         );
     }
 
-    /// What a damaged record does not say of the network is in the plan of the container's start.
+    /// Restores the container's legs, from the plan of its start if the damaged record lacks them.
     fn keep_network(&self, container: &Container, started: &Started) {
         if container.info().endpoints.is_empty() || container.info().sandbox_key.is_empty() {
             match read_plan(&self.paths.run_dir(&container.info().id)) {

@@ -26,7 +26,7 @@ pub(super) enum Link {
     Datagrams(UdpSocket),
 }
 
-/// What Fluentd answers.
+/// Fluentd's acknowledgement.
 #[derive(Deserialize)]
 struct Receipt {
     ack: String,

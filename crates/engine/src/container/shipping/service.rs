@@ -1,4 +1,4 @@
-//! What a container's options say of its log service.
+//! Reads the address and format of a log service from a container's options.
 
 use super::encode::{Compression, Format};
 use crate::container::log_options::{chosen, facility, option, split_address, syslog_format, tag};

@@ -4,7 +4,7 @@ use skep_model::container::HostConfig;
 use skep_model::{Error, Result};
 use std::collections::BTreeSet;
 
-/// What every container gets unless told otherwise.
+/// Docker's default capabilities.
 const DEFAULT: [&str; 14] = [
     "CAP_AUDIT_WRITE",
     "CAP_CHOWN",

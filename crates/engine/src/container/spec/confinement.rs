@@ -1,4 +1,4 @@
-//! What a container's processes may do: capabilities and system calls.
+//! Restricts a container's processes: capabilities and system calls.
 
 use super::{capabilities, seccomp};
 use crate::sys::kernel::Kernel;
@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 use std::io::Write;
 use std::path::Path;
 
-/// What the shim must do to the process before it runs.
+/// Restrictions that the shim applies before the process runs.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Confinement {
     pub(crate) capabilities: BTreeSet<String>,
@@ -19,7 +19,7 @@ pub(crate) struct Confinement {
     pub(crate) seccomp: Option<Value>,
 }
 
-/// Of a container's own process.
+/// Returns the confinement of a container's main process.
 ///
 /// # Errors
 /// Options that make no sense, or a profile that cannot be read.
@@ -36,7 +36,7 @@ pub(crate) fn of_container(host: &HostConfig, kernel: &Kernel) -> Result<Confine
     Ok(Confinement { capabilities, seccomp })
 }
 
-/// Of an exec, which has the system calls of its container even when it is privileged.
+/// Returns the confinement of an exec, which keeps its container's seccomp profile even when privileged.
 ///
 /// # Errors
 /// As [`of_container`].
@@ -66,7 +66,7 @@ pub(crate) fn store_profile(directory: &Path, profile: &Value) -> Result<Seccomp
     Ok(SeccompProfile { compiled: source.with_extension("bpf"), source })
 }
 
-/// What `--security-opt` says.
+/// The parsed `--security-opt`.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct SecurityOptions {
     pub(crate) no_new_privileges: bool,

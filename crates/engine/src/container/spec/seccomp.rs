@@ -156,7 +156,7 @@ pub(crate) fn custom_profile(text: &str, capabilities: &BTreeSet<String>) -> ske
     Ok(converted)
 }
 
-/// Those that the profile is for; calls of others end the process.
+/// Returns the profile's architectures; system calls of others kill the process.
 fn architectures_of(profile: &Value) -> Value {
     let given = |field: &str| profile[field].as_array().filter(|list| !list.is_empty());
     if given("architectures").is_some() {

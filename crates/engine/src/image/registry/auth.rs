@@ -1,4 +1,4 @@
-//! Who we are to a registry: the challenge it sends, and the answer to it.
+//! Authentication with a registry: its challenge, and the answer to it.
 
 use super::super::RegistryAuth;
 use super::failure::{Attempt, Failure};
@@ -65,7 +65,7 @@ fn parameters(text: &str) -> Vec<(String, String)> {
     found
 }
 
-/// What one token is to allow: all that we came for and what the registry asks for now. It may ask for
+/// Returns the scopes for a token: ours, and those that the registry asks for now. It may ask for
 /// less than the next request needs, whose body can be sent only once.
 fn scopes(own: &str, asked: Option<&str>) -> Vec<String> {
     let mut wanted: Vec<(&str, BTreeSet<&str>)> = Vec::new();

@@ -27,7 +27,7 @@ const USER_AGENT: &str = concat!("skep/", env!("CARGO_PKG_VERSION"));
 /// A registry's explanation of an error.
 const ERROR_BODY_BYTES_MAX: u64 = 64 * 1024;
 
-/// What we may want to do with the repository.
+/// The access to request for the repository.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Access {
     Pull,

@@ -32,7 +32,7 @@ pub(crate) fn backoff(attempt: u32) -> Duration {
     BACKOFF_MIN.saturating_mul(1 << attempt.min(10)).min(BACKOFF_MAX)
 }
 
-/// What the writing thread is told.
+/// A message to the writing thread.
 enum Piece {
     Data(Bytes),
     /// The registry began anew.
@@ -76,7 +76,7 @@ pub(crate) async fn download(
     Ok(pin)
 }
 
-/// What came over.
+/// The result of a download.
 struct Received {
     digest: Digest,
     size: u64,

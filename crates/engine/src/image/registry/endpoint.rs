@@ -8,7 +8,7 @@ use std::path::PathBuf;
 const DOCKER_HUB: &str = "docker.io";
 const DOCKER_HUB_HOST: &str = "registry-1.docker.io";
 
-/// What the daemon was told about registries.
+/// The daemon's registry settings.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Registries {
     /// `host[:port]` or CIDR.
@@ -68,7 +68,7 @@ impl Registries {
         Endpoint { place: place.to_owned(), trust, is_loopback, certificates, transfers: self.transfers }
     }
 
-    /// What is asked before the registry itself.
+    /// Returns the mirrors to try before the registry itself.
     pub(crate) fn mirrors_of(&self, reference: &Reference) -> Vec<Endpoint> {
         if reference.registry != DOCKER_HUB {
             return Vec::new();
@@ -89,7 +89,7 @@ impl Registries {
     }
 }
 
-/// What a registry's name leads to: networks may be listed as insecure. A name that leads nowhere
+/// Resolves a registry's name, as networks may be listed as insecure. A name that does not resolve
 /// fails when it is called.
 async fn addresses(registry: &str) -> Vec<IpAddr> {
     let host = host_of(registry);

@@ -32,7 +32,7 @@ use skep_model::image::Reference;
 use skep_model::{Error, Result};
 use tokio::sync::mpsc::error::TrySendError;
 
-/// What a registry says of a reference, without pulling it. Mirrors are asked first, as
+/// Fetches a reference's descriptor without pulling it. Mirrors are asked first, as
 /// for a pull: both must speak of the same image.
 pub(crate) fn remote_digest<'a>(
     registries: &'a Registries,

@@ -106,7 +106,7 @@ pub(crate) async fn push_plugin(
     Ok(())
 }
 
-/// What makes layers an image, or something else.
+/// The config blob of an image or a plugin.
 struct Config {
     blob: Vec<u8>,
     /// `None`: that of an image.
@@ -262,7 +262,7 @@ impl Push<'_> {
     }
 }
 
-/// What is to be in the registry.
+/// A blob to push.
 struct Blob<'a> {
     digest: &'a Digest,
     size: u64,

@@ -1,4 +1,4 @@
-//! Whom a registry must be: one that this machine knows, or that a folder of certificates knows,
+//! Verifies a registry's certificate against this machine's roots or a folder of certificates,
 //! as Docker has them below `/etc/docker/certs.d`.
 
 use rustls::ClientConfig;
@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 #[derive(Debug, Default)]
 struct Folder {
     roots: Vec<CertificateDer<'static>>,
-    /// What the registry wants to see of us.
+    /// The client certificate.
     own: Option<Own>,
 }
 

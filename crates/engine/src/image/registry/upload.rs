@@ -14,7 +14,7 @@ use tokio::time::Instant;
 /// A registry that keeps its blobs elsewhere answers only when a large one has arrived there.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 
-/// What became of the wish to upload.
+/// The registry's answer to the start of an upload.
 pub(crate) enum Start {
     /// The blob was there, in another repository.
     Mounted,

@@ -21,7 +21,7 @@ use std::sync::Mutex;
 const RECORD: &str = "volume.json";
 const DATA: &str = "_data";
 
-/// Who wants a volume.
+/// The ownership of a new volume.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Use<'a> {
     Named,
@@ -150,7 +150,7 @@ impl Records {
         Ok(())
     }
 
-    /// What is to be told who needs the content of a volume whose record is damaged.
+    /// Returns the error for using a volume whose record is damaged.
     pub(crate) fn refusal(&self, volume: &VolumeInfo) -> Option<Error> {
         (volume.driver == load::UNKNOWN).then(|| {
             Error::conflict(format!(
@@ -171,7 +171,7 @@ impl Records {
         Path::new(&volume.mountpoint) == self.mount_dirs.of(&volume.name)
     }
 
-    /// What a container mounts: the volume's directory, the one it stands for, or the place
+    /// Returns the path that a container binds: the volume's directory, its `device`, or the directory
     /// where it is mounted.
     pub(crate) fn mount_source(&self, volume: &VolumeInfo) -> String {
         if Self::needs_mount(volume) {

@@ -12,7 +12,7 @@ use crate::build::parse::{self, Instruction, Step};
 use crate::build::{cache, expand, stages};
 use crate::image::foreign_platform;
 
-/// What an image without a PATH gets.
+/// The PATH of an image that sets none.
 const DEFAULT_PATH: &str = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 /// The image that is nothing.
 const SCRATCH: &str = "scratch";
@@ -131,7 +131,7 @@ impl<'b> StageBuilder<'b> {
         result
     }
 
-    /// What `FROM` names: an earlier stage, which is given, nothing, or an image.
+    /// Resolves `FROM`: an earlier stage (`parent`), `scratch`, or an image.
     async fn base(&mut self, name: &str, parent: Option<State>) -> BuildResult<State> {
         let build = self.build;
         let stage = &build.stages[self.index];
