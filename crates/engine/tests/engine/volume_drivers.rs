@@ -1,10 +1,7 @@
 //! Volumes whose content is not a directory of ours: mounted when the first container needs
 //! them, unmounted with the last, whatever happens to the engine in between.
-#![allow(clippy::unwrap_used)]
 
-mod machine;
-
-use machine::{Machine, shell, until};
+use crate::machine::{Machine, shell, until};
 use serde_json::{Value, json};
 use skep_engine::container::RemoveOptions;
 use skep_model::ErrorKind;

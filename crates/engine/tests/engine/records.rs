@@ -1,9 +1,6 @@
 //! Damaged records: the engine starts, keeps what is there, and loses only what the file said.
-#![allow(clippy::unwrap_used)]
 
-mod machine;
-
-use machine::{Machine, shell, spec, until};
+use crate::machine::{Machine, shell, spec, until};
 use skep_engine::container::{PutOptions, RemoveOptions};
 use skep_model::ErrorKind;
 use skep_model::container::{ContainerInfo, ContainerStatus};
@@ -235,7 +232,7 @@ async fn a_full_disk_can_be_emptied() {
     machine.engine.image_remove("busybox", false).await.unwrap();
     assert!(fs::read_dir(disk.join("image/layers")).unwrap().next().is_none());
     fs::remove_file(disk.join("filler")).unwrap();
-    machine::import_busybox(&machine.engine).await;
+    crate::machine::import_busybox(&machine.engine).await;
     machine.reopen().await;
     assert_eq!(machine.run(shell("echo fine")).await.1, "fine\n");
     machine.close().await;

@@ -1,9 +1,6 @@
 //! Clients that are attached to a container and do not read, or have left.
-#![allow(clippy::unwrap_used)]
 
-mod machine;
-
-use machine::{Machine, processes_with, shell, spec, until};
+use crate::machine::{Machine, processes_with, shell, spec, until};
 use skep_engine::container::{AttachOptions, RemoveOptions};
 use skep_model::id::ContainerId;
 use std::cell::Cell;

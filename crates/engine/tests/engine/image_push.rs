@@ -1,13 +1,9 @@
 //! Pushes to registries that are busy, want tokens or have a layer elsewhere.
-#![allow(clippy::unwrap_used, reason = "a failed test is what a panic is for")]
 
-mod fake_registry;
-mod store_support;
-
-use fake_registry::{Answer, Fake, Request, answer};
+use crate::fake_registry::{Answer, Fake, Request, answer};
+use crate::store_support::{import, listen, open, tar_of};
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
-use store_support::{import, listen, open, tar_of};
 
 /// Takes whatever is pushed.
 #[derive(Default)]

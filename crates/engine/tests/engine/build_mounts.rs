@@ -1,9 +1,6 @@
 //! `RUN --mount`, stages side by side, cache sources and pruning, with a shell borrowed from this machine.
-#![allow(clippy::unwrap_used, clippy::print_stdout)]
 
-mod build_lab;
-
-use build_lab::{Lab, context, input, options};
+use crate::build_lab::{Lab, context, input, options};
 use skep_engine::build::{BuildEvent, BuildOptions, Given, PruneOptions, Style, build, prune};
 use skep_engine::progress::Progress;
 use std::process::{Command, Stdio};

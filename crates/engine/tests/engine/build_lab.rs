@@ -1,5 +1,4 @@
 //! Fixtures of the build tests: an engine on a data root of its own, and contexts as tars.
-#![allow(dead_code, unreachable_pub, clippy::unwrap_used)] // Not every test program uses all of it.
 
 use skep_engine::attach::NoNetwork;
 use skep_engine::build::{BuildInput, BuildOptions, Given, build};
@@ -14,32 +13,32 @@ use tempfile::TempDir;
 use tokio::sync::mpsc;
 
 /// Image id and output, or the error and the output until then.
-pub type Built = std::result::Result<(String, String), (Error, String)>;
+pub(crate) type Built = std::result::Result<(String, String), (Error, String)>;
 
-pub struct Lab {
-    pub engine: Engine,
+pub(crate) struct Lab {
+    pub(crate) engine: Engine,
     dir: TempDir,
     program: PathBuf,
 }
 
-pub fn options(tag: &str) -> BuildOptions {
+pub(crate) fn options(tag: &str) -> BuildOptions {
     BuildOptions { tags: vec![tag.to_owned()], network_mode: "none".into(), ..BuildOptions::default() }
 }
 
 /// The output with every short id replaced.
-pub fn normal(output: &str) -> String {
+pub(crate) fn normal(output: &str) -> String {
     let is_id = |word: &str| word.len() == 12 && word.chars().all(|c| c.is_ascii_hexdigit());
     let line = |line: &str| line.split(' ').map(|w| if is_id(w) { "ID" } else { w }).collect::<Vec<_>>().join(" ");
     output.lines().map(|text| line(text) + "\n").collect()
 }
 
 /// Wraps a tar as the input of `build`.
-pub fn input(tar: Vec<u8>, given: Given) -> BuildInput {
+pub(crate) fn input(tar: Vec<u8>, given: Given) -> BuildInput {
     BuildInput::of_tar(Box::new(std::io::Cursor::new(tar)), Arc::new(given))
 }
 
 /// The tar of a context.
-pub fn context(files: &[(&str, Vec<u8>)]) -> Vec<u8> {
+pub(crate) fn context(files: &[(&str, Vec<u8>)]) -> Vec<u8> {
     let mut archive = tar::Builder::new(Vec::new());
     for (name, content) in files {
         let mut header = tar::Header::new_gnu();
@@ -66,12 +65,12 @@ async fn shell_image(lab: &Lab) {
 
 impl Lab {
     /// For builds that only copy files.
-    pub async fn open() -> Self {
+    pub(crate) async fn open() -> Self {
         Self::with_program(PathBuf::from("/proc/self/exe")).await
     }
 
     /// For builds that run containers.
-    pub async fn with_shim() -> Self {
+    pub(crate) async fn with_shim() -> Self {
         let tests = std::env::current_exe().unwrap();
         let shim = tests.parent().unwrap().parent().unwrap().join("examples/shim");
         assert!(shim.exists(), "{} is not built: `cargo build -p skep-engine --examples`", shim.display());
@@ -79,7 +78,7 @@ impl Lab {
     }
 
     /// With a shim and the image `shell`.
-    pub async fn with_shell() -> Self {
+    pub(crate) async fn with_shell() -> Self {
         let lab = Self::with_shim().await;
         shell_image(&lab).await;
         lab
@@ -92,7 +91,7 @@ impl Lab {
     }
 
     /// A new engine on the same data root.
-    pub async fn restart(mut self) -> Self {
+    pub(crate) async fn restart(mut self) -> Self {
         self.engine.shutdown().await;
         self.engine = Self::engine(self.dir.path(), &self.program).await;
         self
@@ -117,17 +116,17 @@ impl Lab {
         Engine::open(config, Arc::new(NoNetwork)).await.unwrap()
     }
 
-    pub async fn build(&self, files: &[(&str, &str)], options: BuildOptions) -> Built {
+    pub(crate) async fn build(&self, files: &[(&str, &str)], options: BuildOptions) -> Built {
         let files: Vec<_> = files.iter().map(|(name, content)| (*name, content.as_bytes().to_vec())).collect();
         self.build_tar(context(&files), options).await
     }
 
-    pub async fn build_tar(&self, tar: Vec<u8>, options: BuildOptions) -> Built {
+    pub(crate) async fn build_tar(&self, tar: Vec<u8>, options: BuildOptions) -> Built {
         self.build_given(tar, options, Given::default()).await
     }
 
     /// With secrets and agents.
-    pub async fn build_given(&self, tar: Vec<u8>, options: BuildOptions, given: Given) -> Built {
+    pub(crate) async fn build_given(&self, tar: Vec<u8>, options: BuildOptions, given: Given) -> Built {
         let (progress, mut seen) = mpsc::channel(16);
         let collect = async {
             let mut output = String::new();
@@ -146,12 +145,12 @@ impl Lab {
     }
 
     /// A file's text in an image, searched from the top layer down.
-    pub fn read(&self, image: &str, path: &str) -> String {
+    pub(crate) fn read(&self, image: &str, path: &str) -> String {
         fs::read_to_string(self.find(image, path).unwrap_or_else(|| panic!("{path} is not in {image}"))).unwrap()
     }
 
     /// Whether any file of the data root contains the text.
-    pub fn holds(&self, text: &str) -> bool {
+    pub(crate) fn holds(&self, text: &str) -> bool {
         let files = walk(&self.dir.path().join("data"));
         files.iter().any(|path| {
             let content = fs::read(path).unwrap_or_default();
@@ -160,11 +159,11 @@ impl Lab {
     }
 
     /// As if no build had been before.
-    pub fn forget_steps(&self) {
+    pub(crate) fn forget_steps(&self) {
         fs::remove_file(self.dir.path().join("data/image/build-cache.json")).unwrap();
     }
 
-    pub fn exists(&self, image: &str, path: &str) -> bool {
+    pub(crate) fn exists(&self, image: &str, path: &str) -> bool {
         self.find(image, path).is_some()
     }
 
@@ -174,7 +173,7 @@ impl Lab {
     }
 
     /// No container, mount or temporary file of a build is left.
-    pub fn assert_clean(&self) {
+    pub(crate) fn assert_clean(&self) {
         assert!(self.engine.list().is_empty(), "a container is left");
         let temporary = fs::read_dir(self.dir.path().join("data/image/tmp")).unwrap();
         let left: Vec<_> = temporary.map(|entry| entry.unwrap().path()).collect();

@@ -1,9 +1,6 @@
 //! Signals, execs, restarts, pauses, health, volumes, and an engine that dies in between.
-#![allow(clippy::unwrap_used)]
 
-mod machine;
-
-use machine::{Machine, PATIENCE, processes_with, shell, spec, until};
+use crate::machine::{Machine, PATIENCE, processes_with, shell, spec, until};
 use skep_engine::container::{AttachOptions, LogOptions, RemoveOptions, WaitCondition};
 use skep_model::container::{
     ContainerStatus, ExecConfig, HealthConfig, HealthStatus, InjectedFile, Resources, RestartMode, RestartPolicy,

@@ -1,15 +1,11 @@
 //! Pulls from registries that misbehave, ask for tokens or have several platforms.
-#![allow(clippy::unwrap_used, reason = "a failed test is what a panic is for")]
 
-mod fake_registry;
-mod store_support;
-
-use fake_registry::{Answer, Fake, Request, answer, sha256};
+use crate::fake_registry::{Answer, Fake, Request, answer, sha256};
+use crate::store_support::{listen, open, tar_of};
 use skep_engine::image::RegistryAuth;
 use skep_model::ErrorKind;
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
-use store_support::{listen, open, tar_of};
 use tokio::net::TcpListener;
 
 /// An image of one gzip layer, and the addresses its parts have.

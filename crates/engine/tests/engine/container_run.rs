@@ -1,9 +1,6 @@
 //! From create to exit: output, exit codes, users, limits, and what is refused.
-#![allow(clippy::unwrap_used)]
 
-mod machine;
-
-use machine::{Machine, PATIENCE, shell, spec};
+use crate::machine::{Machine, PATIENCE, shell, spec};
 use skep_engine::container::{AttachOptions, WaitCondition};
 use skep_model::ErrorKind;
 use skep_model::container::{ContainerStatus, Resources};

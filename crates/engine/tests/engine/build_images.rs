@@ -1,9 +1,6 @@
 //! Whole builds on a real data root, as root. Those that run containers are in `build_run.rs`.
-#![allow(clippy::unwrap_used, clippy::print_stdout)]
 
-mod build_lab;
-
-use build_lab::{Lab, normal, options};
+use crate::build_lab::{Lab, normal, options};
 use skep_engine::build::{BuildOptions, Style};
 use skep_model::ErrorKind;
 

@@ -1,5 +1,4 @@
 //! Shared by the image tests.
-#![allow(dead_code, unreachable_pub, clippy::unwrap_used, reason = "each test binary uses its own part")]
 
 use skep_engine::config::EngineConfig;
 use skep_engine::image::ImageStore;
@@ -9,7 +8,7 @@ use skep_model::container::ContainerConfig;
 use std::path::Path;
 use tokio::task::JoinHandle;
 
-pub fn config(data_root: &Path) -> EngineConfig {
+pub(crate) fn config(data_root: &Path) -> EngineConfig {
     EngineConfig {
         data_root: data_root.to_owned(),
         exec_root: data_root.join("exec"),
@@ -27,11 +26,11 @@ pub fn config(data_root: &Path) -> EngineConfig {
     }
 }
 
-pub async fn open(data_root: &Path) -> ImageStore {
+pub(crate) async fn open(data_root: &Path) -> ImageStore {
     ImageStore::open(&config(data_root)).await.unwrap()
 }
 
-pub fn tar_of(files: &[(&str, &str)]) -> Vec<u8> {
+pub(crate) fn tar_of(files: &[(&str, &str)]) -> Vec<u8> {
     let mut builder = tar::Builder::new(Vec::new());
     for (name, data) in files {
         let mut header = tar::Header::new_gnu();
@@ -42,13 +41,13 @@ pub fn tar_of(files: &[(&str, &str)]) -> Vec<u8> {
     builder.into_inner().unwrap()
 }
 
-pub async fn import(store: &ImageStore, tar: Vec<u8>, name: &str) -> String {
+pub(crate) async fn import(store: &ImageStore, tar: Vec<u8>, name: &str) -> String {
     let tar = std::io::Cursor::new(tar);
     store.import(tar, Some(name), "Imported from -", ContainerConfig::default(), Timestamp(1), None).await.unwrap()
 }
 
 /// Takes progress as text lines; ends when the sender is gone.
-pub fn listen() -> (ProgressSender, JoinHandle<Vec<String>>) {
+pub(crate) fn listen() -> (ProgressSender, JoinHandle<Vec<String>>) {
     let (sender, mut receiver) = tokio::sync::mpsc::channel(1024);
     let lines = tokio::spawn(async move {
         let mut lines = Vec::new();

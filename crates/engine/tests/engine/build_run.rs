@@ -1,9 +1,6 @@
 //! Builds that run containers, with a shell borrowed from this machine.
-#![allow(clippy::unwrap_used, clippy::print_stdout)]
 
-mod build_lab;
-
-use build_lab::{Lab, context, input, normal, options};
+use crate::build_lab::{Lab, context, input, normal, options};
 use skep_engine::build::{BuildOptions, Given, build};
 use skep_engine::progress::Progress;
 use skep_model::container::{ContainerConfig, ContainerSpec, HostConfig};

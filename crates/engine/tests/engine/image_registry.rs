@@ -1,8 +1,6 @@
 //! Push and pull against a real registry: Debian's `docker-registry` on loopback.
-#![allow(clippy::unwrap_used, reason = "a failed test is what a panic is for")]
 
-mod store_support;
-
+use crate::store_support::{import, listen, open, tar_of};
 use skep_engine::image::{NewImage, Removed};
 use skep_engine::rootfs::Rootfs;
 use skep_model::container::ContainerConfig;
@@ -11,7 +9,6 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::{Duration, Instant};
-use store_support::{import, listen, open, tar_of};
 
 const PROGRAM: &str = "/usr/bin/docker-registry";
 const START_DEADLINE: Duration = Duration::from_secs(20);

@@ -1,6 +1,5 @@
 //! A machine for one test: an engine below a directory of its own, an image of
 //! busybox, and a network that only takes notes.
-#![allow(dead_code, unreachable_pub, clippy::unwrap_used)]
 
 use async_trait::async_trait;
 use skep_engine::container::{AttachOptions, RemoveOptions, WaitCondition};
@@ -13,18 +12,18 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-pub const BUSYBOX: &str = "/bin/busybox";
+pub(crate) const BUSYBOX: &str = "/bin/busybox";
 /// Nothing in these tests may take longer; a hang is a failure.
-pub const PATIENCE: Duration = Duration::from_secs(30);
+pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
 
 /// Notes what the engine wants of the network.
 #[derive(Debug, Default)]
-pub struct Notebook {
-    pub calls: Mutex<Vec<String>>,
-    pub last_sync: Mutex<Option<LocalNetState>>,
-    pub last_attach: Mutex<Option<AttachRequest>>,
+pub(crate) struct Notebook {
+    pub(crate) calls: Mutex<Vec<String>>,
+    pub(crate) last_sync: Mutex<Option<LocalNetState>>,
+    pub(crate) last_attach: Mutex<Option<AttachRequest>>,
     /// The next attach fails with this.
-    pub refuse: Mutex<Option<skep_model::Error>>,
+    pub(crate) refuse: Mutex<Option<skep_model::Error>>,
 }
 
 impl Notebook {
@@ -79,10 +78,10 @@ impl Attach for Notebook {
     }
 }
 
-pub struct Machine {
-    pub engine: Engine,
-    pub network: Arc<Notebook>,
-    pub config: EngineConfig,
+pub(crate) struct Machine {
+    pub(crate) engine: Engine,
+    pub(crate) network: Arc<Notebook>,
+    pub(crate) config: EngineConfig,
     disk: Option<Disk>,
     root: Option<tempfile::TempDir>,
 }
@@ -107,12 +106,12 @@ impl Drop for Disk {
 }
 
 impl Machine {
-    pub async fn new() -> Self {
+    pub(crate) async fn new() -> Self {
         Self::with_disk(None).await
     }
 
     /// `size`: of the disk that the data root is on, if it has one of its own.
-    pub async fn with_disk(size: Option<&str>) -> Self {
+    pub(crate) async fn with_disk(size: Option<&str>) -> Self {
         let root = tempfile::Builder::new().prefix("skep").tempdir().unwrap();
         let config = config(root.path());
         let disk = size.map(|size| Disk::mount(&config.data_root, size));
@@ -123,24 +122,24 @@ impl Machine {
     }
 
     /// As if the engine had been killed and started again.
-    pub async fn reopen(&mut self) {
+    pub(crate) async fn reopen(&mut self) {
         self.network = Arc::new(Notebook::default());
         self.engine = Engine::open(self.config.clone(), self.network.clone()).await.unwrap();
     }
 
-    pub fn run_dir(&self, id: &ContainerId) -> PathBuf {
+    pub(crate) fn run_dir(&self, id: &ContainerId) -> PathBuf {
         self.config.exec_root.join("c").join(&id.0[..16])
     }
 
     /// Creates and starts, with the output collected in the background.
-    pub async fn start(&self, spec: ContainerSpec) -> ContainerId {
+    pub(crate) async fn start(&self, spec: ContainerSpec) -> ContainerId {
         let (id, _) = Box::pin(self.engine.create(spec)).await.unwrap();
         self.engine.start(&id.0).await.unwrap();
         id
     }
 
     /// Runs to its end: exit code, stdout, stderr.
-    pub async fn run(&self, spec: ContainerSpec) -> (i32, String, String) {
+    pub(crate) async fn run(&self, spec: ContainerSpec) -> (i32, String, String) {
         let (id, _) = Box::pin(self.engine.create(spec)).await.unwrap();
         let (stdout, stderr) = self.output_of(&id).await;
         let wait = self.engine.wait(&id.0, WaitCondition::NextExit).unwrap();
@@ -150,7 +149,7 @@ impl Machine {
     }
 
     /// Attaches before the start and collects both streams.
-    pub async fn output_of(
+    pub(crate) async fn output_of(
         &self,
         id: &ContainerId,
     ) -> (tokio::task::JoinHandle<String>, tokio::task::JoinHandle<String>) {
@@ -170,12 +169,12 @@ impl Machine {
         (handles.pop().unwrap(), stderr)
     }
 
-    pub async fn exit_of(&self, id: &ContainerId) -> i32 {
+    pub(crate) async fn exit_of(&self, id: &ContainerId) -> i32 {
         let wait = self.engine.wait(&id.0, WaitCondition::NotRunning).unwrap();
         tokio::time::timeout(PATIENCE, wait).await.expect("the container does not end").exit_code
     }
 
-    pub async fn log_of(&self, id: &ContainerId) -> String {
+    pub(crate) async fn log_of(&self, id: &ContainerId) -> String {
         let options = skep_engine::container::LogOptions { stdout: true, stderr: true, ..Default::default() };
         let mut lines = self.engine.logs(&id.0, options).await.unwrap();
         let mut text = Vec::new();
@@ -186,7 +185,7 @@ impl Machine {
     }
 
     /// Runs a command inside and returns exit code and output.
-    pub async fn exec(&self, id: &ContainerId, cmd: &[&str]) -> (i32, String) {
+    pub(crate) async fn exec(&self, id: &ContainerId, cmd: &[&str]) -> (i32, String) {
         let config = skep_model::container::ExecConfig {
             cmd: cmd.iter().map(|&word| word.to_owned()).collect(),
             attach_stdout: true,
@@ -205,7 +204,7 @@ impl Machine {
     }
 
     /// Removes every container and checks that nothing of them is left on the machine.
-    pub async fn close(mut self) {
+    pub(crate) async fn close(mut self) {
         let ids: Vec<ContainerId> = self.engine.list().iter().map(|info| info.id.clone()).collect();
         for id in &ids {
             let options = RemoveOptions { force: true, volumes: true };
@@ -219,7 +218,7 @@ impl Machine {
         drop(self.root.take());
     }
 
-    pub async fn nothing_remains(&self, id: &ContainerId) {
+    pub(crate) async fn nothing_remains(&self, id: &ContainerId) {
         assert!(!self.run_dir(id).exists(), "run directory");
         for dir in ["containers", "overlay"] {
             assert!(!self.config.data_root.join(dir).join(&id.0).exists(), "{dir}");
@@ -252,7 +251,7 @@ impl Drop for Machine {
     }
 }
 
-pub fn config(root: &Path) -> EngineConfig {
+pub(crate) fn config(root: &Path) -> EngineConfig {
     let examples = std::env::current_exe().unwrap().parent().unwrap().parent().unwrap().join("examples/shim");
     assert!(
         examples.exists(),
@@ -277,7 +276,7 @@ pub fn config(root: &Path) -> EngineConfig {
 }
 
 /// A root filesystem around the static busybox.
-pub async fn import_busybox(engine: &Engine) {
+pub(crate) async fn import_busybox(engine: &Engine) {
     assert!(Path::new(BUSYBOX).exists(), "{BUSYBOX} is missing: install the package busybox-static");
     let mut tar = tar::Builder::new(Vec::new());
     let mut header = tar::Header::new_gnu();
@@ -320,7 +319,7 @@ pub async fn import_busybox(engine: &Engine) {
 }
 
 /// `busybox` with a command, on no network.
-pub fn spec(cmd: &[&str]) -> ContainerSpec {
+pub(crate) fn spec(cmd: &[&str]) -> ContainerSpec {
     ContainerSpec {
         config: ContainerConfig {
             image: "busybox".into(),
@@ -332,12 +331,12 @@ pub fn spec(cmd: &[&str]) -> ContainerSpec {
     }
 }
 
-pub fn shell(line: &str) -> ContainerSpec {
+pub(crate) fn shell(line: &str) -> ContainerSpec {
     spec(&["sh", "-c", line])
 }
 
 /// Waits for a fact about the machine.
-pub async fn until(fact: impl Fn() -> bool) {
+pub(crate) async fn until(fact: impl Fn() -> bool) {
     let deadline = tokio::time::Instant::now() + PATIENCE;
     while !fact() {
         assert!(tokio::time::Instant::now() < deadline, "it did not become true in time");
@@ -346,7 +345,7 @@ pub async fn until(fact: impl Fn() -> bool) {
 }
 
 /// Processes whose command line mentions `text`.
-pub fn processes_with(text: &str) -> Vec<u32> {
+pub(crate) fn processes_with(text: &str) -> Vec<u32> {
     let mut found = Vec::new();
     for entry in std::fs::read_dir("/proc").unwrap().flatten() {
         let Ok(pid) = entry.file_name().to_string_lossy().parse() else { continue };

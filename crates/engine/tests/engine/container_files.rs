@@ -1,9 +1,6 @@
 //! Files in and out of containers, differences, exports, counters, commits.
-#![allow(clippy::unwrap_used)]
 
-mod machine;
-
-use machine::{Machine, shell, spec, until};
+use crate::machine::{Machine, shell, spec, until};
 use skep_engine::container::{Change, ChangeKind, PutOptions};
 use skep_engine::image::NewImage;
 use skep_model::container::{Mount, MountKind};
@@ -180,7 +177,7 @@ async fn measure() {
     }
     times.sort();
     eprintln!("exec true: median {:?} worst {:?}", times[10], times[19]);
-    for pid in machine::processes_with(&id.0[..16]) {
+    for pid in crate::machine::processes_with(&id.0[..16]) {
         let memory = std::fs::read_to_string(format!("/proc/{pid}/smaps_rollup")).unwrap();
         let lines: Vec<&str> = memory
             .lines()
