@@ -1,14 +1,13 @@
-//! What the user sees of a build.
+//! Prints a build's progress.
 //!
 //! Stages run side by side. As text their lines come in the order of the Dockerfile: each
 //! stage writes into a lane of its own, and the [`Printer`] empties lane after lane. As
 //! events each is told at once, with the number of its step.
 
 use super::error::{BuildError, BuildResult};
-use super::event::BuildEvent;
-use crate::progress::{Progress, ProgressSender};
+use crate::progress::{BuildEvent, Progress, ProgressSender};
 use futures_util::stream::{self, StreamExt, select_all};
-use skep_model::Timestamp;
+use skep_os::now;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -50,11 +49,11 @@ pub(crate) struct Printer {
     warnings: u32,
     /// Steps told so far.
     steps: Arc<AtomicU32>,
-    /// What the steps are for, where a build is for several platforms.
+    /// The current platform of a multi-platform build.
     platform: String,
 }
 
-/// What a stage has told while stages before it run.
+/// A stage's output, buffered while earlier stages run.
 #[derive(Debug, Default)]
 struct Lane {
     pieces: VecDeque<Progress>,
@@ -221,7 +220,7 @@ impl Output {
         if self.style == Style::Events { self.check() } else { self.send(Progress::Stream(text.into())).await }
     }
 
-    /// What a command wrote, or a warning.
+    /// Prints a command's output, or a warning.
     pub(crate) async fn log(&self, text: String, is_error: bool) -> BuildResult<()> {
         if self.style != Style::Events {
             // In red, as the classic builder has it, whoever reads it.
@@ -291,10 +290,6 @@ impl Output {
     async fn send(&self, progress: Progress) -> BuildResult<()> {
         self.sender.send(progress).await.map_err(|_| BuildError::Cancelled)
     }
-}
-
-fn now() -> Timestamp {
-    Timestamp::from_chrono(chrono::Utc::now())
 }
 
 /// `sha256:0123…` as `0123456789ab`.

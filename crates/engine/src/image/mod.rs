@@ -5,6 +5,7 @@
 //! `tar-split.zst` beside it (what else is in the tar of a loaded layer), `tmp/` (never
 //! referenced, emptied at start), `repositories.json`.
 
+pub(crate) mod archive_stream;
 pub(crate) mod attributes;
 pub(crate) mod compress;
 mod config;
@@ -12,6 +13,7 @@ mod create;
 mod digest;
 mod error;
 mod files;
+mod gzip;
 mod history;
 mod index;
 mod layer;
@@ -45,6 +47,7 @@ pub use remove::InUse;
 use skep_model::container::ContainerConfig;
 use skep_model::image::{HistoryEntry, ImageInfo, Reference};
 use skep_model::{Error, Result, Timestamp};
+use skep_os::now;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -70,7 +73,7 @@ impl std::fmt::Debug for RegistryAuth {
     }
 }
 
-/// What `rmi` did, in order.
+/// One effect of `rmi`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Removed {
     Untagged(String),
@@ -90,7 +93,7 @@ pub struct NewLayer {
 pub struct NewImage {
     /// Image id to build on; `None` is scratch.
     pub parent: Option<String>,
-    /// What it is for without a parent, as `os/architecture`; empty is this machine's.
+    /// The platform of an image without a parent, as `os/architecture`; empty is this machine's.
     pub platform: String,
     /// `None` for a step that changes only the config.
     pub layer: Option<NewLayer>,
@@ -425,11 +428,7 @@ async fn blocking<T: Send + 'static>(work: impl FnOnce() -> ImageResult<T> + Sen
     }
 }
 
-fn now() -> Timestamp {
-    Timestamp::from_chrono(chrono::Utc::now())
-}
-
-/// What a registry says of a reference.
+/// A registry's description of a reference.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RemoteDescriptor {
     pub media_type: String,

@@ -6,8 +6,8 @@
 //! It is far less work than compressing the tar, and takes no room twice.
 
 use super::error::{ImageError, ImageResult};
-use super::layer::{self, Gzip};
-use super::unpack;
+use super::gzip::{self, Gzip};
+use super::tree;
 use rustix::fs::{Mode, OFlags};
 use std::cell::RefCell;
 use std::ffi::OsStr;
@@ -16,9 +16,9 @@ use std::io::{self, BufReader, BufWriter, Read, Write};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
-/// Of the split tar, in the layer's directory.
+/// The tar-split file, in the layer's directory.
 const FILE_NAME: &str = "tar-split.zst";
-/// Of the compressed tar, in the layer's directory until it goes among the blobs.
+/// The compressed tar, in the layer's directory until it moves to the blobs.
 pub(crate) const WHOLE_FILE_NAME: &str = "tar.gz";
 const ZSTD_LEVEL: i32 = 1;
 /// Names come from one entry's metadata, which is limited to this.
@@ -53,7 +53,7 @@ impl Recorder {
 
     /// Compresses all of it.
     pub(crate) fn whole(directory: &Path) -> ImageResult<Self> {
-        let whole = layer::encoder(&directory.join(WHOLE_FILE_NAME))?;
+        let whole = gzip::encoder(&directory.join(WHOLE_FILE_NAME))?;
         Ok(Self { directory: directory.to_owned(), split: RefCell::default(), whole: RefCell::new(Some(whole)) })
     }
 
@@ -79,7 +79,7 @@ impl Recorder {
     pub(crate) fn expect_removal(&self) -> io::Result<()> {
         let Some(split) = self.split.take() else { return Ok(()) };
         split.finish()?;
-        let mut whole = layer::encoder(&self.directory.join(WHOLE_FILE_NAME)).map_err(io::Error::other)?;
+        let mut whole = gzip::encoder(&self.directory.join(WHOLE_FILE_NAME)).map_err(io::Error::other)?;
         write_again(&self.directory, &mut whole)?;
         std::fs::remove_file(self.directory.join(FILE_NAME))?;
         self.whole.replace(Some(whole));
@@ -156,7 +156,7 @@ pub(crate) fn write_again(directory: &Path, out: &mut impl Write) -> io::Result<
         let mut name = vec![0; name_length as usize];
         records.read_exact(&mut name)?;
         let path = Path::new(OsStr::from_bytes(&name));
-        let parent = unpack::open_in_root(&diff, path.parent().unwrap_or_else(|| Path::new("")))?;
+        let parent = tree::open_in_root(&diff, path.parent().unwrap_or_else(|| Path::new("")))?;
         let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
         let file = rustix::fs::openat(&parent, path.file_name().unwrap_or_default(), flags, Mode::empty())?;
         copy_exactly(&mut File::from(file), length, out)?;

@@ -12,11 +12,9 @@ pub(crate) use mount::Stack;
 pub use mount::{Mounted, mount_layers};
 
 use crate::image::tree;
-use rustix::fd::AsFd;
-use rustix::fs::FileType;
+pub use crate::image::tree::size;
 use skep_model::shim::OverlayMount;
 use skep_model::{Error, Result};
-use std::collections::BTreeSet;
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
@@ -26,7 +24,7 @@ const OVERLAYFS_MAGIC: i64 = 0x794c_7630;
 /// The directories of one container's writable layer. Plain paths: making a value does no IO.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Rootfs {
-    /// What the container wrote.
+    /// The container's writable layer.
     pub upper: PathBuf,
     /// overlayfs's own.
     pub work: PathBuf,
@@ -71,7 +69,7 @@ impl Rootfs {
         tree::remove_path(&base(data_root, container_id)).map_err(Error::from)
     }
 
-    /// What the shim mounts. `lower`: topmost first.
+    /// Returns the overlay for the shim to mount. `lower`: topmost first.
     pub fn overlay(&self, lower: Vec<PathBuf>) -> OverlayMount {
         OverlayMount { lower, upper: self.upper.clone(), work: self.work.clone() }
     }
@@ -86,7 +84,7 @@ impl Rootfs {
         work(mounted.path())
     }
 
-    /// What differs from the layers below, sorted by path: `docker diff`. Blocking.
+    /// Lists the differences from the layers below, sorted by path: `docker diff`. Blocking.
     pub fn changes(&self, lower: &[PathBuf]) -> Result<Vec<Change>> {
         changes::changes(&self.upper, lower).map_err(Error::from)
     }
@@ -95,25 +93,6 @@ impl Rootfs {
     pub fn size(&self) -> Result<u64> {
         size(&self.upper)
     }
-}
-
-/// Bytes in files below a directory; a file with several names counts once. Blocking.
-pub fn size(directory: &Path) -> Result<u64> {
-    let root = tree::open_root(directory)?;
-    let mut seen = BTreeSet::new();
-    let mut total = 0_u64;
-    tree::walk(
-        root.as_fd(),
-        |_, _| Ok::<bool, Error>(true),
-        |node| {
-            let counts = matches!(node.file_type(), FileType::RegularFile | FileType::Symlink);
-            if counts && (node.stat.st_nlink == 1 || seen.insert((node.stat.st_dev, node.stat.st_ino))) {
-                total += u64::try_from(node.stat.st_size).unwrap_or(0);
-            }
-            Ok(())
-        },
-    )?;
-    Ok(total)
 }
 
 fn base(data_root: &Path, container_id: &str) -> PathBuf {

@@ -5,7 +5,7 @@ use super::State;
 use super::stage::StageBuilder;
 use crate::build::error::BuildResult;
 
-/// What an image of `--cache-from` did next after the same beginning.
+/// The next step of a `--cache-from` image that has the same history so far.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Candidate {
     pub(super) created_by: String,
@@ -43,7 +43,7 @@ impl StageBuilder<'_> {
 
     /// Makes a candidate's step this build's own.
     pub(super) async fn adopt(&mut self, state: &mut State, key: &str, candidate: Candidate) -> BuildResult<()> {
-        let images = self.build.engine.images();
+        let images = self.build.builds.images();
         let layer = match &candidate.diff_id {
             Some(diff_id) => Some(images.reuse_layer(state.image.as_deref(), diff_id)?),
             None => None,
@@ -53,13 +53,13 @@ impl StageBuilder<'_> {
         self.go_on(state, image).await
     }
 
-    /// What the images of `--cache-from` did after a beginning like this one.
+    /// Returns the next steps of the `--cache-from` images whose history matches `state`.
     pub(super) fn candidates(&self, state: &State) -> BuildResult<Vec<Candidate>> {
         let sources = &self.build.sources;
         if sources.is_empty() {
             return Ok(Vec::new());
         }
-        let images = self.build.engine.images();
+        let images = self.build.builds.images();
         let made = |image: &str| -> BuildResult<Vec<Made>> {
             let entries = images.history(image)?.into_iter().rev();
             Ok(entries.map(|entry| Made { by: entry.created_by, is_empty: entry.empty_layer }).collect())
@@ -81,7 +81,7 @@ impl StageBuilder<'_> {
         }
         let image = self.build.cache().get(key)?.to_owned();
         // An image that was removed meanwhile is no answer.
-        self.build.engine.images().resolve(&image).ok().map(|found| found.id)
+        self.build.builds.images().resolve(&image).ok().map(|found| found.id)
     }
 }
 

@@ -5,7 +5,6 @@
 
 mod cached;
 mod describe;
-mod pending;
 mod pull;
 pub(crate) mod run;
 mod run_mounts;
@@ -23,13 +22,13 @@ use super::given::{self, Named};
 use super::output::{Printer, short_id};
 use super::parse::{Dockerfile, Instruction, Stage, Step};
 use super::{BuildOptions, stages};
-use crate::Engine;
+use crate::build::Builds;
 use crate::image::{NewImage, NewLayer};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use skep_model::Timestamp;
 use skep_model::container::ContainerConfig;
 use skep_model::image::ImageInfo;
+use skep_os::now;
 use stage::StageBuilder;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -38,12 +37,12 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-/// What runs a shell-form command unless SHELL says otherwise.
+/// Runs shell-form commands unless SHELL says otherwise.
 const DEFAULT_SHELL: [&str; 2] = ["/bin/sh", "-c"];
 
 /// One build under way, as its stages share it.
 pub(crate) struct Build<'a> {
-    engine: Engine,
+    builds: Builds,
     options: BuildOptions,
     client: Arc<dyn BuildClient>,
     escape: char,
@@ -66,10 +65,10 @@ pub(crate) struct Build<'a> {
     stopped: CancellationToken,
 }
 
-/// What can be copied from that is no image.
+/// Sources of copies other than images.
 pub(crate) struct Files {
     pub(crate) context: SourceTree,
-    /// What names stand for, by their normal form.
+    /// Named contexts, by their normalised names.
     pub(crate) named: BTreeMap<String, Named>,
 }
 
@@ -87,7 +86,7 @@ enum Outcome {
 struct State {
     /// `None` is scratch.
     image: Option<String>,
-    /// What scratch is for; empty is this machine's platform.
+    /// The platform of `scratch`; empty is this machine's.
     platform: String,
     config: ContainerConfig,
     author: String,
@@ -105,7 +104,7 @@ impl State {
         self.image.as_deref().unwrap_or_default()
     }
 
-    /// What the next step is made from, for the cache: scratch differs by its platform.
+    /// Returns the next step's parent for the cache key: `scratch` differs by its platform.
     fn base(&self) -> &str {
         self.image.as_deref().unwrap_or(&self.platform)
     }
@@ -115,7 +114,7 @@ impl State {
     }
 }
 
-/// What a step adds to the history and the file system.
+/// A step's addition to the history and the file system.
 struct Change {
     created_by: String,
     layer: Option<NewLayer>,
@@ -125,14 +124,14 @@ struct Change {
 
 impl<'a> Build<'a> {
     pub(crate) fn new(
-        engine: Engine,
+        builds: Builds,
         options: BuildOptions,
         client: Arc<dyn BuildClient>,
         dockerfile: Dockerfile,
         files: Arc<Files>,
         directory: &'a Path,
     ) -> BuildResult<Self> {
-        let cache = Mutex::new(Cache::load(engine.images().root()));
+        let cache = Mutex::new(Cache::load(builds.images().root()));
         let mut args = BuildArgs::new(&options.build_args, &options.platform);
         for step in &dockerfile.global_args {
             global_arg(&mut args, step, dockerfile.escape)?;
@@ -141,7 +140,7 @@ impl<'a> Build<'a> {
         let images = dockerfile.stages.iter().map(expanded).collect::<BuildResult<Vec<_>>>()?;
         let outcomes = dockerfile.stages.iter().map(|_| None).collect();
         Ok(Self {
-            engine,
+            builds,
             options,
             client,
             escape: dockerfile.escape,
@@ -246,7 +245,7 @@ impl<'a> Build<'a> {
         }
     }
 
-    /// What a name stands for that is neither a stage nor left to the registries.
+    /// Returns the named context of that name.
     fn named(&self, name: &str) -> Option<&Named> {
         self.files.named.get(&given::normal(name)).filter(|_| !self.files.named.is_empty())
     }
@@ -343,10 +342,6 @@ fn literal(text: &str) -> String {
 
 fn container_id() -> String {
     hex::encode(rand::random::<[u8; 6]>())
-}
-
-fn now() -> Timestamp {
-    Timestamp::from_chrono(chrono::Utc::now())
 }
 
 /// Removes a step's directory in the background of the next ones; the build's end removes the rest.

@@ -1,4 +1,4 @@
-//! What `RUN --mount` shows to a command, and how the cache knows it.
+//! The mounts of `RUN --mount`, and their part of the cache key.
 
 use super::State;
 use super::stage::StageBuilder;
@@ -9,8 +9,8 @@ use crate::build::error::{BuildError, BuildResult};
 use crate::build::forward::AgentSocket;
 use crate::build::parse::{Run, RunMount, RunMountKind, Sharing};
 use crate::build::{expand, layered};
+use crate::paths::clean;
 use skep_model::container::{HostConfig, InjectedFile, Mount, MountKind, OverlayPoint};
-use skep_model::ignore::clean;
 use skep_model::shim::takes_layers_one_by_one;
 use std::collections::BTreeSet;
 use std::os::unix::fs::PermissionsExt;
@@ -33,7 +33,7 @@ pub(super) struct Resolved {
     mount: RunMount,
     /// Absolute and clean.
     target: String,
-    /// What a bind or the beginning of a cache is made of.
+    /// The source of a bind, or a cache's initial content.
     source: Option<Found>,
 }
 
@@ -47,13 +47,13 @@ impl Resolved {
 }
 
 enum Found {
-    /// Of the context.
+    /// A path in the context.
     Path(PathBuf),
-    /// Of an image or a stage.
+    /// The layers of an image or a stage.
     Layers(Vec<PathBuf>),
 }
 
-/// What a step's container gets. Caches and sockets are given back when it is dropped.
+/// The mounts of a step's container. Dropping it releases caches and sockets.
 #[derive(Default)]
 pub(super) struct Shown {
     /// With their places in the instruction: a mount may lie below one that is named before it.
@@ -139,10 +139,10 @@ impl StageBuilder<'_> {
             (_, target) if target.starts_with('/') => target.to_owned(),
             (_, target) => format!("/{}/{target}", state.config.working_dir),
         };
-        crate::container::mounts::clean(&wanted)
+        clean(&wanted)
     }
 
-    /// What a bind shows or a cache begins with, and a digest or id of that.
+    /// Resolves the source of a bind or a cache's initial content, with its digest or id.
     async fn mount_source(&mut self, mount: &RunMount) -> BuildResult<(Option<Found>, String)> {
         let is_cache = mount.kind == RunMountKind::Cache;
         if !matches!(mount.kind, RunMountKind::Bind | RunMountKind::Cache) || (is_cache && mount.from.is_none()) {
@@ -195,7 +195,7 @@ impl StageBuilder<'_> {
     async fn lock_caches(&self, mounts: &[(usize, Resolved)]) -> BuildResult<CacheLocks> {
         let locked = mounts.iter().filter(|(_, resolved)| resolved.mount.sharing == Sharing::Locked);
         let ids: BTreeSet<String> = locked.map(|(_, resolved)| resolved.cache_id()).collect();
-        let caches = self.build.engine.builds().caches();
+        let caches = self.build.builds.caches();
         for id in &ids {
             if caches.is_locked(id) {
                 let text = format!("waiting for another build that has the cache {id} locked\n");
@@ -219,7 +219,7 @@ impl StageBuilder<'_> {
             uid: mount.uid,
             gid: mount.gid,
         };
-        let caches = self.build.engine.builds().caches();
+        let caches = self.build.builds.caches();
         let cache = tokio::select! {
             cache = caches.take(wish, source.map(|found| beginning(found, mount.source))) => cache?,
             () = self.output.ended() => return Err(BuildError::Cancelled),

@@ -12,7 +12,7 @@ pub(crate) struct RunMount {
     pub(crate) source: String,
     /// Stage or image.
     pub(crate) from: Option<String>,
-    /// Of a cache, a secret or an agent; empty is the kind's own.
+    /// Names the cache, secret or agent; empty is the kind's default.
     pub(crate) id: String,
     /// A secret is given as this variable, and as a file only where that has a target.
     pub(crate) env: String,
@@ -38,7 +38,7 @@ pub(crate) enum RunMountKind {
     Ssh,
 }
 
-/// Who may use a cache at the same time.
+/// The rule for concurrent users of a cache.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) enum Sharing {
     #[default]
@@ -207,15 +207,7 @@ fn flag(key: &str, value: Option<&str>) -> Result<bool, String> {
 
 /// `64m`, `1g`, `512k`, `100`, also with a `b` at the end.
 fn size(text: &str) -> Option<u64> {
-    let lower = text.to_ascii_lowercase();
-    let plain = lower.trim_end_matches('b').trim_end_matches('i');
-    let (digits, unit) = match plain.char_indices().last()? {
-        (at, 'k') => (&plain[..at], 1 << 10),
-        (at, 'm') => (&plain[..at], 1 << 20),
-        (at, 'g') => (&plain[..at], 1 << 30),
-        _ => (plain, 1),
-    };
-    digits.parse::<u64>().ok()?.checked_mul(unit)
+    skep_units::size::parse(text).map(i64::unsigned_abs)
 }
 
 #[cfg(test)]

@@ -1,7 +1,8 @@
-//! Who we are to a registry: the challenge it sends, and the answer to it.
+//! Authentication with a registry: its challenge, and the answer to it.
 
 use super::super::RegistryAuth;
 use super::failure::{Attempt, Failure};
+use super::http;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde::Deserialize;
@@ -64,7 +65,7 @@ fn parameters(text: &str) -> Vec<(String, String)> {
     found
 }
 
-/// What one token is to allow: all that we came for and what the registry asks for now. It may ask for
+/// Returns the scopes for a token: ours, and those that the registry asks for now. It may ask for
 /// less than the next request needs, whose body can be sent only once.
 fn scopes(own: &str, asked: Option<&str>) -> Vec<String> {
     let mut wanted: Vec<(&str, BTreeSet<&str>)> = Vec::new();
@@ -124,9 +125,9 @@ pub(crate) async fn answer(
             }
         }
     };
-    let response = super::client::send(request, realm).await?;
+    let response = http::send(request, realm).await?;
     let status = response.status().as_u16();
-    let body = super::client::body(response, TOKEN_BYTES_MAX, realm).await?;
+    let body = http::body(response, TOKEN_BYTES_MAX, realm).await?;
     if status != 200 {
         return Err(match Failure::from_answer(status, &body) {
             Failure::Denied(text) if login.is_some() => Failure::BadCredentials(text),
