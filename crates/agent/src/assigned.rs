@@ -191,7 +191,9 @@ mod tests {
         set.apply(&message(Kind::Complete, 0, 5, [newer.to_vec(), vec![updated(&task("a", 1))]].concat())).unwrap();
         let container = |id: &str| crate::spec::container_spec(&set.tasks[id], &Default::default(), None, Vec::new());
         assert!(container("a").is_ok());
-        assert!(container("new").unwrap_err().message.ends_with("does not know the task's condition: upgrade this node"));
+        assert!(
+            container("new").unwrap_err().message.ends_with("does not know the task's condition: upgrade this node")
+        );
     }
 
     #[test]

@@ -8,7 +8,7 @@ use crate::network::NetworkKeeper;
 use ipnet::IpNet;
 use skep_engine::events::Event;
 use skep_model::id::{AttachmentId, NetworkId, swarm_id};
-use skep_model::node::{Attached, AttachmentWish};
+use skep_model::node::{AttachmentWish, GrantedAttachments};
 use skep_model::{Error, ErrorKind, Result};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -30,7 +30,7 @@ pub struct Attachments {
     /// Wishes for containers that are being created.
     pending: Arc<watch::Sender<Wishes>>,
     /// The managers' last answer.
-    attached: Arc<watch::Sender<Attached>>,
+    attached: Arc<watch::Sender<GrantedAttachments>>,
 }
 
 /// An attachment to a network that is on this node. When this is dropped it is given back, unless a
@@ -89,7 +89,7 @@ impl Attachments {
     }
 
     /// Notes an answer of the managers.
-    pub(crate) fn note(&self, attached: Attached) {
+    pub(crate) fn note(&self, attached: GrantedAttachments) {
         for (id, error) in &attached.refused {
             tracing::debug!(attachment = %id, %error, "a container is not attached to its network");
         }

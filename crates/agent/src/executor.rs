@@ -17,6 +17,7 @@ use skep_model::netstate::{ClusterNetState, DesiredNetwork, NetworkKind};
 use skep_model::network::{IpamConfig, NetworkContainer, NetworkInfo, NetworkScope, NetworkSpec, mac_of, mac_text};
 use skep_model::node::AttachmentWish;
 use skep_model::service::{PortConfig, PublishMode, PullAuth};
+use skep_model::stored::Unknown;
 use skep_model::task::{Task, TaskContainerStatus};
 use skep_model::{Error, ErrorKind, Result};
 use skep_netd::client::NetdClient;
@@ -419,6 +420,7 @@ fn container_status(info: &ContainerInfo) -> TaskContainerStatus {
         pid: info.state.pid,
         ipv6,
         exit_code: info.state.exit_code,
+        unknown: Unknown::NONE,
     }
 }
 
@@ -452,6 +454,7 @@ fn network_info(state: &ClusterNetState, network: &DesiredNetwork) -> Option<Net
         ip_range: None,
         gateway: subnet.gateway,
         aux_addresses: BTreeMap::new(),
+        unknown: Unknown::NONE,
     });
     Some(NetworkInfo {
         id: network.id.clone(),
@@ -483,6 +486,7 @@ fn balancer_leg(state: &ClusterNetState, network: &DesiredNetwork) -> Option<Net
         mac_address: mac_text(mac_of(own.addr())),
         ipv4: Some(own),
         ipv6: state.load_balancer_addresses_ipv6.get(&network.id).copied(),
+        unknown: Unknown::NONE,
     })
 }
 

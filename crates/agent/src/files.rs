@@ -147,10 +147,18 @@ mod tests {
 
     fn task(secret: FileTarget, config: FileTarget) -> Task {
         let mut task = Task::default();
-        Arc::make_mut(&mut task.spec).container.secrets =
-            vec![SecretReference { secret_id: "s1".into(), secret_name: "pw".into(), file: secret }];
-        Arc::make_mut(&mut task.spec).container.configs =
-            vec![ConfigReference { config_id: "c1".into(), config_name: "app.conf".into(), file: config }];
+        Arc::make_mut(&mut task.spec).container.secrets = vec![SecretReference {
+            secret_id: "s1".into(),
+            secret_name: "pw".into(),
+            file: secret,
+            unknown: Default::default(),
+        }];
+        Arc::make_mut(&mut task.spec).container.configs = vec![ConfigReference {
+            config_id: "c1".into(),
+            config_name: "app.conf".into(),
+            file: config,
+            unknown: Default::default(),
+        }];
         task
     }
 
@@ -166,7 +174,13 @@ mod tests {
 
     #[test]
     fn targets_and_owners_are_kept() {
-        let target = FileTarget { name: "/etc/x".into(), uid: "33".into(), gid: "34".into(), mode: 0o400 };
+        let target = FileTarget {
+            name: "/etc/x".into(),
+            uid: "33".into(),
+            gid: "34".into(),
+            mode: 0o400,
+            unknown: Default::default(),
+        };
         let files = dependencies().files_of(&task(target, FileTarget::default()), &NodeFacts::default()).unwrap();
         assert_eq!((files[0].target.as_str(), files[0].uid, files[0].gid, files[0].mode), ("/etc/x", 33, 34, 0o400));
         let bad = FileTarget { uid: "bob".into(), ..FileTarget::default() };

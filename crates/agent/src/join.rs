@@ -102,8 +102,13 @@ async fn issue(
         Availability::Pause => "pause",
         Availability::Drain => "drain",
     };
-    let call =
-        IssueNodeCertificateRequest { level: Level::OWN.to_string(), oldest_peer: Level::OLDEST_PEER.to_string(), csr_pem: request.pem().to_owned(), token, availability: availability.to_owned() };
+    let call = IssueNodeCertificateRequest {
+        level: Level::OWN.to_string(),
+        oldest_peer: Level::OLDEST_PEER.to_string(),
+        csr_pem: request.pem().to_owned(),
+        token,
+        availability: availability.to_owned(),
+    };
     let mut ca = NodeCaClient::new(channel);
     deadline(ca.issue_node_certificate(call)).await
 }

@@ -13,7 +13,7 @@ use crate::report::Reporter;
 use crate::swarm_view::SwarmView;
 use crate::tunnel::Tunnels;
 use skep_identity::innermost_text;
-use skep_model::node::{Attached, Node, NodeDescription};
+use skep_model::node::{GrantedAttachments, Node, NodeDescription};
 use skep_model::{Error, ErrorKind};
 use skep_proto::dispatcher::dispatcher_client::DispatcherClient;
 use skep_proto::dispatcher::{
@@ -397,7 +397,7 @@ async fn sync_attachments(
                 Err(status) if status.code() == Code::Unimplemented => std::future::pending().await,
                 Err(status) => return Err(status.into()),
             };
-            let attached: Attached = codec::decode(&answered.attached)?;
+            let attached: GrantedAttachments = codec::decode(&answered.attached)?;
             ask_again = attached.refused.values().any(|error| error.kind == ErrorKind::Unavailable);
             attachments.note(attached);
             told = (!ask_again).then_some(wishes);

@@ -176,7 +176,7 @@ impl Dispatcher for FakeManager {
         let mut state = self.state.lock().unwrap();
         state.attached.push(wishes.len());
         let early = state.attached.len() == 1;
-        let mut attached = Attached::default();
+        let mut attached = GrantedAttachments::default();
         for (id, wish) in wishes {
             if early {
                 attached.refused.insert(id, Error::unavailable("no subnet yet"));
@@ -185,7 +185,10 @@ impl Dispatcher for FakeManager {
             } else {
                 let addresses = vec!["10.0.1.2/24".parse().unwrap()];
                 let network = wish.network.as_str().into();
-                attached.attachments.insert(id, ContainerAttachment { network, addresses, names: wish.names });
+                attached.attachments.insert(
+                    id,
+                    ContainerAttachment { network, addresses, names: wish.names, unknown: Default::default() },
+                );
             }
         }
         Ok(Response::new(AttachContainersResponse { attached: codec::encode(&attached) }))

@@ -5,9 +5,10 @@ use skep_model::container::{
     ContainerConfig, ContainerSpec, EndpointConfig, HostConfig, InjectedFile, LogConfig, Mount, Resources,
 };
 use skep_model::level::Level;
-use skep_model::stored::Stored;
 use skep_model::network::{PortBinding, PortKey};
 use skep_model::service::{PublishMode, TaskContainer, TaskResources};
+use skep_model::stored::Stored;
+use skep_model::stored::Unknown;
 use skep_model::task::{AssignedResource, SERVICE_ID_LABEL, Task};
 use skep_model::{Error, Result};
 use std::collections::BTreeMap;
@@ -181,7 +182,7 @@ fn host_ports(task: &Task) -> impl Iterator<Item = (PortKey, PortBinding)> + '_ 
     let published = task.endpoint.ports.iter().filter(|port| port.publish_mode == PublishMode::Host);
     published.map(|port| {
         let key = PortKey { port: port.target_port, protocol: port.protocol };
-        (key, PortBinding { host_ip: None, host_port: port.published_port, host_port_end: 0 })
+        (key, PortBinding { host_ip: None, host_port: port.published_port, host_port_end: 0, unknown: Unknown::NONE })
     })
 }
 
@@ -227,7 +228,9 @@ fn resources(wish: &TaskResources) -> Resources {
 
 fn log_config(task: &Task) -> LogConfig {
     match &task.spec.log_driver {
-        Some((driver, options)) if !driver.is_empty() => LogConfig { driver: driver.clone(), options: options.clone() },
+        Some((driver, options)) if !driver.is_empty() => {
+            LogConfig { driver: driver.clone(), options: options.clone(), unknown: Unknown::NONE }
+        }
         Some((_, options)) => LogConfig { options: options.clone(), ..LogConfig::default() },
         None => LogConfig::default(),
     }

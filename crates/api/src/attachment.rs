@@ -73,7 +73,7 @@ async fn acquire(backend: &Backend, network: &str, config: &mut EndpointConfig) 
     let addresses = config.ipv4_address.into_iter().chain(config.ipv6_address).collect();
     // It has names once it is there.
     let wish = AttachmentWish { network: network.to_owned(), addresses, names: Vec::new() };
-    let attachment = backend.swarm.attach(wish).await?;
+    let attachment = backend.swarm.request_attachment(wish).await?;
     let addresses = || attachment.addresses.iter().map(ipnet::IpNet::addr);
     config.attachment = attachment.id.clone();
     config.ipv4_address = addresses().find(IpAddr::is_ipv4);

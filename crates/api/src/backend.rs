@@ -66,7 +66,7 @@ pub trait Swarm: Send + Sync + 'static {
     ///
     /// # Errors
     /// There is no such network, or it is not open to containers.
-    async fn attach(&self, wish: AttachmentWish) -> Result<Attachment> {
+    async fn request_attachment(&self, wish: AttachmentWish) -> Result<Attachment> {
         Err(Error::not_found(format!("network {} not found", wish.network)))
     }
     /// The manager on this node, or 503 with the reference's text.
@@ -163,6 +163,8 @@ pub struct SwarmStatus {
     pub node_addr: String,
     pub control_available: bool,
     pub error: String,
+    /// The leader's remark that this node's version does not fit.
+    pub warning: Option<String>,
     /// (node id, address)
     pub remote_managers: Vec<(NodeId, String)>,
 }

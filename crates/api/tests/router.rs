@@ -10,7 +10,7 @@ use http_body_util::BodyExt;
 use serde_json::{Value, json};
 use skep_api::backend::{InitRequest, JoinRequest, NodeNetwork, Swarm, SwarmStatus, SystemInfo};
 use skep_api::{Backend, Listener, router, serve};
-use skep_engine::attach::NoNetwork;
+use skep_engine::netd::NoNetwork;
 use skep_engine::{Engine, EngineConfig};
 use skep_manager::Control;
 use skep_model::id::NodeId;

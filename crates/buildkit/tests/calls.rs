@@ -16,7 +16,7 @@ use skep_buildkit::proto::filesync::{Packet, Stat};
 use skep_buildkit::proto::gateway::llb_bridge_client::LlbBridgeClient;
 use skep_buildkit::proto::gateway::{self, PingRequest, ReturnRequest};
 use skep_buildkit::session::Announced;
-use skep_engine::attach::NoNetwork;
+use skep_engine::netd::NoNetwork;
 use skep_engine::{Engine, EngineConfig};
 use std::collections::HashMap;
 use std::pin::Pin;

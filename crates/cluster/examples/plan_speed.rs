@@ -152,7 +152,7 @@ fn create(store: &mut Store, number: usize, replicas: usize, ids: &mut Scatter) 
 }
 
 fn apply(store: &mut Store, writes: Vec<Write>) {
-    let command = Command { id: String::new(), at: NOW, writes, independent: true };
+    let command = Command { id: String::new(), at: NOW, writes, independent: true, unknown: Default::default() };
     let applied = store.apply(store.index() + 1, &command).unwrap();
     assert!(applied.dropped.is_empty());
 }

@@ -17,7 +17,8 @@ fn world() -> (World, ConfigId, ServiceId) {
     world.apply(writes).unwrap();
     let mut web = spec("web", 2);
     let file = FileTarget { name: "c".into(), ..FileTarget::default() };
-    web.task.container.configs = vec![ConfigReference { config_id: config.clone(), config_name: "c".into(), file }];
+    web.task.container.configs =
+        vec![ConfigReference { config_id: config.clone(), config_name: "c".into(), file, unknown: Default::default() }];
     web.update = Some(UpdateConfig {
         failure_action: FailureAction::Rollback,
         order: UpdateOrder::StartFirst,

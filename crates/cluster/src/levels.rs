@@ -85,7 +85,11 @@ pub(crate) fn misfit_of(store: &Store, node: &Node) -> Option<String> {
 /// Says why this version must neither plan nor change a service: it would misread the spec.
 pub(crate) fn too_new(service: &Service) -> Option<String> {
     (service.level > Level::OWN || service.unknown_variant().is_some()).then(|| {
-        format!("service {}: it has settings of a newer skep than this manager's {}: upgrade the manager", service.spec.name, Level::OWN)
+        format!(
+            "service {}: it has settings of a newer skep than this manager's {}: upgrade the manager",
+            service.spec.name,
+            Level::OWN
+        )
     })
 }
 
@@ -119,7 +123,10 @@ mod tests {
         assert_eq!(runs(&mut world, "n2", "0.1.0").status.message, "");
         assert_eq!(of_swarm(&world.store), Level(0, 1));
         let refusal = world.try_create(modern()).unwrap_err().message;
-        assert!(refusal.ends_with("an image mount needs skep 0.2 on every node: upgrade or remove n2 (0.1)"), "{refusal}");
+        assert!(
+            refusal.ends_with("an image mount needs skep 0.2 on every node: upgrade or remove n2 (0.1)"),
+            "{refusal}"
+        );
 
         runs(&mut world, "n2", "0.2.1");
         let id = world.create(modern());
@@ -153,7 +160,9 @@ mod tests {
 
         let stored = world.store.service(id.as_str()).unwrap();
         assert!(plan::why(&world.store, stored, world.now).waiting[0].ends_with("upgrade the manager"));
-        assert!(edit::update_service(&world.store, &id, stored.meta.version, spec("web", 5), false, world.now).is_err());
+        assert!(
+            edit::update_service(&world.store, &id, stored.meta.version, spec("web", 5), false, world.now).is_err()
+        );
         world.remove(&id);
         world.work();
         assert_eq!(world.running(&id).len(), 0);

@@ -58,14 +58,20 @@ impl World {
 
     pub(crate) fn apply(&mut self, writes: Vec<Write>) -> std::result::Result<Applied, Rejection> {
         self.commands += 1;
-        let command = Command { id: self.commands.to_string(), at: self.now, writes, independent: false };
+        let command = Command {
+            id: self.commands.to_string(),
+            at: self.now,
+            writes,
+            independent: false,
+            unknown: Default::default(),
+        };
         self.store.apply(self.store.index() + 1, &command)
     }
 
     pub(crate) fn ready(&mut self, node: &str) {
         let description = NodeDescription {
             hostname: node.into(),
-            platform: Platform { architecture: "x86_64".into(), os: "linux".into() },
+            platform: Platform { architecture: "x86_64".into(), os: "linux".into(), unknown: Default::default() },
             nano_cpus: 2_000_000_000,
             memory_bytes: 4 << 30,
             ..NodeDescription::default()
@@ -127,7 +133,13 @@ impl World {
         if !plan.writes.is_empty() {
             self.commands += 1;
             let writes = plan.writes.clone();
-            let command = Command { id: self.commands.to_string(), at: self.now, writes, independent: true };
+            let command = Command {
+                id: self.commands.to_string(),
+                at: self.now,
+                writes,
+                independent: true,
+                unknown: Default::default(),
+            };
             let applied = self.store.apply(self.store.index() + 1, &command).unwrap();
             assert_eq!(applied.dropped, [], "a plan's writes must be acceptable");
         }
@@ -156,6 +168,7 @@ impl World {
             pid: 1,
             ipv6: true,
             exit_code: 0,
+            unknown: Default::default(),
         };
         let status = TaskStatus { state, timestamp: self.now, container: Some(container), ..TaskStatus::default() };
         let writes = edit::task_status(&self.store, &task.node_id, &[(task.id.0.clone(), status)]).unwrap();

@@ -45,7 +45,7 @@ fn swarm(nodes: usize) -> Store {
 }
 
 fn apply(store: &mut Store, writes: Vec<Write>) {
-    let command = Command { id: String::new(), at: NOW, writes, independent: true };
+    let command = Command { id: String::new(), at: NOW, writes, independent: true, unknown: Default::default() };
     let applied = store.apply(store.index() + 1, &command).unwrap();
     assert!(applied.dropped.is_empty());
 }

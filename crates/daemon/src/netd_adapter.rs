@@ -2,18 +2,18 @@
 
 use async_trait::async_trait;
 use skep_api::backend::NodeNetwork;
-use skep_engine::Attach;
+use skep_engine::Netd;
 use skep_model::Result;
 use skep_model::id::{ContainerId, EndpointId, NetworkId};
 use skep_model::net_trace::ServiceTrace;
-use skep_model::netstate::{AttachRequest, DesiredNetwork, EndpointNames, LocalNetState, NetdStatus};
+use skep_model::netstate::{ConnectRequest, DesiredNetwork, EndpointNames, LocalNetState, NetdStatus};
 use skep_netd::client::NetdClient;
 
-/// [`Attach`] and [`NodeNetwork`] over [`NetdClient`].
+/// [`Netd`] and [`NodeNetwork`] over [`NetdClient`].
 pub(crate) struct NetdAdapter(pub(crate) NetdClient);
 
 #[async_trait]
-impl Attach for NetdAdapter {
+impl Netd for NetdAdapter {
     async fn sync(&self, state: LocalNetState) -> Result<()> {
         self.0.sync_local(state).await?;
         // Its own log is elsewhere, and what it cannot mend has to be read.
@@ -31,20 +31,20 @@ impl Attach for NetdAdapter {
         self.0.remove_network(id).await
     }
 
-    async fn attach(&self, request: AttachRequest) -> Result<()> {
-        self.0.attach(request).await
+    async fn connect(&self, request: ConnectRequest) -> Result<()> {
+        self.0.connect(request).await
     }
 
-    async fn detach(&self, container: &ContainerId) -> Result<()> {
-        self.0.detach(container).await
+    async fn disconnect(&self, container: &ContainerId) -> Result<()> {
+        self.0.disconnect(container).await
     }
 
     async fn rename(&self, names: EndpointNames) -> Result<()> {
         self.0.rename_endpoints(&names).await
     }
 
-    async fn detach_endpoint(&self, endpoint: &EndpointId) -> Result<()> {
-        self.0.detach_endpoint(endpoint).await
+    async fn disconnect_endpoint(&self, endpoint: &EndpointId) -> Result<()> {
+        self.0.disconnect_endpoint(endpoint).await
     }
 }
 

@@ -52,7 +52,7 @@ impl Swarm for Roles {
         .await
     }
 
-    async fn attach(&self, wish: AttachmentWish) -> Result<Attachment> {
+    async fn request_attachment(&self, wish: AttachmentWish) -> Result<Attachment> {
         let participant = match self.shared.state() {
             State::Participant(participant) => participant,
             State::Outside | State::Locked(_) | State::Pending | State::Broken(_) => return Err(not_ready()),

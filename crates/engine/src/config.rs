@@ -177,7 +177,7 @@ mod tests {
     use super::*;
 
     fn limit(name: &str, soft: i64) -> Ulimit {
-        Ulimit { name: name.into(), soft, hard: soft }
+        Ulimit { name: name.into(), soft, hard: soft, unknown: Default::default() }
     }
 
     #[test]
@@ -188,7 +188,7 @@ mod tests {
             init: true,
             shm_size: 1 << 20,
             ulimits: vec![limit("nofile", 10), limit("nproc", 20)],
-            log: LogConfig { driver: "local".into(), options: options.into() },
+            log: LogConfig { driver: "local".into(), options: options.into(), unknown: Default::default() },
             cgroupns_mode: "private".into(),
             ipc_mode: "shareable".into(),
             seccomp_profile: "unconfined".into(),

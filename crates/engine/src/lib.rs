@@ -4,7 +4,7 @@
 //! Owns everything below the data root and the exec root. Spawns one shim process per
 //! running container or exec ([`skep_model::shim`]), and per container one task that
 //! waits for its shim. Knows no HTTP and no swarm; reaches the network only through
-//! [`Attach`].
+//! [`Netd`].
 //!
 //! # Layers
 //! From the top down; no module uses one above it.
@@ -17,7 +17,6 @@
 //! 5. [`plugin`]: the protocol, and the records of installed plugins, which is all that volumes need of them.
 //! 6. `shared` ([`config`], `paths`, [`events`], `tasks`), `id`, `state_file`, `folders` and [`sys`].
 
-pub mod attach;
 pub mod build;
 pub mod config;
 pub mod container;
@@ -31,6 +30,7 @@ mod id;
 pub mod image;
 mod image_usage;
 mod mutex;
+pub mod netd;
 pub mod network;
 pub mod own_thread;
 mod paths;
@@ -45,6 +45,6 @@ pub mod sys;
 mod tasks;
 pub mod volume;
 
-pub use attach::Attach;
 pub use config::{AddressPool, DefaultBridge, Defaults, EngineConfig, Transfers};
 pub use engine::Engine;
+pub use netd::Netd;

@@ -104,9 +104,11 @@ mod tests {
         let mut cluster = Cluster { id: "c".into(), ..Cluster::default() };
         cluster.root_ca.key_pem = "the key of the CA".into();
         cluster.unlock_key = SecretBytes(unlock_key.map(|key| key.as_bytes().to_vec()).unwrap_or_default());
-        let writes = vec![Write::put(Object::Cluster(cluster))];
+        let writes = vec![Write::put(Object::Cluster(cluster.into()))];
         let mut store = Store::default();
-        store.apply(7, &Command { id: "1".into(), at: NOW, writes, independent: false }).unwrap();
+        store
+            .apply(7, &Command { id: "1".into(), at: NOW, writes, independent: false, unknown: Default::default() })
+            .unwrap();
         store
     }
 

@@ -20,6 +20,7 @@ use skep_model::cluster::{Cluster, Meta};
 use skep_model::id::NodeId;
 use skep_model::level::Level;
 use skep_model::node::{Availability, Node, NodeCertificate, NodeSpec, NodeStatus, Role};
+use skep_model::stored::Unknown;
 use skep_os::now;
 use skep_proto::ca::ca_server::Ca;
 use skep_proto::ca::node_ca_server::NodeCa;
@@ -217,6 +218,7 @@ fn certificate_facts(chain_pem: &str, issuer: &str) -> Result<NodeCertificate, E
         key_digest: public_key_digest(chain_pem)?,
         not_after: chain_validity(chain_pem)?.not_after,
         renewal_due: false,
+        unknown: Unknown::NONE,
     })
 }
 

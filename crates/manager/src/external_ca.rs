@@ -9,6 +9,7 @@ use skep_identity::{
 };
 use skep_model::cluster::{Cluster, ClusterSpec, ExternalCa, RootRotation};
 use skep_model::node::Role;
+use skep_model::stored::Unknown;
 use skep_model::{Error, Result, Timestamp};
 use std::time::Duration;
 
@@ -62,7 +63,7 @@ impl ExternalSigner {
         let check = |pem: &str| Ok(new.check_cross_signed(pem, &present.cert_pem, now)?);
         let cross_signed_pem = self.ask(&externals, &present.cert_pem, &body, check).await?;
         let (cert_pem, key_pem) = (new.cert_pem().to_owned(), new.key_pem().to_owned());
-        Ok(Some(RootRotation { cert_pem, key_pem, digest, cross_signed_pem }))
+        Ok(Some(RootRotation { cert_pem, key_pem, digest, cross_signed_pem, unknown: Unknown::NONE }))
     }
 
     /// The first certificate that stands the check.

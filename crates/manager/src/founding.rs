@@ -13,6 +13,7 @@ use skep_identity::{CertificateRequest, IdentityError, StoredIdentity};
 use skep_model::cluster::{Cluster, ClusterSpec, RootCa};
 use skep_model::id::{ClusterId, NodeId};
 use skep_model::node::{ManagerStatus, Node, NodeCertificate, NodeSpec, NodeStatus, Role};
+use skep_model::stored::Unknown;
 use skep_model::{Error, Result};
 use skep_os::now;
 use zeroize::Zeroizing;
@@ -81,6 +82,7 @@ pub(crate) fn own_node(id: &NodeId, init: SwarmInit, advertise_addr: &str) -> No
             leader: true,
             reachable: true,
             learner: false,
+            unknown: Unknown::NONE,
         }),
         role: Role::Manager,
         data_path_address,

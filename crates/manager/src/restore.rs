@@ -88,14 +88,14 @@ fn replace_managers(store: &Store, own: &Node, now: skep_model::Timestamp) -> Ve
     for node in former {
         for write in lock_out(store, &node.id, now) {
             if let Write::Put { object: Object::Cluster(cluster), .. } = write {
-                let all = removed.get_or_insert_with(|| cluster.clone());
-                all.removed_nodes.extend(cluster.removed_nodes);
+                let all = removed.get_or_insert_with(|| cluster.as_ref().clone());
+                all.removed_nodes.extend(cluster.removed_nodes.clone());
             }
         }
         let key = Key::new(Kind::Node, node.id.as_str());
         writes.push(Write::Remove { key, expected: node.meta.version });
     }
-    writes.extend(removed.map(|cluster| Write::put(Object::Cluster(cluster))));
+    writes.extend(removed.map(|cluster| Write::put(Object::Cluster(cluster.into()))));
     writes.push(Write::put(Object::Node(Arc::new(own.clone()))));
     writes
 }

@@ -11,6 +11,7 @@ use skep_cluster::command::{Kind, Object, Write};
 use skep_identity::{CertificateAuthority, Issuer, RootDigest};
 use skep_model::cluster::{Cluster, ClusterSpec, RootCa, RootRotation};
 use skep_model::node::{Node, NodeState};
+use skep_model::stored::Unknown;
 use skep_model::{Error, Result, Timestamp};
 use skep_recurring::Recurring;
 use std::sync::Arc;
@@ -90,7 +91,7 @@ fn towards(root_ca: &RootCa, wanted: &Root, digest: String, now: Timestamp) -> R
         Root::Outside(cert_pem) => present.cross_sign_root(cert_pem, now)?,
     };
     let (cert_pem, key_pem) = (wanted.cert_pem().to_owned(), wanted.key_pem().to_owned());
-    Ok(RootRotation { cert_pem, key_pem, digest, cross_signed_pem })
+    Ok(RootRotation { cert_pem, key_pem, digest, cross_signed_pem, unknown: Unknown::NONE })
 }
 
 /// Drives rotations while this manager leads. Runs until `stop`.
@@ -199,8 +200,9 @@ fn finish(cluster: &Cluster, rotation: &RootRotation) -> Result<Write> {
         digest: rotation.digest.clone(),
         rotation: None,
         last_forced_rotation: cluster.root_ca.last_forced_rotation,
+        unknown: Unknown::NONE,
     };
-    Ok(Write::put(Object::Cluster(cluster)))
+    Ok(Write::put(Object::Cluster(cluster.into())))
 }
 
 #[cfg(test)]

@@ -39,7 +39,12 @@ fn put(store: &mut Store, objects: Vec<Object>) {
             Write::Put { object, expected }
         })
         .collect();
-    store.apply(index, &Command { id: index.to_string(), at: NOW, writes, independent: false }).unwrap();
+    store
+        .apply(
+            index,
+            &Command { id: index.to_string(), at: NOW, writes, independent: false, unknown: Default::default() },
+        )
+        .unwrap();
 }
 
 fn put_nodes(store: &mut Store, nodes: impl IntoIterator<Item = Node>) {
@@ -48,7 +53,12 @@ fn put_nodes(store: &mut Store, nodes: impl IntoIterator<Item = Node>) {
 
 fn apply(store: &mut Store, writes: Vec<Write>) {
     let index = store.index() + 1;
-    store.apply(index, &Command { id: index.to_string(), at: NOW, writes, independent: false }).unwrap();
+    store
+        .apply(
+            index,
+            &Command { id: index.to_string(), at: NOW, writes, independent: false, unknown: Default::default() },
+        )
+        .unwrap();
 }
 
 fn asked(store: &Store) -> usize {
@@ -61,7 +71,7 @@ fn a_rotation_goes_from_the_first_node_to_the_last() {
     cluster.spec.external_cas = vec![ExternalCa::default()];
     let old_pem = cluster.root_ca.cert_pem.clone();
     let mut store = Store::default();
-    put(&mut store, vec![Object::Cluster(cluster.clone())]);
+    put(&mut store, vec![Object::Cluster(cluster.clone().into())]);
     put_nodes(&mut store, (0..40).map(|n| node(&format!("n{n:02}"), &old_pem, &cluster.root_ca)));
     assert_eq!(step(&store).unwrap(), Step::default(), "nothing to do before");
 
@@ -70,7 +80,7 @@ fn a_rotation_goes_from_the_first_node_to_the_last() {
     let rotation = cluster.root_ca.rotation.clone().unwrap();
     assert!(cluster.root_ca.trust_pem().contains(old_pem.trim()));
     assert!(cluster.root_ca.trust_pem().contains(rotation.cert_pem.trim()));
-    put(&mut store, vec![Object::Cluster(cluster.clone())]);
+    put(&mut store, vec![Object::Cluster(cluster.clone().into())]);
     let first = step(&store).unwrap();
     assert!(first.busy);
     apply(&mut store, first.writes);
@@ -136,9 +146,9 @@ fn the_user_may_bring_a_root_and_go_back() {
 
     // Nodes that had moved are asked to move back.
     let mut store = Store::default();
-    put(&mut store, vec![Object::Cluster(Cluster { root_ca: RootCa::default(), ..cluster.clone() })]);
+    put(&mut store, vec![Object::Cluster(Cluster { root_ca: RootCa::default(), ..cluster.clone() }.into())]);
     put_nodes(&mut store, [node("n", own.cert_pem(), &cluster.root_ca)]);
-    put(&mut store, vec![Object::Cluster(cluster)]);
+    put(&mut store, vec![Object::Cluster(cluster.into())]);
     let step = step(&store).unwrap();
     assert!(step.busy && step.writes.len() == 1);
 }

@@ -336,7 +336,7 @@ pub struct NetdCounters {
 
 /// All legs of one container, attached together or not at all.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct AttachRequest {
+pub struct ConnectRequest {
     pub endpoints: Vec<DesiredEndpoint>,
     pub resolver: Option<ResolverConfig>,
 }

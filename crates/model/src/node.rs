@@ -170,7 +170,7 @@ pub struct AttachmentWish {
 /// The managers' answer to a node's wishes.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Attached {
+pub struct GrantedAttachments {
     pub attachments: BTreeMap<AttachmentId, ContainerAttachment>,
     /// `Unavailable` may pass: it is worth asking again.
     pub refused: BTreeMap<AttachmentId, Error>,

@@ -4,7 +4,7 @@ use hyper_util::rt::TokioIo;
 use skep_model::id::{ContainerId, EndpointId, NetworkId};
 use skep_model::net_trace::ServiceTrace;
 use skep_model::netstate::change::ClusterNetChange;
-use skep_model::netstate::{AttachRequest, ClusterNetState, DesiredNetwork, EndpointNames, LocalNetState, NetdStatus};
+use skep_model::netstate::{ClusterNetState, ConnectRequest, DesiredNetwork, EndpointNames, LocalNetState, NetdStatus};
 use skep_model::{Error, ErrorKind, Result};
 use skep_proto::codec;
 use skep_proto::netd::netd_client::NetdClient as Rpc;
@@ -72,7 +72,7 @@ impl NetdClient {
         .await
     }
 
-    pub async fn attach(&self, request: AttachRequest) -> Result<()> {
+    pub async fn connect(&self, request: ConnectRequest) -> Result<()> {
         let body = codec::encode(&request);
         self.call(|mut rpc| {
             let state = State { body: body.clone() };
@@ -81,7 +81,7 @@ impl NetdClient {
         .await
     }
 
-    pub async fn detach(&self, container: &ContainerId) -> Result<()> {
+    pub async fn disconnect(&self, container: &ContainerId) -> Result<()> {
         self.call(|mut rpc| {
             let id = ObjectId { id: container.to_string() };
             async move { rpc.detach(id).await.map(|_| ()) }
@@ -89,7 +89,7 @@ impl NetdClient {
         .await
     }
 
-    pub async fn detach_endpoint(&self, endpoint: &EndpointId) -> Result<()> {
+    pub async fn disconnect_endpoint(&self, endpoint: &EndpointId) -> Result<()> {
         self.call(|mut rpc| {
             let id = ObjectId { id: endpoint.to_string() };
             async move { rpc.detach_endpoint(id).await.map(|_| ()) }

@@ -4,7 +4,7 @@ use skep_model::error::Result;
 use skep_model::id::{ContainerId, EndpointId, NetworkId};
 use skep_model::net_trace::ServiceTrace;
 use skep_model::netstate::change::ClusterNetChange;
-use skep_model::netstate::{AttachRequest, ClusterNetState, DesiredNetwork, EndpointNames, LocalNetState, NetdStatus};
+use skep_model::netstate::{ClusterNetState, ConnectRequest, DesiredNetwork, EndpointNames, LocalNetState, NetdStatus};
 use tokio::sync::oneshot;
 
 type Reply<T> = oneshot::Sender<Result<T>>;
@@ -14,7 +14,7 @@ pub enum Command {
     SyncLocal(LocalNetState, Reply<()>),
     PutNetwork(DesiredNetwork, Reply<()>),
     RemoveNetwork(NetworkId, Reply<()>),
-    Connect(AttachRequest, Reply<()>),
+    Connect(ConnectRequest, Reply<()>),
     Disconnect(ContainerId, Reply<()>),
     DisconnectEndpoint(EndpointId, Reply<()>),
     RenameEndpoints(EndpointNames, Reply<()>),

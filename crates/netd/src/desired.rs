@@ -9,7 +9,7 @@ use skep_model::error::{Error, Result};
 use skep_model::id::NetworkId;
 use skep_model::netstate::change::ClusterNetChange;
 use skep_model::netstate::{
-    AttachRequest, ClusterNetState, DesiredEndpoint, DesiredNetwork, LocalNetState, NetworkKind, PeerKeys,
+    ClusterNetState, ConnectRequest, DesiredEndpoint, DesiredNetwork, LocalNetState, NetworkKind, PeerKeys,
     RemoteEndpoint,
 };
 use std::collections::{BTreeMap, BTreeSet};
@@ -128,7 +128,7 @@ impl Desired {
     ///
     /// # Errors
     /// When an endpoint is malformed or its network unknown; nothing was changed then.
-    pub fn connect(&mut self, request: &AttachRequest) -> Result<()> {
+    pub fn connect(&mut self, request: &ConnectRequest) -> Result<()> {
         if self.local.endpoints.len() + request.endpoints.len() > ENDPOINTS_MAX {
             return Err(Error::unavailable(format!("more than {ENDPOINTS_MAX} endpoints on one node")));
         }

@@ -31,8 +31,8 @@ async fn a_published_port_answers_from_everywhere() {
         port(None, 5353, 53, Protocol::Udp),
         port(Some("127.0.0.1"), 8081, 80, Protocol::Tcp),
     ];
-    lab.client.attach(connect_request(vec![leg])).await.unwrap();
-    lab.client.attach(connect_request(vec![endpoint(1, 3, &other.path())])).await.unwrap();
+    lab.client.connect(connect_request(vec![leg])).await.unwrap();
+    lab.client.connect(connect_request(vec![endpoint(1, 3, &other.path())])).await.unwrap();
     lab.assert_converged().await;
 
     assert_eq!(lab.outside.get(HOST, 8080).unwrap(), format!("web {OUTSIDE}"));
@@ -78,7 +78,7 @@ async fn check_isolation(lab: &Lab) {
     }
     for (index, network) in [1, 2, 2, 3, 3].into_iter().enumerate() {
         let last = u8::try_from(index).unwrap() + 2;
-        lab.client.attach(connect_request(vec![endpoint(network, last, &containers[index].path())])).await.unwrap();
+        lab.client.connect(connect_request(vec![endpoint(network, last, &containers[index].path())])).await.unwrap();
         containers[index].serve_tcp(80, &format!("c{last}"));
     }
     lab.outside.serve_tcp(80, "outside");
@@ -107,7 +107,7 @@ async fn a_dual_stack_network_publishes_and_leaves_by_both() {
     let mut leg = endpoint(1, 2, &web.path());
     leg.addresses.push("fd30::2/64".parse().unwrap());
     leg.ports = vec![port(None, 8080, 80, Protocol::Tcp)];
-    lab.client.attach(connect_request(vec![leg])).await.unwrap();
+    lab.client.connect(connect_request(vec![leg])).await.unwrap();
     lab.assert_converged().await;
     let listener = web.enter(|| TcpListener::bind("[::]:80").unwrap());
     std::thread::spawn(move || {
@@ -134,22 +134,22 @@ async fn a_taken_port_is_a_conflict_and_undoes_the_whole_request() {
     lab.client.put_network(bridge_network(1)).await.unwrap();
     let mut leg = endpoint(1, 2, &first.path());
     leg.ports = vec![port(None, 8080, 80, Protocol::Tcp)];
-    lab.client.attach(connect_request(vec![leg.clone()])).await.unwrap();
+    lab.client.connect(connect_request(vec![leg.clone()])).await.unwrap();
     // Again: nothing changes.
-    lab.client.attach(connect_request(vec![leg])).await.unwrap();
+    lab.client.connect(connect_request(vec![leg])).await.unwrap();
 
     let mut leg = endpoint(1, 3, &second.path());
     leg.ports = vec![port(None, 8080, 80, Protocol::Tcp)];
-    let error = lab.client.attach(connect_request(vec![leg.clone()])).await.unwrap_err();
+    let error = lab.client.connect(connect_request(vec![leg.clone()])).await.unwrap_err();
     assert_eq!(error.kind, ErrorKind::Conflict);
     assert_eq!(error.message, "Bind for 0.0.0.0:8080 failed: port is already allocated");
     leg.ports = vec![port(None, 8082, 80, Protocol::Tcp), port(None, 9090, 80, Protocol::Tcp)];
-    let error = lab.client.attach(connect_request(vec![leg.clone()])).await.unwrap_err();
+    let error = lab.client.connect(connect_request(vec![leg.clone()])).await.unwrap_err();
     assert!(error.message.ends_with("listen tcp4 0.0.0.0:9090: bind: address already in use"), "{}", error.message);
     let mut bad = endpoint(1, 4, &second.path());
     bad.interface = "eth1".into();
     bad.sysctls.insert("net.ipv4.no_such_key".into(), "1".into());
-    assert!(lab.client.attach(connect_request(vec![endpoint(1, 3, &second.path()), bad])).await.is_err());
+    assert!(lab.client.connect(connect_request(vec![endpoint(1, 3, &second.path()), bad])).await.is_err());
     assert_eq!(second.run("ip -o link | grep -v lo: || true"), "", "no leg may be left");
     assert!(lab.host.enter(|| TcpListener::bind("0.0.0.0:8082")).is_ok(), "the port is free again");
     assert!(lab.host.enter(|| TcpListener::bind("0.0.0.0:8080")).is_err(), "a published port is held");
@@ -157,7 +157,7 @@ async fn a_taken_port_is_a_conflict_and_undoes_the_whole_request() {
     drop(foreign);
     // A program that another test starts at this moment may hold it until it has begun.
     let deadline = std::time::Instant::now() + std::time::Duration::from_secs(5);
-    while let Err(error) = lab.client.attach(connect_request(vec![leg.clone()])).await {
+    while let Err(error) = lab.client.connect(connect_request(vec![leg.clone()])).await {
         assert!(std::time::Instant::now() < deadline, "{error}");
         tokio::time::sleep(std::time::Duration::from_millis(5)).await;
     }
@@ -172,9 +172,9 @@ async fn disconnecting_and_removing_leave_nothing() {
     lab.client.put_network(bridge_network(1)).await.unwrap();
     let mut leg = endpoint(1, 2, &container.path());
     leg.ports = vec![port(None, 8080, 80, Protocol::Tcp)];
-    lab.client.attach(connect_request(vec![leg.clone()])).await.unwrap();
+    lab.client.connect(connect_request(vec![leg.clone()])).await.unwrap();
     assert_eq!(lab.client.remove_network(&network_id(1)).await.unwrap_err().kind, ErrorKind::Forbidden);
-    lab.client.detach(&leg.container).await.unwrap();
+    lab.client.disconnect(&leg.container).await.unwrap();
     assert_eq!(container.run("ip -o link | grep -v lo: || true"), "");
     lab.assert_converged().await;
     lab.client.remove_network(&network_id(1)).await.unwrap();
@@ -192,7 +192,7 @@ async fn many_containers_connect_quickly() {
     for (container, last) in containers.iter().zip(2..) {
         let mut leg = endpoint(1, last, &container.path());
         leg.ports = vec![port(None, 8000 + u16::from(last), 80, Protocol::Tcp)];
-        lab.client.attach(connect_request(vec![leg])).await.unwrap();
+        lab.client.connect(connect_request(vec![leg])).await.unwrap();
     }
     let took = started.elapsed();
     let cpu_ms = lab.netd_cpu_ms() - cpu_ms;
@@ -201,7 +201,7 @@ async fn many_containers_connect_quickly() {
     lab.assert_converged().await;
     let started = Instant::now();
     for last in 2..2 + COUNT {
-        lab.client.detach(&endpoint(1, last, std::path::Path::new("/")).container).await.unwrap();
+        lab.client.disconnect(&endpoint(1, last, std::path::Path::new("/")).container).await.unwrap();
     }
     println!("{COUNT} detachments took {:?}", started.elapsed());
     lab.wait_converged().await;

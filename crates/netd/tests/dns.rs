@@ -7,7 +7,7 @@ mod common;
 use common::{HOST, Lab, Namespace, OUTSIDE, bridge_network, connect_request, endpoint};
 use simple_dns::rdata::RData;
 use simple_dns::{CLASS, Name, Packet, PacketFlag, Question, RCODE, TYPE};
-use skep_model::netstate::AttachRequest;
+use skep_model::netstate::ConnectRequest;
 use std::io::{Read, Write};
 use std::net::{TcpStream, UdpSocket};
 use std::time::{Duration, Instant};
@@ -118,7 +118,7 @@ async fn a_slow_name_server_is_waited_for_and_the_next_one_asked_meanwhile() {
             ..Default::default()
         };
         let leg = endpoint(1, last, &namespace.path());
-        lab.client.attach(AttachRequest { resolver: Some(resolver), ..connect_request(vec![leg]) }).await.unwrap();
+        lab.client.connect(ConnectRequest { resolver: Some(resolver), ..connect_request(vec![leg]) }).await.unwrap();
     }
     let begin = Instant::now();
     assert_eq!(ask_udp(&one, "example.com", TYPE::A), HOST);
@@ -140,18 +140,18 @@ async fn containers_resolve_each_other_and_the_world() {
     serve_names(&lab.outside);
     let (one, two, three) = (Namespace::new(), Namespace::new(), Namespace::new());
     lab.client.put_network(bridge_network(1)).await.unwrap();
-    let with_upstream = |leg, server: &str| AttachRequest {
+    let with_upstream = |leg, server: &str| ConnectRequest {
         resolver: Some(skep_model::netstate::ResolverConfig {
             upstream: vec![server.parse().unwrap()],
             ..Default::default()
         }),
         ..connect_request(vec![leg])
     };
-    lab.client.attach(with_upstream(endpoint(1, 2, &one.path()), OUTSIDE)).await.unwrap();
+    lab.client.connect(with_upstream(endpoint(1, 2, &one.path()), OUTSIDE)).await.unwrap();
     // A container may serve names itself, and to others.
     serve_names(&two);
-    lab.client.attach(with_upstream(endpoint(1, 3, &two.path()), OUTSIDE)).await.unwrap();
-    lab.client.attach(with_upstream(endpoint(1, 4, &three.path()), "172.30.1.3")).await.unwrap();
+    lab.client.connect(with_upstream(endpoint(1, 3, &two.path()), OUTSIDE)).await.unwrap();
+    lab.client.connect(with_upstream(endpoint(1, 4, &three.path()), "172.30.1.3")).await.unwrap();
     assert_eq!(ask_udp(&three, "example.com", TYPE::A), "172.30.1.4", "asked from the container's own place");
 
     assert_eq!(ask_udp(&one, "c3", TYPE::A), "172.30.1.3");
@@ -163,7 +163,7 @@ async fn containers_resolve_each_other_and_the_world() {
     assert_eq!(ask_tcp(&one, "example.com", TYPE::A), "ServerFailure", "nobody answers by TCP there");
     lab.assert_converged().await;
 
-    lab.client.detach(&endpoint(1, 3, &two.path()).container).await.unwrap();
+    lab.client.disconnect(&endpoint(1, 3, &two.path()).container).await.unwrap();
     assert_eq!(ask_udp(&one, "c3", TYPE::A), HOST);
 }
 
@@ -178,7 +178,7 @@ async fn asking_for_names_has_no_price_for_other_packets_and_leaves_own_rules_al
     let (one, two) = (Namespace::new(), Namespace::new());
     lab.client.put_network(bridge_network(1)).await.unwrap();
     for (namespace, last) in [(&one, 2), (&two, 3)] {
-        lab.client.attach(connect_request(vec![endpoint(1, last, &namespace.path())])).await.unwrap();
+        lab.client.connect(connect_request(vec![endpoint(1, last, &namespace.path())])).await.unwrap();
     }
     two.serve_tcp(80, "two");
     assert_eq!(ask_udp(&one, "c3", TYPE::A), "172.30.1.3");
@@ -213,7 +213,7 @@ async fn resolvers_listen_again_on_the_same_port_after_a_crash() {
     let mut lab = Lab::new();
     let one = Namespace::new();
     lab.client.put_network(bridge_network(1)).await.unwrap();
-    lab.client.attach(connect_request(vec![endpoint(1, 2, &one.path())])).await.unwrap();
+    lab.client.connect(connect_request(vec![endpoint(1, 2, &one.path())])).await.unwrap();
     let before = one.run("nft -a list ruleset");
     lab.kill_netd();
     lab.start_netd();

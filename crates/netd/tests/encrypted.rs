@@ -61,7 +61,7 @@ async fn only_encrypted_packets_travel_between_hosts_also_while_keys_change() {
     for ((host, namespace), (own, last)) in hosts.iter().zip(&tasks).zip([(1, 10), (2, 12)]) {
         host.client.put_network(gateway_bridge()).await.unwrap();
         host.client.set_cluster(encrypted(1, own, &[7])).await.unwrap();
-        host.client.attach(connect_request(legs(last, namespace))).await.unwrap();
+        host.client.connect(connect_request(legs(last, namespace))).await.unwrap();
         namespace.serve_tcp(80, &last.to_string());
         assert!(namespace.run("ip link show eth0").contains("mtu 1416"));
         // It was told of the task's ports before there was the task.
@@ -130,7 +130,7 @@ async fn encrypted_packets_pass_a_translation_of_addresses() {
     for ((host, namespace), (own, last)) in hosts.iter().zip(&tasks).zip([(1, 10), (2, 12)]) {
         host.client.put_network(gateway_bridge()).await.unwrap();
         host.client.set_cluster(encrypted(1, own, &[7])).await.unwrap();
-        host.client.attach(connect_request(legs(last, namespace))).await.unwrap();
+        host.client.connect(connect_request(legs(last, namespace))).await.unwrap();
         namespace.serve_tcp(80, &last.to_string());
         host.wait_converged().await;
     }
@@ -147,7 +147,7 @@ async fn refused(host: &Lab) {
     assert!(status.failing.iter().any(|line| line == text), "{status:?}");
     assert_eq!(host.overlay_namespaces(), 0);
     let namespace = Namespace::new();
-    let error = host.client.attach(connect_request(legs(10, &namespace))).await.unwrap_err();
+    let error = host.client.connect(connect_request(legs(10, &namespace))).await.unwrap_err();
     assert_eq!(error.message, "network mesh is encrypted, and the kernel of this node has no IPsec (ESP) for that");
     assert!(!namespace.run("ip link").contains("eth"));
 }

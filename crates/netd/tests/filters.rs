@@ -58,7 +58,7 @@ async fn published(lab: &Lab) -> Namespace {
     lab.client.put_network(bridge_network(1)).await.unwrap();
     let mut leg = endpoint(1, 2, &web.path());
     leg.ports = vec![port(None, 8080, 80, Protocol::Tcp)];
-    lab.client.attach(connect_request(vec![leg])).await.unwrap();
+    lab.client.connect(connect_request(vec![leg])).await.unwrap();
     web
 }
 
@@ -97,7 +97,7 @@ async fn check(load: &str) {
     wait_open(&lab, &web).await;
     lab.wait_converged().await;
 
-    lab.client.detach(&endpoint(1, 2, &web.path()).container).await.unwrap();
+    lab.client.disconnect(&endpoint(1, 2, &web.path()).container).await.unwrap();
     lab.client.remove_network(&network_id(1)).await.unwrap();
     assert_eq!(rules(&lab), before);
 }

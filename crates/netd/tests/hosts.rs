@@ -195,7 +195,7 @@ async fn forged_frames_are_dropped_and_counted() {
     }
     // A task that goes takes its place with it.
     cluster.tell(&[tasks[0], tasks[2]]).await;
-    cluster.host(1).client.detach(&container(11)).await.unwrap();
+    cluster.host(1).client.disconnect(&container(11)).await.unwrap();
     cluster.host(1).assert_converged().await;
     let rules = cluster.host(1).run_in_overlay(&overlay_id(), "nft list table bridge skep");
     assert!(rules.contains("10.0.1.10") && !rules.contains("10.0.1.11"), "{rules}");
@@ -399,7 +399,7 @@ async fn datagrams_over_ipv6_pass_the_mesh_and_are_traced() {
     let namespace = Namespace::new();
     let mut legs = legs(12, &namespace);
     legs[1].addresses.push("fd30::12/64".parse().unwrap());
-    cluster.host(2).client.attach(connect_request(legs)).await.unwrap();
+    cluster.host(2).client.connect(connect_request(legs)).await.unwrap();
     let server = namespace.enter(|| UdpSocket::bind("[::]:53").unwrap());
     std::thread::spawn(move || {
         let mut buffer = [0; 2048];

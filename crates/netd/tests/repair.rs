@@ -27,7 +27,7 @@ async fn published(lab: &Lab) -> Namespace {
     lab.client.put_network(bridge_network(1)).await.unwrap();
     let mut leg = endpoint(1, 2, &web.path());
     leg.ports = vec![port(None, 8080, 80, Protocol::Tcp), port(None, 9090, 90, Protocol::Tcp)];
-    lab.client.attach(connect_request(vec![leg])).await.unwrap();
+    lab.client.connect(connect_request(vec![leg])).await.unwrap();
     assert_eq!(lab.outside.get(HOST, 8080).unwrap(), format!("web {OUTSIDE}"));
     web
 }

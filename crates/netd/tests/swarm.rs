@@ -78,7 +78,7 @@ async fn tasks(lab: &Lab, generation: u64) -> Vec<Namespace> {
     lab.client.set_cluster(state(generation, &[])).await.unwrap();
     let tasks: Vec<Namespace> = (0..3).map(|_| Namespace::new()).collect();
     for (task, last) in tasks.iter().zip(10..) {
-        lab.client.attach(connect_request(legs(last, task))).await.unwrap();
+        lab.client.connect(connect_request(legs(last, task))).await.unwrap();
         task.serve_tcp(80, &last.to_string());
         task.serve_tcp_echo(90, &last.to_string());
         task.serve_udp(53, &last.to_string());
@@ -163,7 +163,7 @@ async fn the_hosts_own_ipv6_loopback_is_answered_at_once() {
     let namespace = Namespace::new();
     let mut legs = legs(10, &namespace);
     legs[1].addresses.push("fd30::10/64".parse().unwrap());
-    lab.client.attach(connect_request(legs)).await.unwrap();
+    lab.client.connect(connect_request(legs)).await.unwrap();
     lab.wait_converged().await;
     // By the host, or by the task, where nobody listens.
     let error = lab.host.get("::1", 8080).unwrap_err();
@@ -202,12 +202,12 @@ async fn who_sends_without_a_pause_reaches_what_comes_later() {
             wait_for("datagrams in vain", || sender.in_vain() > 3);
         }
         lab.client.set_cluster(with_udp(2 + 2 * round, &[(10, 1)])).await.unwrap();
-        lab.client.attach(connect_request(vec![leg.clone()])).await.unwrap();
+        lab.client.connect(connect_request(vec![leg.clone()])).await.unwrap();
         for (number, sender) in senders.iter().enumerate() {
             wait_for(&format!("an answer to sender {number}"), || sender.in_vain() == 0);
         }
         lab.client.set_cluster(with_udp(3 + 2 * round, &[])).await.unwrap();
-        lab.client.detach(&leg.container).await.unwrap();
+        lab.client.disconnect(&leg.container).await.unwrap();
     }
 }
 
@@ -307,12 +307,12 @@ async fn a_mesh_port_may_not_take_a_published_one() {
     lab.client.put_network(bridge_network(1)).await.unwrap();
     let mut leg = endpoint(1, 2, &web.path());
     leg.ports = vec![port(None, 8080, 80, Protocol::Tcp)];
-    lab.client.attach(connect_request(vec![leg.clone()])).await.unwrap();
+    lab.client.connect(connect_request(vec![leg.clone()])).await.unwrap();
     lab.client.set_cluster(state(1, &[])).await.unwrap();
     let failing = lab.client.status().await.unwrap().failing;
     let taken = |address: &str| format!("Bind for {address}:8080 failed: port is already allocated");
     assert_eq!(failing, [taken("0.0.0.0"), taken("[::]")]);
-    lab.client.detach(&leg.container).await.unwrap();
+    lab.client.disconnect(&leg.container).await.unwrap();
     lab.wait_not_failing().await;
 }
 
@@ -414,7 +414,7 @@ async fn an_unreadable_state_leaves_the_kernel_alone_until_its_sections_are_sent
     for (files, generation) in cases.into_iter().zip(3..) {
         lab.restart_netd_damaged(files);
         check(&lab, true).await;
-        lab.client.attach(connect_request(legs(10, &tasks[0]))).await.unwrap_err();
+        lab.client.connect(connect_request(legs(10, &tasks[0]))).await.unwrap_err();
         // Neither a write nor another restart turns a lost section into an empty one.
         lab.client.set_silence(false).await.unwrap();
         lab.restart_netd_damaged(&[]);

@@ -144,7 +144,7 @@ impl World {
         agent.reports_once = self.sabotage == Some(Sabotage::ReportOnce);
         let description = NodeDescription {
             hostname: format!("host{number}"),
-            platform: Platform { architecture: "x86_64".into(), os: "linux".into() },
+            platform: Platform { architecture: "x86_64".into(), os: "linux".into(), unknown: Default::default() },
             nano_cpus: 4_000_000_000,
             memory_bytes: 4 << 30,
             generic_resources: BTreeMap::from([("disk".to_owned(), 2)]),
@@ -169,7 +169,7 @@ impl World {
 
     /// Puts a command on the log before anything can go wrong.
     fn append(&mut self, id: &str, writes: Vec<Write>, at: Timestamp) {
-        let command = Command { id: id.into(), at, writes, independent: false };
+        let command = Command { id: id.into(), at, writes, independent: false, unknown: Default::default() };
         self.raft.log.push(std::sync::Arc::new(command.clone()));
         let index = self.raft.log.len() as u64;
         self.raft.truth.apply(index, &command).expect("the first commands are sound");

@@ -178,14 +178,6 @@ impl Mount {
         })
     }
 
-    /// As for a container, but for what only one machine has.
-    ///
-    /// # Errors
-    /// 501 for an image: nothing brings it to the nodes.
-    pub(crate) fn into_service_model(self) -> Result<ModelMount> {
-        if self.kind == "image" { Err(unsupported("mount type \"image\" for services")) } else { self.into_model() }
-    }
-
     pub(crate) fn of(mount: &ModelMount) -> Self {
         let (in_volume, in_image) = match mount.kind {
             MountKind::Image => (String::new(), mount.volume_subpath.clone()),

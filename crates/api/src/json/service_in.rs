@@ -256,7 +256,7 @@ impl ContainerSpec {
             tty: self.tty,
             open_stdin: self.open_stdin,
             read_only: self.read_only,
-            mounts: self.mounts.into_iter().map(Mount::into_service_model).collect::<Result<_>>()?,
+            mounts: self.mounts.into_iter().map(Mount::into_model).collect::<Result<_>>()?,
             healthcheck: self.healthcheck.map(Healthcheck::into_model).transpose()?,
             hosts: self.hosts,
             dns_nameservers: dns.nameservers,

@@ -42,7 +42,7 @@ impl ServiceStatus {
     pub(crate) fn of<'a>(service: &model::Service, tasks: impl Iterator<Item = &'a Task>) -> Self {
         let (mut running_tasks, mut wanted, mut completed_tasks) = (0, 0, 0);
         // Those of a job's earlier runs do not count.
-        let iteration = service.job_status.map(|status| status.iteration);
+        let iteration = service.job_status.as_ref().map(|status| status.iteration);
         for task in tasks.filter(|task| iteration.is_none() || task.job_iteration == iteration) {
             let complete = task.status.state == TaskState::Complete;
             running_tasks += u64::from(task.status.state == TaskState::Running);

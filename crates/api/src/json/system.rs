@@ -145,6 +145,7 @@ pub(crate) struct SwarmSection {
     pub(crate) status: SwarmStatus,
     pub(crate) cluster: Option<ClusterInfo>,
     pub(crate) nodes: usize,
+    pub(crate) feature_level: Option<String>,
     pub(crate) managers: usize,
 }
 
@@ -246,6 +247,9 @@ struct Swarm {
     remote_managers: Option<Vec<Peer>>,
     #[serde(skip_serializing_if = "super::zero")]
     nodes: usize,
+    /// skep's own.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    feature_level: Option<String>,
     #[serde(skip_serializing_if = "super::zero")]
     managers: usize,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -340,7 +344,7 @@ impl Info {
 
 impl Swarm {
     fn of(section: SwarmSection) -> Self {
-        let SwarmSection { status, cluster, nodes, managers } = section;
+        let SwarmSection { status, cluster, nodes, feature_level, managers } = section;
         let peers = status.remote_managers.into_iter();
         let peers = peers.map(|(node_id, addr)| Peer { node_id: node_id.to_string(), addr });
         Self {
@@ -351,6 +355,7 @@ impl Swarm {
             error: status.error,
             remote_managers: super::list_or_null(peers.collect()),
             nodes,
+            feature_level,
             managers,
             cluster,
         }

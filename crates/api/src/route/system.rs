@@ -56,6 +56,7 @@ pub(crate) async fn info(State(backend): State<Backend>) -> Reply {
     }
     let swarm = swarm_section(&backend);
     warnings.extend(swarm_warnings(&backend, swarm.managers).map(str::to_owned));
+    warnings.extend(swarm.status.warning.iter().map(|text| format!("WARNING: {text}")));
     let facts = InfoFacts {
         system: &backend.system.borrow(),
         machine: &machine,
@@ -95,6 +96,7 @@ fn swarm_section(backend: &Backend) -> SwarmSection {
     }
     let Ok(control) = backend.swarm.control() else { return section };
     let nodes = control.nodes();
+    section.feature_level = Some(control.level().to_string());
     section.nodes = nodes.len();
     section.managers = nodes.iter().filter(|node| node.manager_status.is_some()).count();
     let cluster = control.cluster().and_then(|cluster| Ok((cluster, control.trust()?)));

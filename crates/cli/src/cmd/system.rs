@@ -160,6 +160,9 @@ fn swarm_section(swarm: &Value) {
             swarm["Nodes"]
         );
         println!("  Data Path Port: {}", swarm["Cluster"]["DataPathPort"]);
+        if let Some(level) = swarm["FeatureLevel"].as_str() {
+            println!("  Feature Level: {level}");
+        }
     }
     println!("  Node Address: {}\n  Manager Addresses:", text(&swarm["NodeAddr"]));
     for manager in swarm["RemoteManagers"].as_array().into_iter().flatten() {

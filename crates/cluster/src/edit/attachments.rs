@@ -1,14 +1,14 @@
 //! Attachments to networks of containers that belong to no task.
 
-use skep_model::stored::Unknown;
 use crate::assign::is_encrypted;
 use crate::command::{Key, Kind, Object, Write};
 use crate::overlay::{Family, families, is_overlay};
 use crate::plan::{claim, encrypts, is_allocated, next_free, note_last};
 use crate::store::Store;
 use skep_model::id::{NetworkId, NodeId};
-use skep_model::node::{Attached, AttachmentWish, ContainerAttachment, Node};
+use skep_model::node::{AttachmentWish, ContainerAttachment, GrantedAttachments, Node};
 use skep_model::service::ClusterNetwork;
+use skep_model::stored::Unknown;
 use skep_model::{Error, Result};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -26,7 +26,7 @@ type Wishes = BTreeMap<skep_model::id::AttachmentId, AttachmentWish>;
 /// # Errors
 /// The node is not in the swarm (any more), or asks for too much. What cannot be given to one
 /// container is told beside what the others got.
-pub fn set_attachments(store: &Store, id: &NodeId, wishes: &Wishes) -> Result<(Attached, Vec<Write>)> {
+pub fn set_attachments(store: &Store, id: &NodeId, wishes: &Wishes) -> Result<(GrantedAttachments, Vec<Write>)> {
     let Some(present) = store.node(id.as_str()) else { return Err(super::not_found("node", id.as_str())) };
     if wishes.len() > ATTACHMENTS_MAX || wishes.values().any(|wish| wish.names.len() > NAMES_MAX) {
         return Err(super::invalid("too many containers or names"));
@@ -41,7 +41,7 @@ pub fn set_attachments(store: &Store, id: &NodeId, wishes: &Wishes) -> Result<(A
             Err(error) => drop(refused.insert(id.clone(), error)),
         }
     }
-    let attached = Attached { attachments: draft.node.container_attachments.clone(), refused };
+    let attached = GrantedAttachments { attachments: draft.node.container_attachments.clone(), refused };
     Ok((attached, draft.writes(present)))
 }
 
@@ -70,7 +70,12 @@ impl Draft {
                 families(network).iter().map(|family| self.address(network, *family, wish)).collect::<Result<_>>()?
             }
         };
-        Ok(ContainerAttachment { network: network.id.clone(), addresses, names: wish.names.clone(), unknown: Unknown::NONE })
+        Ok(ContainerAttachment {
+            network: network.id.clone(),
+            addresses,
+            names: wish.names.clone(),
+            unknown: Unknown::NONE,
+        })
     }
 
     /// Whether a container may be there at all.
@@ -145,7 +150,13 @@ mod tests {
         let mut world = World::with_nodes(2);
         for (name, attachable, subnet) in [("open", true, "10.7.0.0/24"), ("closed", false, "10.8.0.0/24")] {
             let subnet = subnet.parse().ok();
-            let ipam = vec![IpamConfig { subnet, ip_range: None, gateway: None, aux_addresses: BTreeMap::new() }];
+            let ipam = vec![IpamConfig {
+                subnet,
+                ip_range: None,
+                gateway: None,
+                aux_addresses: BTreeMap::new(),
+                unknown: Default::default(),
+            }];
             let spec = NetworkSpec { name: name.into(), attachable, ipam, ..NetworkSpec::default() };
             let (_, writes) = crate::edit::create_network(&world.store, spec, world.now, &mut world.ids).unwrap();
             world.apply(writes).unwrap();
@@ -153,7 +164,7 @@ mod tests {
         world
     }
 
-    fn request_attachments(world: &mut World, node: &str, wishes: &Wishes) -> Attached {
+    fn request_attachments(world: &mut World, node: &str, wishes: &Wishes) -> GrantedAttachments {
         let (attached, writes) = set_attachments(&world.store, &node.into(), wishes).unwrap();
         world.apply(writes).unwrap();
         world.work();
@@ -162,7 +173,7 @@ mod tests {
         attached
     }
 
-    fn address(attached: &Attached, id: &str) -> String {
+    fn address(attached: &GrantedAttachments, id: &str) -> String {
         attached.attachments[id].addresses[0].to_string()
     }
 

@@ -1,6 +1,5 @@
 //! The swarm as a whole.
 
-use skep_model::stored::Unknown;
 use super::{check_version, not_found};
 use crate::command::{Object, Write};
 use crate::ids::IdSource;
@@ -11,6 +10,7 @@ use skep_model::cluster::{Cluster, ClusterSpec, Meta};
 use skep_model::network::{IpamConfig, NetworkSpec};
 use skep_model::node::Node;
 use skep_model::service::ClusterNetwork;
+use skep_model::stored::Unknown;
 use skep_model::{Error, Result, Timestamp};
 use std::net::Ipv4Addr;
 use std::sync::Arc;
@@ -66,7 +66,8 @@ fn ingress_network(cluster: &Cluster, id: String) -> ClusterNetwork {
         subnet: Some(IpNet::V4(subnet)),
         ip_range: None,
         gateway: Some(crate::plan::first_host(&IpNet::V4(subnet))),
-        aux_addresses: Default::default(), unknown: Unknown::NONE
+        aux_addresses: Default::default(),
+        unknown: Unknown::NONE,
     });
     let spec = NetworkSpec {
         name: "ingress".into(),

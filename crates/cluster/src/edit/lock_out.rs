@@ -42,9 +42,11 @@ mod tests {
 
     fn store_of(node: Node, cluster: Cluster) -> Store {
         let mut store = Store::default();
-        let objects = [Object::Cluster(cluster), Object::Node(node.into())];
+        let objects = [Object::Cluster(cluster.into()), Object::Node(node.into())];
         let writes = objects.into_iter().map(Write::put).collect();
-        store.apply(1, &Command { id: "1".into(), at: NOW, writes, independent: false }).unwrap();
+        store
+            .apply(1, &Command { id: "1".into(), at: NOW, writes, independent: false, unknown: Default::default() })
+            .unwrap();
         store
     }
 
@@ -57,7 +59,9 @@ mod tests {
         assert!(!is_locked_out(&store, &"n".into()));
         let mut after = store.clone();
         let writes = lock_out(&store, &"n".into(), NOW);
-        after.apply(2, &Command { id: "2".into(), at: NOW, writes, independent: false }).unwrap();
+        after
+            .apply(2, &Command { id: "2".into(), at: NOW, writes, independent: false, unknown: Default::default() })
+            .unwrap();
         let locked_out = |id: &str| is_locked_out(&after, &id.into());
         assert!(locked_out("n") && locked_out("recent") && !locked_out("old"));
         assert_eq!(after.cluster().unwrap().removed_nodes[&NodeId::from("n")], NOW.plus(days(207)));
@@ -72,7 +76,18 @@ mod tests {
             let mut node = Node::clone(store.node("n").unwrap());
             node.certificate.issuer = issuer.into();
             let writes = vec![Write::put(Object::Node(node.into()))];
-            store.apply(index, &Command { id: index.to_string(), at: NOW, writes, independent: false }).is_ok()
+            store
+                .apply(
+                    index,
+                    &Command {
+                        id: index.to_string(),
+                        at: NOW,
+                        writes,
+                        independent: false,
+                        unknown: Default::default(),
+                    },
+                )
+                .is_ok()
         };
         assert!(!take("former", 2));
         assert!(take("present", 3));

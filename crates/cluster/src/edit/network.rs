@@ -1,6 +1,5 @@
 //! Overlay networks.
 
-use skep_model::stored::Unknown;
 use super::{not_found, precondition};
 use crate::assign::{ENCRYPTED_OPTION, MTU_OPTION, is_encrypted};
 use crate::command::{Key, Kind, Object, Write};
@@ -14,6 +13,7 @@ use skep_model::id::NetworkId;
 use skep_model::network::{IpamConfig, NetworkSpec};
 use skep_model::node::Node;
 use skep_model::service::ClusterNetwork;
+use skep_model::stored::Unknown;
 use skep_model::task::TaskState;
 use skep_model::{Error, Result, Timestamp, validate};
 use std::collections::BTreeSet;
@@ -303,6 +303,7 @@ mod tests {
             ip_range: None,
             gateway: None,
             aux_addresses: Default::default(),
+            unknown: Default::default(),
         };
         texts.iter().map(config).collect()
     }
@@ -341,7 +342,7 @@ mod tests {
         check(&mut world, with(true, &["fd00:0:0:7::/64"]), Err(text));
         let mut leaving = (**world.store.network_by_name("first").unwrap()).clone();
         leaving.pending_delete = true;
-        world.apply(vec![Write::put(Object::Network(leaving))]).unwrap();
+        world.apply(vec![Write::put(Object::Network(leaving.into()))]).unwrap();
         let text = format!("{text}, which was removed but has tasks that still stop");
         check(&mut world, with(true, &["fd00:0:0:7::/64"]), Err(&text));
     }
@@ -352,7 +353,7 @@ mod tests {
         let Some(cluster) = world.store.cluster() else { panic!("no cluster") };
         let mut cluster = (**cluster).clone();
         cluster.default_address_pools = vec!["10.20.0.0/23".parse().unwrap()];
-        world.apply(vec![Write::put(Object::Cluster(cluster))]).unwrap();
+        world.apply(vec![Write::put(Object::Cluster(cluster.into()))]).unwrap();
         world.work();
         for number in 0..3 {
             let spec = NetworkSpec { name: format!("net{number}"), ..NetworkSpec::default() };

@@ -1,12 +1,12 @@
 //! Nodes of the swarm.
 
-use skep_model::stored::Unknown;
 use super::{check_wish, not_found, precondition};
 use crate::command::{Key, Kind, Object, Write};
 use crate::store::Store;
 use skep_model::Result;
 use skep_model::id::NodeId;
 use skep_model::node::{ManagerStatus, Node, NodeSpec, NodeState, Role};
+use skep_model::stored::Unknown;
 use std::sync::Arc;
 
 const LOSS_OF_QUORUM: &str = "can't remove member from the raft: this would result in a loss of quorum";
@@ -72,7 +72,14 @@ pub fn admit_manager(store: &Store, id: &NodeId, raft_id: u64, address: &str) ->
     let before_here = before.filter(|status| status.raft_id == raft_id);
     let leader = before_here.is_some_and(|status| status.leader);
     let learner = before_here.is_none_or(|status| status.learner);
-    let status = ManagerStatus { raft_id, address: address.to_owned(), leader, reachable: true, learner, unknown: Unknown::NONE };
+    let status = ManagerStatus {
+        raft_id,
+        address: address.to_owned(),
+        leader,
+        reachable: true,
+        learner,
+        unknown: Unknown::NONE,
+    };
     if before == Some(&status) {
         return Ok(Vec::new());
     }

@@ -1,6 +1,5 @@
 //! Services: the user's wishes.
 
-use skep_model::stored::Unknown;
 use super::service_check::{check, check_change};
 use super::{check_wish, exists, invalid, precondition};
 use crate::command::{Object, Write};
@@ -15,6 +14,7 @@ use skep_model::node::Node;
 use skep_model::service::{
     EndpointSpec, JobStatus, PortConfig, PublishMode, Service, ServiceSpec, UpdateState, UpdateStatus,
 };
+use skep_model::stored::Unknown;
 use skep_model::{Error, Result, Timestamp};
 use std::sync::Arc;
 
@@ -39,7 +39,8 @@ pub fn create_service(
     }
     let id = ServiceId(ids.swarm_id());
     let meta = Meta { version: 0, created_at: now, updated_at: now, unknown: Unknown::NONE };
-    let job_status = spec.mode.is_job().then_some(JobStatus { iteration: 0, last_execution: now, unknown: Unknown::NONE });
+    let job_status =
+        spec.mode.is_job().then_some(JobStatus { iteration: 0, last_execution: now, unknown: Unknown::NONE });
     let service = Service { id: id.clone(), meta, spec, job_status, ..Service::default() };
     Ok((id, put_with_level(store, service)?))
 }
@@ -72,7 +73,8 @@ pub fn update_service(
             state: UpdateState::RollbackStarted,
             started_at: now,
             completed_at: Timestamp::NEVER,
-            message: "manually requested rollback".into(), unknown: Unknown::NONE
+            message: "manually requested rollback".into(),
+            unknown: Unknown::NONE,
         });
     } else {
         check(store, &spec)?;

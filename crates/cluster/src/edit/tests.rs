@@ -157,7 +157,12 @@ fn secrets_in_use_stay() {
     assert_eq!(error.message, "rpc error: code = AlreadyExists desc = secret pass already exists");
     let mut db = spec("db", 1);
     let file = FileTarget { name: "pass".into(), ..FileTarget::default() };
-    db.task.container.secrets.push(SecretReference { secret_id: id.clone(), secret_name: "pass".into(), file });
+    db.task.container.secrets.push(SecretReference {
+        secret_id: id.clone(),
+        secret_name: "pass".into(),
+        file,
+        unknown: Default::default(),
+    });
     let service = world.create(db);
     let error = remove_secret(&world.store, &id).unwrap_err();
     let text = "rpc error: code = InvalidArgument desc = secret 'pass' is in use by the following service: db";
@@ -230,7 +235,8 @@ fn new_content_restarts_its_users_in_one_command() {
     let (id, writes) = create_secret(&world.store, pass.clone(), &mut world.ids).unwrap();
     world.apply(writes).unwrap();
     let file = FileTarget { name: "pass".into(), ..FileTarget::default() };
-    let reference = SecretReference { secret_id: id.clone(), secret_name: "pass".into(), file };
+    let reference =
+        SecretReference { secret_id: id.clone(), secret_name: "pass".into(), file, unknown: Default::default() };
     let mut db = spec("db", 1);
     db.task.container.secrets.push(reference.clone());
     let service = world.create(db);

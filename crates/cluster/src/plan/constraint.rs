@@ -161,7 +161,8 @@ mod tests {
         node.spec.role = Role::Manager;
         node.spec.labels.insert("disk".into(), "SSD".into());
         node.description.hostname = "Alpha".into();
-        node.description.platform = Platform { architecture: "x86_64".into(), os: "linux".into() };
+        node.description.platform =
+            Platform { architecture: "x86_64".into(), os: "linux".into(), unknown: Default::default() };
         node.status.address = "10.1.2.3".into();
         node
     }

@@ -101,7 +101,7 @@ fn an_update_runs_the_job_again() {
     assert!(running.iter().all(|task| task.job_iteration == Some(1)), "what ran before was told to go");
     finish(&mut world, &id, 2, TaskState::Complete);
     let service = world.store.service(id.as_str()).unwrap();
-    assert_eq!((service.job_status.unwrap().iteration, &service.update_status), (1, &None));
+    assert_eq!((service.job_status.as_ref().unwrap().iteration, &service.update_status), (1, &None));
     let results = in_state(&world, &id, TaskState::Complete);
     assert_eq!(results.iter().filter(|task| task.job_iteration == Some(1)).count(), 2);
     world.update(&id, |_| {});

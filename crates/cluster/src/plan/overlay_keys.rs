@@ -3,11 +3,11 @@
 //! Nodes get keys derived from these ([`crate::assign`]), send by the last but one and accept all, so
 //! that a new one has a whole period to reach everybody before it is used, and an old one a period to go.
 
-use skep_model::stored::Unknown;
 use super::draft::Draft;
 use crate::assign::is_encrypted;
 use skep_model::cluster::{OverlayKey, SecretBytes};
 use skep_model::node::{ENCRYPTION_PLUGIN, Node};
+use skep_model::stored::Unknown;
 use std::time::Duration;
 
 /// The kernel sends at most 2^32 packets by one key and then none: at full size 6 Gbit/s, all

@@ -167,7 +167,11 @@ fn drivers_and_platforms_are_looked_for() {
     world.work();
     assert_eq!(world.running(&id)[0].node_id.as_str(), "n2");
     let mut arm = spec("arm", 1);
-    arm.task.placement.platforms.push(Platform { architecture: "aarch64".into(), os: "linux".into() });
+    arm.task.placement.platforms.push(Platform {
+        architecture: "aarch64".into(),
+        os: "linux".into(),
+        unknown: Default::default(),
+    });
     assert_eq!(why(&mut world, arm), "no suitable node (unsupported platform on 2 nodes)");
 }
 

@@ -27,6 +27,7 @@ fn port(published: u16, mode: PublishMode) -> PortConfig {
         target_port: 80,
         published_port: published,
         publish_mode: mode,
+        unknown: Default::default(),
     }
 }
 
@@ -320,6 +321,7 @@ fn small_network(world: &mut World) -> skep_model::id::NetworkId {
         ip_range: None,
         gateway: None,
         aux_addresses: BTreeMap::new(),
+        unknown: Default::default(),
     };
     let spec = NetworkSpec { name: "small".into(), ipam: vec![ipam], ..NetworkSpec::default() };
     let (id, writes) = crate::edit::create_network(&world.store, spec, world.now, &mut world.ids).unwrap();
@@ -354,6 +356,7 @@ fn an_exhausted_ipv6_subnet_is_named_and_the_pools_are_the_swarms_own() {
         ip_range: None,
         gateway: None,
         aux_addresses: BTreeMap::new(),
+        unknown: Default::default(),
     };
     let create = |world: &mut World, name: &str, ipam: Vec<IpamConfig>| {
         let spec = NetworkSpec { name: name.into(), enable_ipv6: true, ipam, ..NetworkSpec::default() };

@@ -2,7 +2,6 @@
 //! slots at a time. All progress is read off the tasks, so a new leader goes on where the
 //! last one stopped.
 
-use skep_model::stored::Unknown;
 use super::draft::Draft;
 use super::slots::{
     Slot, SlotKey, Vacancy, ended_by_itself, fill, hold_back, is_current, new_task, node_is_eligible, retry_at, slots,
@@ -12,6 +11,7 @@ use skep_model::Timestamp;
 use skep_model::id::TaskId;
 use skep_model::node::Availability;
 use skep_model::service::{FailureAction, Service, UpdateConfig, UpdateOrder, UpdateState, UpdateStatus};
+use skep_model::stored::Unknown;
 use skep_model::task::{Task, TaskState};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -319,7 +319,8 @@ fn set_status(draft: &mut Draft<'_>, service: &Service, state: UpdateState, mess
             state,
             started_at: if begins { now } else { before.started_at },
             completed_at: if ends { now } else { Timestamp::NEVER },
-            message: message.to_owned(), unknown: Unknown::NONE
+            message: message.to_owned(),
+            unknown: Unknown::NONE,
         });
     });
 }

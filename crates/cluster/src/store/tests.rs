@@ -1,4 +1,5 @@
 use super::*;
+use crate::command::Kind;
 use crate::testing::{World, spec};
 use skep_model::id::ServiceId;
 use skep_model::service::ServiceMode;
@@ -36,7 +37,8 @@ fn a_repeated_command_is_answered_and_not_repeated() {
     let (mut world, id) = running_world();
     let service = world.store.service(id.as_str()).unwrap().clone();
     let write = Write::put(Object::Service(Arc::new((*service).clone())));
-    let command = Command { id: "x".into(), at: world.now, writes: vec![write], independent: false };
+    let command =
+        Command { id: "x".into(), at: world.now, writes: vec![write], independent: false, unknown: Default::default() };
     let index = world.store.index();
     assert_eq!(world.store.apply(index + 1, &command).unwrap().changed.len(), 1);
     let before = world.store.service(id.as_str()).unwrap().meta.version;
@@ -58,7 +60,13 @@ fn a_dependent_command_changes_all_or_nothing() {
     let before = world.store.clone();
     assert!(world.apply(vec![good.clone(), bad.clone()]).is_err());
     assert_eq!(world.store.service(id.as_str()), before.service(id.as_str()));
-    let command = Command { id: "i".into(), at: world.now, writes: vec![bad, good], independent: true };
+    let command = Command {
+        id: "i".into(),
+        at: world.now,
+        writes: vec![bad, good],
+        independent: true,
+        unknown: Default::default(),
+    };
     let applied = world.store.apply(world.store.index() + 1, &command).unwrap();
     assert_eq!((applied.changed.len(), applied.dropped.len()), (1, 1));
 }
@@ -99,7 +107,7 @@ fn names_ports_and_identifiers_are_unique() {
     refused(world.apply(vec![write]), "service web already exists");
     let mut mesh = (**world.store.ingress_network().unwrap()).clone();
     (mesh.id, mesh.spec.name) = ("other".into(), "other".into());
-    refused(world.apply(vec![Write::Put { object: Object::Network(mesh), expected: 0 }]), "VNI 4096 is taken");
+    refused(world.apply(vec![Write::Put { object: Object::Network(mesh.into()), expected: 0 }]), "VNI 4096 is taken");
 }
 
 #[test]

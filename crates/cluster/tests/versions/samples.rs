@@ -18,7 +18,7 @@ macro_rules! with_types {
         use skep_model::{cluster::*, container::*, network::*, node::*, secret::*, service::*, shim::*, task::*, volume::*};
         $make!(
             Cluster Node Service Task ClusterNetwork Secret Config ContainerInfo VolumeInfo NetworkInfo;
-            ClusterNetState ClusterNetChange LocalNetState NetdStatus AttachmentWish Attached Applied Rejection
+            ClusterNetState ClusterNetChange LocalNetState NetdStatus AttachmentWish GrantedAttachments Applied Rejection
             ShimConfig Started ExitRecord
         )
     }};

@@ -6,6 +6,7 @@ use crate::image::ImageStore;
 use crate::sys::mounts::Tree;
 use skep_model::container::{ContainerInfo, ImagePart, MountKind, MountPoint};
 use skep_model::shim::ImageMount;
+use skep_model::stored::Unknown;
 use skep_model::{Error, Result};
 use std::borrow::Cow;
 use std::path::{Path, PathBuf};
@@ -24,7 +25,7 @@ pub(super) fn image_point(store: &ImageStore, wish: Wish) -> Result<MountPoint> 
         kind: MountKind::Image,
         source: wish.source,
         destination: wish.target,
-        image: Some(ImagePart { id: image.id, path }),
+        image: Some(ImagePart { id: image.id, path, unknown: Unknown::NONE }),
         ..MountPoint::default()
     })
 }

@@ -208,6 +208,7 @@ mod tests {
         LogConfig {
             driver: driver.into(),
             options: pairs.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())).collect(),
+            unknown: Default::default(),
         }
     }
 

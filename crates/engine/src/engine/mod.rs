@@ -10,13 +10,13 @@ mod open;
 mod plugins;
 mod volumes;
 
-use crate::attach::Attach;
 use crate::build::Builds;
 use crate::config::EngineConfig;
 use crate::container::{Archives, Containers, Execs, Logs, Registry, Shipper, Stdio};
 use crate::events::Events;
 use crate::image::ImageStore;
 use crate::image_usage::Images;
+use crate::netd::Netd;
 use crate::network::Networks;
 use crate::plugin::Installed;
 use crate::plugin_manager::PluginManager;
@@ -48,12 +48,12 @@ pub struct Engine {
 
 impl Engine {
     /// Reads the data root, adopts the containers whose shims live, records the exits
-    /// of those that ended meanwhile, tells [`Attach`] the resulting local state,
+    /// of those that ended meanwhile, tells [`Netd`] the resulting local state,
     /// removes what nothing refers to, and applies restart policies. Work on
     /// containers runs on the present runtime, whoever asks for it.
-    pub fn open(config: EngineConfig, attach: Arc<dyn Attach>) -> BoxFuture<'static, Result<Self>> {
+    pub fn open(config: EngineConfig, netd: Arc<dyn Netd>) -> BoxFuture<'static, Result<Self>> {
         Box::pin(async move {
-            let engine = Self::assemble(config, attach).await?;
+            let engine = Self::assemble(config, netd).await?;
             engine.recover().await?;
             Ok(engine)
         })

@@ -1,12 +1,12 @@
 //! Wires the parts of the engine, and recovers the state that the last daemon left.
 
 use super::Engine;
-use crate::attach::Attach;
 use crate::build::{self, Builds, StepContainers};
 use crate::config::EngineConfig;
 use crate::container::{Archives, Containers, Execs, Launcher, Logs, Overlays, Processes, Registry, Shipper, Stdio};
 use crate::image::ImageStore;
 use crate::image_usage::Images;
+use crate::netd::Netd;
 use crate::network::{self, Networks};
 use crate::plugin::Installed;
 use crate::plugin_manager::PluginManager;
@@ -19,7 +19,7 @@ use tokio_util::sync::CancellationToken;
 
 impl Engine {
     /// Builds the parts from the bottom up: each can hold only those before it, so there is no cycle.
-    pub(super) async fn assemble(config: EngineConfig, netd: Arc<dyn Attach>) -> Result<Self> {
+    pub(super) async fn assemble(config: EngineConfig, netd: Arc<dyn Netd>) -> Result<Self> {
         roots::prepare(&config.data_root, &config.exec_root)?;
         network::mend(&config.data_root)?;
         let store = ImageStore::open(&config).await?;

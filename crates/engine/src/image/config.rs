@@ -7,6 +7,7 @@ use serde_json::{Map, Value};
 use skep_model::Timestamp;
 use skep_model::container::{ContainerConfig, HealthConfig};
 use skep_model::network::PortKey;
+use skep_model::stored::Unknown;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -196,6 +197,7 @@ impl RunConfig {
             on_build: self.on_build.clone(),
             network_disabled: self.network_disabled,
             mac_address: self.mac_address.clone(),
+            unknown: Unknown::NONE,
         }
     }
 
@@ -245,6 +247,7 @@ impl Healthcheck {
             start_period: duration(self.start_period),
             start_interval: duration(self.start_interval),
             retries: u32::try_from(self.retries).unwrap_or(0),
+            unknown: Unknown::NONE,
         }
     }
 

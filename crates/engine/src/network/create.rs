@@ -10,6 +10,7 @@ use crate::network::{
 use ipnet::IpNet;
 use skep_model::id::NetworkId;
 use skep_model::network::{IpamConfig, NetworkInfo, NetworkScope, NetworkSpec};
+use skep_model::stored::Unknown;
 use skep_model::{Error, Result, validate};
 use skep_os::now;
 use std::collections::BTreeMap;
@@ -305,7 +306,7 @@ fn complete(
 
 pub(super) fn open_config(subnet: IpNet) -> IpamConfig {
     let gateway = Some(ipam::default_gateway(subnet));
-    IpamConfig { subnet: Some(subnet), ip_range: None, gateway, aux_addresses: BTreeMap::new() }
+    IpamConfig { subnet: Some(subnet), ip_range: None, gateway, aux_addresses: BTreeMap::new(), unknown: Unknown::NONE }
 }
 
 /// A unique local /64 made of the network's random id.
@@ -338,6 +339,7 @@ mod tests {
             ip_range: None,
             gateway: gateway.map(|text| text.parse().unwrap()),
             aux_addresses: BTreeMap::new(),
+            unknown: Default::default(),
         }
     }
 

@@ -9,7 +9,7 @@ use crate::network::{
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 use skep_model::container::{ContainerInfo, EndpointInfo};
-use skep_model::netstate::{AttachRequest, DesiredEndpoint, DesiredPort, ResolverConfig};
+use skep_model::netstate::{ConnectRequest, DesiredEndpoint, DesiredPort, ResolverConfig};
 use skep_model::network::{PortBinding, PortKey, Protocol, mac_of};
 use skep_model::task::SERVICE_ID_LABEL;
 use skep_model::{Error, ErrorKind, Result};
@@ -164,7 +164,7 @@ impl Networks {
         with_plan.endpoints.clone_from(&plan.endpoints);
         with_plan.ports.clone_from(&plan.ports);
         let request = self.connect_request(&with_plan, Path::new(&namespace_of(shim_pid)));
-        self.netd.attach(request).await.map_err(|error| match error.kind {
+        self.netd.connect(request).await.map_err(|error| match error.kind {
             ErrorKind::Conflict => {
                 let endpoint = main_leg(info, &plan.endpoints).map(|(_, leg)| leg.endpoint_id.0.clone());
                 Error::internal(format!(
@@ -193,7 +193,7 @@ impl Networks {
     }
 
     /// Legs, in the order of their interfaces, as netd wants them.
-    pub(crate) fn connect_request(&self, info: &ContainerInfo, netns: &Path) -> AttachRequest {
+    pub(crate) fn connect_request(&self, info: &ContainerInfo, netns: &Path) -> ConnectRequest {
         let order = leg_order(info, &info.endpoints);
         let main = main_leg(info, &info.endpoints).map(|(name, _)| name.to_owned());
         let endpoints: Vec<DesiredEndpoint> = order
@@ -220,13 +220,13 @@ impl Networks {
                 .map(|(name, alias)| (alias.to_ascii_lowercase(), name.trim_start_matches('/').to_ascii_lowercase()))
                 .collect(),
         });
-        AttachRequest { endpoints, resolver }
+        ConnectRequest { endpoints, resolver }
     }
 
     /// After a failed start.
     pub(crate) async fn undo(&self, info: &ContainerInfo, plan: &Plan) {
         if !plan.endpoints.is_empty()
-            && let Err(error) = self.netd.detach(&info.id).await
+            && let Err(error) = self.netd.disconnect(&info.id).await
         {
             tracing::warn!(id = %info.id, %error, "cannot detach after a failed start");
         }
@@ -239,7 +239,7 @@ impl Networks {
         if connected.is_empty() {
             return;
         }
-        if let Err(error) = self.netd.detach(&info.id).await {
+        if let Err(error) = self.netd.disconnect(&info.id).await {
             tracing::warn!(id = %info.id, %error, "cannot detach");
         }
         for leg in connected {

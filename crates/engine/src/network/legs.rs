@@ -7,6 +7,7 @@ use ipnet::IpNet;
 use skep_model::container::{ContainerInfo, EndpointConfig, EndpointInfo};
 use skep_model::id::EndpointId;
 use skep_model::network::{NetworkContainer, NetworkInfo, NetworkScope, mac_of, mac_text};
+use skep_model::stored::Unknown;
 use skep_model::{Error, Result};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -171,6 +172,7 @@ impl State {
             mac_address: leg.mac_address.clone(),
             ipv4: net(leg.ip_address, leg.ip_prefix_len),
             ipv6: net(leg.ipv6_address, leg.ipv6_prefix_len),
+            unknown: Unknown::NONE,
         };
         self.legs.entry(leg.network_id.clone()).or_default().insert(info.id.clone(), entry);
     }

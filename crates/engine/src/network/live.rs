@@ -4,7 +4,7 @@ use crate::network::Networks;
 use crate::network::legs::interface_of;
 use skep_model::Result;
 use skep_model::container::{ContainerInfo, EndpointInfo};
-use skep_model::netstate::{AttachRequest, EndpointNames};
+use skep_model::netstate::{ConnectRequest, EndpointNames};
 use std::path::Path;
 
 impl Networks {
@@ -29,8 +29,8 @@ impl Networks {
             endpoint.default_route &= info.endpoints.values().all(|leg| leg.gateway.is_none());
             endpoint.ports.clear();
         }
-        let request = AttachRequest { endpoints: request.endpoints, resolver: request.resolver };
-        if let Err(error) = self.netd.attach(request).await {
+        let request = ConnectRequest { endpoints: request.endpoints, resolver: request.resolver };
+        if let Err(error) = self.netd.connect(request).await {
             self.lock().release_leg(info, &leg);
             return Err(error);
         }
@@ -59,7 +59,7 @@ impl Networks {
 
     /// Takes a leg from a running container, and frees its addresses.
     pub(crate) async fn disconnect_running(&self, info: &ContainerInfo, leg: &EndpointInfo) -> Result<()> {
-        self.netd.detach_endpoint(&leg.endpoint_id).await?;
+        self.netd.disconnect_endpoint(&leg.endpoint_id).await?;
         self.lock().release_leg(info, leg);
         Ok(())
     }

@@ -18,11 +18,11 @@ pub use links::parts as link_parts;
 pub(crate) use links::{check_links, link_variables};
 pub(crate) use mend::mend;
 
-use crate::attach::Attach;
 use crate::config::EngineConfig;
 use crate::events::Events;
 use crate::id::new_id;
 use crate::mutex::lock;
+use crate::netd::Netd;
 use crate::shared::Shared;
 use crate::state_file;
 use ipam::Pool;
@@ -76,7 +76,7 @@ pub(crate) fn direct_mode(spec: &NetworkSpec) -> Option<Option<DirectMode>> {
 pub(crate) struct Networks {
     config: Arc<EngineConfig>,
     events: Arc<Events>,
-    netd: Arc<dyn Attach>,
+    netd: Arc<dyn Netd>,
     path: PathBuf,
     state: Mutex<State>,
     /// Changes when a network of the swarm comes.
@@ -93,7 +93,7 @@ pub(crate) struct State {
 
 impl Networks {
     /// Reads the records; makes the predefined networks at first.
-    pub(crate) fn open(shared: &Shared, netd: Arc<dyn Attach>) -> Result<Self> {
+    pub(crate) fn open(shared: &Shared, netd: Arc<dyn Netd>) -> Result<Self> {
         let config = &shared.config;
         let path = config.data_root.join(RECORDS);
         let records: Vec<NetworkInfo> = match std::fs::read(&path) {

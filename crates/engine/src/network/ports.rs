@@ -3,6 +3,7 @@
 use skep_model::container::ContainerInfo;
 use skep_model::id::ContainerId;
 use skep_model::network::{PortBinding, PortKey, Protocol};
+use skep_model::stored::Unknown;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
@@ -50,6 +51,7 @@ impl PortTable {
                         host_ip: binding.host_ip,
                         host_port,
                         host_port_end: 0,
+                        unknown: Unknown::NONE,
                     }),
                     Err(taken) => {
                         self.release(&info.id);
@@ -142,6 +144,7 @@ mod tests {
                 host_ip: address.map(|address| address.parse().unwrap()),
                 host_port: *host_port,
                 host_port_end: *host_port_end,
+                unknown: Default::default(),
             };
             host.port_bindings.entry(key.parse().unwrap()).or_default().push(binding);
         }

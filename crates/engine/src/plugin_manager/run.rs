@@ -9,6 +9,7 @@ use futures_util::future::join_all;
 use skep_model::container::{
     ContainerConfig, ContainerSpec, DeviceMapping, HostConfig, LogConfig, Mount, MountKind, RestartMode, RestartPolicy,
 };
+use skep_model::stored::Unknown;
 use skep_model::{Error, Result};
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -54,6 +55,7 @@ impl PluginManager {
                 path_in_container: path.clone(),
                 path_on_host: path,
                 cgroup_permissions: "rwm".into(),
+                unknown: Unknown::NONE,
             })
         };
         let host_or_own = |is_host: bool| if is_host { "host".to_owned() } else { String::new() };
@@ -68,7 +70,11 @@ impl PluginManager {
             },
             ipc_mode: host_or_own(config.ipc_host),
             pid_mode: host_or_own(config.pid_host),
-            restart_policy: RestartPolicy { mode: RestartMode::UnlessStopped, maximum_retry_count: 0 },
+            restart_policy: RestartPolicy {
+                mode: RestartMode::UnlessStopped,
+                maximum_retry_count: 0,
+                unknown: Unknown::NONE,
+            },
             log_config: LogConfig {
                 options: LOG_OPTIONS.iter().map(|&(name, value)| (name.to_owned(), value.to_owned())).collect(),
                 ..LogConfig::default()

@@ -1,7 +1,7 @@
 //! Fixtures of the build tests: an engine on a data root of its own, and contexts as tars.
 
-use skep_engine::attach::NoNetwork;
 use skep_engine::build::{BuildInput, BuildOptions, Given, build};
+use skep_engine::netd::NoNetwork;
 use skep_engine::progress::Progress;
 use skep_engine::{Engine, EngineConfig};
 use skep_model::Error;

@@ -130,12 +130,14 @@ async fn pause_and_unpause() {
 async fn policies_restart_and_a_stop_ends_that() {
     let machine = Machine::new().await;
     let mut wanted = shell("exit 4");
-    wanted.host.restart_policy = RestartPolicy { mode: RestartMode::OnFailure, maximum_retry_count: 2 };
+    wanted.host.restart_policy =
+        RestartPolicy { mode: RestartMode::OnFailure, maximum_retry_count: 2, unknown: Default::default() };
     let id = machine.start(wanted).await;
     until(|| machine.engine.inspect(&id.0).unwrap().state.status == ContainerStatus::Exited).await;
     assert_eq!(machine.engine.inspect(&id.0).unwrap().restart_count, 2);
     let mut wanted = shell("exit 0");
-    wanted.host.restart_policy = RestartPolicy { mode: RestartMode::Always, maximum_retry_count: 0 };
+    wanted.host.restart_policy =
+        RestartPolicy { mode: RestartMode::Always, maximum_retry_count: 0, unknown: Default::default() };
     let id = machine.start(wanted).await;
     until(|| machine.engine.inspect(&id.0).unwrap().restart_count >= 1).await;
     machine.engine.stop(&id.0, None, None).await.unwrap();
@@ -244,7 +246,7 @@ async fn a_start_whose_engine_was_killed_before_recording_it_is_whole() {
     let before_the_start = std::fs::read(&record).unwrap();
     machine.engine.start(&id.0).await.unwrap();
     let started = machine.engine.inspect(&id.0).unwrap();
-    let attached = machine.network.last_attach.lock().unwrap().clone().unwrap();
+    let attached = machine.network.last_connect.lock().unwrap().clone().unwrap();
     machine.engine.shutdown().await;
     std::fs::write(&record, before_the_start).unwrap();
     machine.reopen().await;
@@ -378,7 +380,7 @@ async fn the_network_is_attached_before_and_detached_after() {
     let (code, stdout, _) = machine.run(wanted.clone()).await;
     assert_eq!(code, 0);
     assert!(stdout.contains("172.17.0.2\t"), "{stdout}");
-    let request = machine.network.last_attach.lock().unwrap().clone().unwrap();
+    let request = machine.network.last_connect.lock().unwrap().clone().unwrap();
     let leg = &request.endpoints[0];
     assert_eq!((leg.interface.as_str(), leg.default_route, leg.ports.len()), ("eth0", true, 1));
     assert_eq!(leg.addresses[0].to_string(), "172.17.0.2/16");
@@ -430,7 +432,7 @@ async fn user_networks_resolve_names_and_connect_live() {
     wanted.name = "web".into();
     wanted.host.network_mode = "mine".into();
     let id = machine.start(wanted).await;
-    let request = machine.network.last_attach.lock().unwrap().clone().unwrap();
+    let request = machine.network.last_connect.lock().unwrap().clone().unwrap();
     assert_eq!(request.endpoints[0].dns_names, ["web".to_owned(), id.0[..12].to_owned()]);
     assert!(request.resolver.is_some());
     let (_, text) = machine.exec(&id, &["cat", "/etc/resolv.conf"]).await;

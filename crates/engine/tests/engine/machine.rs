@@ -3,10 +3,10 @@
 
 use async_trait::async_trait;
 use skep_engine::container::{AttachOptions, RemoveOptions, WaitCondition};
-use skep_engine::{Attach, Engine, EngineConfig};
+use skep_engine::{Engine, EngineConfig, Netd};
 use skep_model::container::{ContainerConfig, ContainerSpec, HostConfig};
 use skep_model::id::{ContainerId, EndpointId, NetworkId};
-use skep_model::netstate::{AttachRequest, DesiredNetwork, EndpointNames, LocalNetState};
+use skep_model::netstate::{ConnectRequest, DesiredNetwork, EndpointNames, LocalNetState};
 use skep_model::{Result, Timestamp};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
@@ -21,7 +21,7 @@ pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
 pub(crate) struct Notebook {
     pub(crate) calls: Mutex<Vec<String>>,
     pub(crate) last_sync: Mutex<Option<LocalNetState>>,
-    pub(crate) last_attach: Mutex<Option<AttachRequest>>,
+    pub(crate) last_connect: Mutex<Option<ConnectRequest>>,
     /// The next attach fails with this.
     pub(crate) refuse: Mutex<Option<skep_model::Error>>,
 }
@@ -33,7 +33,7 @@ impl Notebook {
 }
 
 #[async_trait]
-impl Attach for Notebook {
+impl Netd for Notebook {
     async fn sync(&self, state: LocalNetState) -> Result<()> {
         self.note(format!("sync {} networks {} endpoints", state.networks.len(), state.endpoints.len()));
         *self.last_sync.lock().unwrap() = Some(state);
@@ -50,19 +50,19 @@ impl Attach for Notebook {
         Ok(())
     }
 
-    async fn attach(&self, request: AttachRequest) -> Result<()> {
+    async fn connect(&self, request: ConnectRequest) -> Result<()> {
         self.note(format!("attach {}", request.endpoints.len()));
         for endpoint in &request.endpoints {
             assert!(endpoint.netns.exists(), "no namespace at {}", endpoint.netns.display());
         }
-        *self.last_attach.lock().unwrap() = Some(request);
+        *self.last_connect.lock().unwrap() = Some(request);
         match self.refuse.lock().unwrap().take() {
             Some(error) => Err(error),
             None => Ok(()),
         }
     }
 
-    async fn detach(&self, container: &ContainerId) -> Result<()> {
+    async fn disconnect(&self, container: &ContainerId) -> Result<()> {
         self.note(format!("detach {}", &container.0[..12]));
         Ok(())
     }
@@ -72,7 +72,7 @@ impl Attach for Notebook {
         Ok(())
     }
 
-    async fn detach_endpoint(&self, _: &EndpointId) -> Result<()> {
+    async fn disconnect_endpoint(&self, _: &EndpointId) -> Result<()> {
         self.note("detach endpoint".into());
         Ok(())
     }

@@ -72,7 +72,7 @@ fn is_whole(machine: &Machine, before: &ContainerInfo) {
 async fn a_running_container_outlives_its_record() {
     let mut machine = Machine::new().await;
     let before = precious(&machine).await;
-    let endpoints = machine.network.last_attach.lock().unwrap().clone().unwrap().endpoints;
+    let endpoints = machine.network.last_connect.lock().unwrap().clone().unwrap().endpoints;
     let record = record_of(&machine, &before.id);
     let whole = fs::read(&record).unwrap();
     for damage in DAMAGES {

@@ -31,8 +31,8 @@ use std::sync::Arc;
 use tokio::sync::watch;
 
 pub use changes::{Changed, ObjectChanges};
-pub use skep_cluster::command::Kind as ObjectKind;
 pub use orchestrate::{Move, Moves, TaskReason, Why};
+pub use skep_cluster::command::Kind as ObjectKind;
 pub use swarm::{JoinTokens, RotateFlags};
 
 /// Handle to the manager on this node. Cheap to clone.
@@ -304,7 +304,7 @@ mod tests {
         let config = |id: &str, name: &str, former_of: Option<&str>| {
             let mut config = Config { id: id.into(), former_of: former_of.map(Into::into), ..Config::default() };
             config.spec.name = name.into();
-            Write::put(Object::Config(config))
+            Write::put(Object::Config(config.into()))
         };
         let writes = vec![config("c1abc", "c", None), config("c1abc-7", "c@7", Some("c1abc"))];
         let mut store = Store::default();
@@ -319,7 +319,7 @@ mod tests {
         let network = |id: &str, pending_delete| {
             let mut network = ClusterNetwork { id: id.into(), pending_delete, ..ClusterNetwork::default() };
             network.spec.name = "app_default".into();
-            Write::put(Object::Network(network))
+            Write::put(Object::Network(network.into()))
         };
         let writes = vec![network("old", true)];
         store.apply(1, &Command { id: "1".into(), writes, ..Command::default() }).unwrap();

@@ -92,6 +92,7 @@ impl Control {
                 let mut lock_version = 0;
                 for write in &mut writes {
                     if let Write::Put { object: Object::Cluster(cluster), .. } = write {
+                        let cluster = std::sync::Arc::make_mut(cluster);
                         rotate_tokens(&mut cluster.root_ca, rotate)?;
                         lock::settle_key(cluster, rotate.unlock_key)?;
                         rotation::begin(cluster, &signing_key, vouched.as_ref(), now())?;

@@ -4,6 +4,7 @@ use super::{Member, Members, Replicator, edit};
 use skep_cluster::Store;
 use skep_cluster::command::{Object, Write};
 use skep_model::node::{ManagerStatus, Node, Role};
+use skep_model::stored::Unknown;
 use skep_recurring::Recurring;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -63,6 +64,7 @@ fn outdated(store: &Store, members: &Members, reachable: &BTreeSet<u64>) -> Vec<
             leader: members.leader == Some(*id),
             reachable: reachable.contains(id),
             learner: members.learners.contains_key(id),
+            unknown: Unknown::NONE,
         })
     };
     let mut writes = Vec::new();

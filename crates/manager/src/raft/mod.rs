@@ -48,6 +48,7 @@ use skep_cluster::store::{Applied, Rejection};
 use skep_identity::{Identity, Vault};
 use skep_model::Error;
 use skep_model::id::NodeId;
+use skep_model::stored::Unknown;
 use skep_os::now;
 use snapshot::SnapshotFile;
 use std::collections::BTreeMap;
@@ -242,7 +243,7 @@ impl Replicator {
         independent: bool,
     ) -> BoxFuture<'_, Result<Applied, ProposeError>> {
         Box::pin(async move {
-            let command = Command { id: RandomIds.swarm_id(), at: now(), writes, independent };
+            let command = Command { id: RandomIds.swarm_id(), at: now(), writes, independent, unknown: Unknown::NONE };
             let bytes = skep_proto::codec::encode(&command).len();
             if bytes > COMMAND_BYTES_MAX {
                 return Err(ProposeError::TooLarge(bytes));

@@ -11,14 +11,14 @@ use crate::wanted::{self, HostRules};
 use crate::{ports, rules};
 use skep_model::error::{Error, Result};
 use skep_model::id::{EndpointId, NetworkId};
-use skep_model::netstate::{AttachRequest, DesiredEndpoint, DesiredNetwork, EndpointNames, NetworkKind};
+use skep_model::netstate::{ConnectRequest, DesiredEndpoint, DesiredNetwork, EndpointNames, NetworkKind};
 use skep_model::network::Protocol;
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 impl Worker {
     /// All legs of one container or none.
-    pub(super) fn connect(&mut self, request: &AttachRequest) -> Result<()> {
+    pub(super) fn connect(&mut self, request: &ConnectRequest) -> Result<()> {
         if let Some(reason) = self.failing.hold {
             return Err(Error::unavailable(reason));
         }
@@ -58,7 +58,7 @@ impl Worker {
     }
 
     /// Nothing may leave in clear instead.
-    fn check_encryption(&self, request: &AttachRequest) -> Result<()> {
+    fn check_encryption(&self, request: &ConnectRequest) -> Result<()> {
         let is_encrypted = |network: &&DesiredNetwork| network.encrypted;
         let networks = request.endpoints.iter().map(|endpoint| &endpoint.network);
         let encrypted = self.read(|desired| {
@@ -73,7 +73,7 @@ impl Worker {
     }
 
     /// Large packets would vanish, and nobody would know why.
-    fn check_mtu(&self, request: &AttachRequest) -> Result<()> {
+    fn check_mtu(&self, request: &ConnectRequest) -> Result<()> {
         let Some(underlay) = self.underlay else { return Ok(()) };
         let refusal = self.read(|desired| {
             let mut networks = request.endpoints.iter().filter_map(|endpoint| desired.network(&endpoint.network));
@@ -82,7 +82,7 @@ impl Worker {
         refusal.map_or(Ok(()), |reason| Err(Error::invalid(reason)))
     }
 
-    fn connect_in_kernel(&mut self, request: &AttachRequest) -> Result<()> {
+    fn connect_in_kernel(&mut self, request: &ConnectRequest) -> Result<()> {
         let namespaces: BTreeSet<PathBuf> = request.endpoints.iter().map(|endpoint| endpoint.netns.clone()).collect();
         for path in &namespaces {
             let missing = || Error::not_found(format!("network namespace {} does not exist", path.display()));

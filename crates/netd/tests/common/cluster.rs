@@ -136,7 +136,7 @@ impl Cluster {
         cluster.tell(&[]).await;
         for task in tasks {
             let namespace = Namespace::new();
-            cluster.host(task.host).client.attach(connect_request(legs(task.last, &namespace))).await.unwrap();
+            cluster.host(task.host).client.connect(connect_request(legs(task.last, &namespace))).await.unwrap();
             namespace.serve_tcp(80, &task.last.to_string());
             namespace.serve_tcp_echo(90, &task.last.to_string());
             namespace.serve_udp(53, &task.last.to_string());

@@ -15,7 +15,7 @@ pub mod swarm;
 
 use skep_model::id::{ContainerId, EndpointId, NetworkId};
 use skep_model::netstate::{
-    AttachRequest, DesiredEndpoint, DesiredNetwork, DesiredPort, NetworkKind, ResolverConfig, Subnet,
+    ConnectRequest, DesiredEndpoint, DesiredNetwork, DesiredPort, NetworkKind, ResolverConfig, Subnet,
 };
 use skep_model::network::{Protocol, mac_of};
 use skep_netd::client::NetdClient;
@@ -489,6 +489,6 @@ pub fn port(host_ip: Option<&str>, host_port: u16, container_port: u16, protocol
     DesiredPort { host_ip: host_ip.map(|ip| ip.parse().unwrap()), host_port, container_port, protocol, relayed: false }
 }
 
-pub fn connect_request(endpoints: Vec<DesiredEndpoint>) -> AttachRequest {
-    AttachRequest { endpoints, resolver: Some(ResolverConfig::default()) }
+pub fn connect_request(endpoints: Vec<DesiredEndpoint>) -> ConnectRequest {
+    ConnectRequest { endpoints, resolver: Some(ResolverConfig::default()) }
 }

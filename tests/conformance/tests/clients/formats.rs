@@ -8,7 +8,8 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-pub(crate) const SCENARIOS: &[Scenario] = &[("format_1_opens_whole", format_1), ("a_later_format_is_left_alone", later_format)];
+pub(crate) const SCENARIOS: &[Scenario] =
+    &[("format_1_opens_whole", format_1), ("a_later_format_is_left_alone", later_format)];
 
 /// Puts a fixture in the place of the data root, which is not the path that it was made at.
 fn open(host: &mut Host, fixture: &str) -> Result<()> {

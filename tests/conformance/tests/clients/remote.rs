@@ -59,6 +59,10 @@ fn over_tls(host: &mut Host) -> Result<()> {
         let images = from_outside(&client, "", &format!("{config} --context far images -q"))?;
         ensure!(!images.is_empty(), "{}: no image", client.label);
     }
+    let project = r#"services: {web: {image: built, build: {context: empty, dockerfile_inline: "FROM busybox"}}}"#;
+    std::fs::write(folder.join("compose.yaml"), project)?;
+    from_outside(&Client::skep(), "", &format!("{config} --context far compose -f {keys}/compose.yaml build"))?;
+    host.ok(&["image", "inspect", "built"])?;
     let plain = host.outside_ok(&["curl", "-sS", "--max-time", "5", &format!("http://{HOST_ADDRESS}:2376/_ping")]);
     ensure!(!plain.is_ok_and(|answer| answer.contains("OK")), "answered in the clear");
     other.stop()

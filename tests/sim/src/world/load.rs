@@ -156,7 +156,7 @@ impl Load {
         };
         let number = self.requests.len();
         let at = world.clock(leader);
-        let command = Command { id: format!("u{number}"), at, writes, independent: false };
+        let command = Command { id: format!("u{number}"), at, writes, independent: false, unknown: Default::default() };
         world.note(format_args!("user: u{number} {what}"));
         if world.sabotage == Some(Sabotage::AnswerEarly) {
             self.acked.insert(command.id.clone());
@@ -223,8 +223,12 @@ impl Load {
             && let Some(secret) = dice.pick(&secrets)
         {
             let file = FileTarget { name: secret.spec.name.clone(), ..FileTarget::default() };
-            let reference =
-                SecretReference { secret_id: secret.id.clone(), secret_name: secret.spec.name.clone(), file };
+            let reference = SecretReference {
+                secret_id: secret.id.clone(),
+                secret_name: secret.spec.name.clone(),
+                file,
+                unknown: Default::default(),
+            };
             spec.task.container.secrets.push(reference);
         }
         if dice.chance(400) {
@@ -234,6 +238,7 @@ impl Load {
                 target_port: 80,
                 published_port: [0, 8080, 8081, 8082][dice.below(4)],
                 publish_mode: if dice.chance(300) { PublishMode::Host } else { PublishMode::Ingress },
+                unknown: Default::default(),
             });
         }
         spec
@@ -289,7 +294,13 @@ impl Load {
         if self.dice.chance(600) {
             // Small, so that addresses are reused soon and run out.
             let subnet = format!("10.77.{}.0/28", self.names % 200).parse().ok();
-            spec.ipam.push(IpamConfig { subnet, ip_range: None, gateway: None, aux_addresses: Default::default() });
+            spec.ipam.push(IpamConfig {
+                subnet,
+                ip_range: None,
+                gateway: None,
+                aux_addresses: Default::default(),
+                unknown: Default::default(),
+            });
         }
         let now = world.clock(leader);
         let created = edit::create_network(store, spec, now, &mut world.ids).map(|(_, writes)| writes);
@@ -380,6 +391,7 @@ fn any_update(dice: &mut Dice) -> UpdateConfig {
         monitor: Duration::from_secs(dice.between(0, 5)),
         max_failure_ratio: [0.0, 0.0, 0.5][dice.below(3)],
         order: if dice.chance(400) { UpdateOrder::StartFirst } else { UpdateOrder::StopFirst },
+        unknown: Default::default(),
     }
 }
 

@@ -194,7 +194,12 @@ impl World {
         let own = &mut self.managers[manager];
         own.commands += 1;
         let id = format!("m{manager}-{}", own.commands);
-        self.raft.propose(self.now_ms, manager, Command { id, at, writes, independent }, origin);
+        self.raft.propose(
+            self.now_ms,
+            manager,
+            Command { id, at, writes, independent, unknown: Default::default() },
+            origin,
+        );
     }
 
     /// A message from a node.
@@ -362,7 +367,13 @@ fn hasty(snapshot: &Store, now: Timestamp) -> Store {
         service.spec.update.get_or_insert_default().parallelism = 0;
         Write::put(skep_cluster::Object::Service(Arc::new(service)))
     });
-    let command = Command { id: String::new(), at: now, writes: writes.collect(), independent: true };
+    let command = Command {
+        id: String::new(),
+        at: now,
+        writes: writes.collect(),
+        independent: true,
+        unknown: Default::default(),
+    };
     let applied = store.apply(store.index() + 1, &command);
     if applied.is_ok() { store } else { snapshot.clone() }
 }

@@ -127,7 +127,7 @@ async fn build_one(context: &Context<'_>, service: &LocalService, flags: &BuildF
         (false, true) => Some(Diverted::to_nowhere()),
         (false, false) => Some(Diverted::to_standard_error()),
     };
-    let built = type_in(words).await;
+    let built = type_in(client, words).await;
     drop(diverted);
     built.map_err(|failure| match failure {
         Failure::Code(code) => Failure::Code(code),
@@ -164,8 +164,8 @@ fn secrets(
 }
 
 /// The build as `skep build` takes it, but for secrets, the Dockerfile of the compose file and the context.
-fn words(client: &Client, wish: &Build, flags: &BuildFlags) -> Vec<String> {
-    let mut words: Vec<String> = vec!["skep".into(), "--host".into(), client.host().into(), "build".into()];
+fn words(wish: &Build, flags: &BuildFlags) -> Vec<String> {
+    let mut words: Vec<String> = vec!["skep".into(), "build".into()];
     let mut add = |flag: &str, values: &[String]| {
         for value in values.iter().filter(|value| !value.is_empty()) {
             words.extend([format!("--{flag}={value}")]);
@@ -228,12 +228,9 @@ mod tests {
             ..Build::default()
         };
         let flags = BuildFlags { build_arg: vec!["A=d".into()], ..BuildFlags::default() };
-        let client = Client::new(Some("unix:///x"), None).unwrap();
-        let found = words(&client, &wish, &flags);
+        let found = words(&wish, &flags);
         let expect = [
             "skep",
-            "--host",
-            "unix:///x",
             "build",
             "--tag=shop-web",
             "--build-arg=A=b c",

@@ -1,22 +1,25 @@
 //! Hands work over to `skep build` and `skep push`.
 
 use super::progress;
-use crate::flags::Skep;
+use crate::flags::{Skep, Verb};
 use crate::{Client, Outcome, cmd};
 use anyhow::anyhow;
 use skep_compose::LocalService;
 
-/// Runs another verb as if it had been typed.
-pub(super) async fn type_in(words: Vec<String>) -> Outcome {
-    let parsed = Skep::read(words).map_err(|error| anyhow!("{error}"))?;
-    Box::pin(cmd::dispatch(parsed)).await
+/// Runs a command line of either verb with compose's own client, which has the TLS keys.
+pub(super) async fn type_in(client: &Client, words: Vec<String>) -> Outcome {
+    match Skep::read(words).map_err(|error| anyhow!("{error}"))?.verb {
+        Verb::Build(flags) => Box::pin(cmd::build::build(client, *flags)).await,
+        Verb::Push(flags) => cmd::registry::push(client, &flags).await,
+        _ => Err(anyhow!("compose hands over build and push only").into()),
+    }
 }
 
 pub(super) async fn push_one(client: &Client, service: &LocalService, quiet: bool) -> Outcome {
     progress::lead_in("Image", &service.image, "Pushing");
     let quiet = quiet || !crate::terminal::output_is_terminal();
-    let words = ["skep", "--host", client.host(), "push", &service.image].into_iter().chain(quiet.then_some("--quiet"));
-    type_in(words.map(str::to_owned).collect()).await?;
+    let words = ["skep", "push", &service.image].into_iter().chain(quiet.then_some("--quiet"));
+    type_in(client, words.map(str::to_owned).collect()).await?;
     progress::say("Image", &service.image, "Pushed");
     Ok(())
 }

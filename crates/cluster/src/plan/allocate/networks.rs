@@ -1,6 +1,5 @@
 //! Subnets and VXLAN identifiers for new networks.
 
-use skep_model::stored::Unknown;
 use super::addresses::{first_host, overlaps};
 use crate::overlay::{Family, is_overlay};
 use crate::plan::draft::Draft;
@@ -9,6 +8,7 @@ use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use skep_model::hash::fnv1a;
 use skep_model::network::{IpamConfig, NetworkSpec};
 use skep_model::service::ClusterNetwork;
+use skep_model::stored::Unknown;
 use std::collections::BTreeSet;
 use std::net::Ipv6Addr;
 use std::sync::Arc;
@@ -48,7 +48,13 @@ fn allocate(store: &Store, network: &ClusterNetwork) -> Result<ClusterNetwork, S
     if network.vni == 0 {
         network.vni = free_vni(store, &network)?;
     }
-    let open = |subnet| IpamConfig { subnet, ip_range: None, gateway: None, aux_addresses: Default::default(), unknown: Unknown::NONE };
+    let open = |subnet| IpamConfig {
+        subnet,
+        ip_range: None,
+        gateway: None,
+        aux_addresses: Default::default(),
+        unknown: Unknown::NONE,
+    };
     let spec = &mut network.spec;
     if !has_family(spec, Family::V4) && spec.ipam.iter().all(|config| config.subnet.is_some()) {
         spec.ipam.insert(0, open(None));

@@ -1,6 +1,5 @@
 //! Virtual addresses and published ports of services.
 
-use skep_model::stored::Unknown;
 use super::addresses::{next_free, note_last};
 use super::networks::is_allocated;
 use crate::overlay::{Family, families, is_overlay};
@@ -8,6 +7,7 @@ use crate::plan::draft::Draft;
 use crate::store::Store;
 use skep_model::network::Protocol;
 use skep_model::service::{ClusterNetwork, EndpointMode, PortConfig, PublishMode, Service, ServiceEndpoint, VirtualIp};
+use skep_model::stored::Unknown;
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -61,9 +61,11 @@ fn endpoint(store: &Store, service: &Service) -> Result<ServiceEndpoint, String>
             let is_it = |vip: &&VirtualIp| vip.network == network.id && Family::of(vip.address.addr()) == *family;
             let vip = match service.endpoint.virtual_ips.iter().find(is_it) {
                 Some(vip) => vip.clone(),
-                None if is_allocated(&network) => {
-                    VirtualIp { network: network.id.clone(), address: next_free(store, &network, *family)?, unknown: Unknown::NONE }
-                }
+                None if is_allocated(&network) => VirtualIp {
+                    network: network.id.clone(),
+                    address: next_free(store, &network, *family)?,
+                    unknown: Unknown::NONE,
+                },
                 None => return Err(format!("network {} has no subnet yet", network.spec.name)),
             };
             endpoint.virtual_ips.push(vip);

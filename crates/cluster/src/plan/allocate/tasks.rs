@@ -1,6 +1,5 @@
 //! Addresses of tasks, and of every node's balancer on the networks its tasks use.
 
-use skep_model::stored::Unknown;
 use super::addresses::{next_free, note_last};
 use super::networks::is_allocated;
 use super::services::unallocated;
@@ -13,6 +12,7 @@ use ipnet::IpNet;
 use skep_model::id::NetworkId;
 use skep_model::node::{Node, NodeState};
 use skep_model::service::{ClusterNetwork, ServiceEndpoint};
+use skep_model::stored::Unknown;
 use skep_model::task::{Task, TaskAttachment, TaskState};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -60,7 +60,8 @@ fn attachments(store: &Store, task: &Task) -> Result<Vec<TaskAttachment>, String
                 network: network.id.clone(),
                 addresses,
                 aliases: config.aliases.clone(),
-                network_name: network.spec.name.clone(), unknown: Unknown::NONE
+                network_name: network.spec.name.clone(),
+                unknown: Unknown::NONE,
             })
         })
         .collect()

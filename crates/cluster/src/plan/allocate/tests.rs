@@ -7,8 +7,13 @@ use skep_model::network::{IpamConfig, NetworkSpec};
 use skep_model::service::NetworkAttachmentConfig;
 
 fn create(world: &mut World, name: &str, subnets: &[&str]) -> String {
-    let open =
-        |subnet| IpamConfig { subnet, ip_range: None, gateway: None, aux_addresses: std::collections::BTreeMap::new() };
+    let open = |subnet| IpamConfig {
+        subnet,
+        ip_range: None,
+        gateway: None,
+        aux_addresses: std::collections::BTreeMap::new(),
+        unknown: Default::default(),
+    };
     let ipam = subnets.iter().map(|text| open(Some(text.parse().unwrap()))).collect();
     let spec = NetworkSpec { name: name.into(), enable_ipv6: !subnets.is_empty(), ipam, ..NetworkSpec::default() };
     let (id, writes) = crate::edit::create_network(&world.store, spec, world.now, &mut world.ids).unwrap();

@@ -12,6 +12,7 @@ use crate::build::{expand, layered};
 use crate::paths::clean;
 use skep_model::container::{HostConfig, InjectedFile, Mount, MountKind, OverlayPoint};
 use skep_model::shim::takes_layers_one_by_one;
+use skep_model::stored::Unknown;
 use std::collections::BTreeSet;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -333,7 +334,12 @@ async fn show_bind(shown: &mut Shown, resolved: Resolved, own: PathBuf) -> Build
                 made(&upper)?;
                 made(&work)?;
                 layered::like(&upper, &lower[0])?;
-                shown.overlays.push(OverlayPoint { target, lower, writable: (!read_only).then_some((upper, work)) });
+                shown.overlays.push(OverlayPoint {
+                    target,
+                    lower,
+                    writable: (!read_only).then_some((upper, work)),
+                    unknown: Unknown::NONE,
+                });
             }
         },
     }

@@ -9,6 +9,7 @@ use crate::build::parse::{self, Command, Health, Instruction, Step};
 use nix::sys::signal::Signal;
 use skep_model::container::{ContainerConfig, HealthConfig};
 use skep_model::network::PortKey;
+use skep_model::stored::Unknown;
 use skep_model::{Result, ignore};
 use std::str::FromStr;
 
@@ -227,6 +228,7 @@ fn healthcheck(config: &mut ContainerConfig, health: &Health) -> String {
                 start_period: start_period.unwrap_or_default(),
                 start_interval: start_interval.unwrap_or_default(),
                 retries: retries.unwrap_or_default(),
+                unknown: Unknown::NONE,
             }
         }
     };

@@ -4,6 +4,7 @@ use crate::container::Execs;
 use crate::container::registry::Container;
 use crate::mutex::lock;
 use skep_model::container::{ContainerConfig, HealthProbe, HealthStatus};
+use skep_model::stored::Unknown;
 use skep_os::now;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -111,7 +112,7 @@ impl Execs {
             let before = health.status;
             (health.status, health.failing_streak) =
                 judge(before, health.failing_streak, exit_code == 0, starting, probe.retries);
-            health.log.push(HealthProbe { start, end: now(), exit_code, output });
+            health.log.push(HealthProbe { start, end: now(), exit_code, output, unknown: Unknown::NONE });
             if health.log.len() > LOG_MAX {
                 health.log.remove(0);
             }

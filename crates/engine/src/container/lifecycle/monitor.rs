@@ -175,7 +175,7 @@ mod tests {
     fn check(mode: RestartMode, maximum: u32, count: u32, stopped: bool, exit_code: i32, expect: bool) {
         let info = ContainerInfo {
             host: HostConfig {
-                restart_policy: RestartPolicy { mode, maximum_retry_count: maximum },
+                restart_policy: RestartPolicy { mode, maximum_retry_count: maximum, unknown: Default::default() },
                 ..Default::default()
             },
             restart_count: count,

@@ -329,7 +329,7 @@ pub(crate) mod tests {
 
     #[test]
     fn limits_are_clamped_to_the_hard_limit() {
-        let ulimit = Ulimit { name: "nofile".into(), soft: 65_536, hard: 65_536 };
+        let ulimit = Ulimit { name: "nofile".into(), soft: 65_536, hard: 65_536, unknown: Default::default() };
         let (limits, warnings) = rlimits(&[ulimit], &kernel()).unwrap();
         assert_eq!(limits[0]["soft"], 20_000);
         assert_eq!((limits.len(), warnings.len()), (1, 1));

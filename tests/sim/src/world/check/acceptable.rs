@@ -15,7 +15,13 @@ impl Check for Acceptable {
 
     fn planned(&mut self, snapshot: &Store, writes: &[Write], now: Timestamp) -> Verdict {
         let mut store = snapshot.clone();
-        let command = Command { id: String::new(), at: now, writes: writes.to_vec(), independent: true };
+        let command = Command {
+            id: String::new(),
+            at: now,
+            writes: writes.to_vec(),
+            independent: true,
+            unknown: Default::default(),
+        };
         let applied = store.apply(store.index() + 1, &command).map_err(|rejection| rejection.to_string())?;
         match applied.dropped.first() {
             None => Ok(()),

@@ -83,7 +83,7 @@ fn blocked(store: &Store, service: &Service) -> bool {
 }
 
 fn done(store: &Store, service: &Service) -> u64 {
-    let iteration = service.job_status.map(|status| status.iteration);
+    let iteration = service.job_status.as_ref().map(|status| status.iteration);
     let result = |task: &&Arc<Task>| task.job_iteration == iteration && task.status.state == TaskState::Complete;
     store.tasks_of_service(service.id.as_str()).filter(result).count() as u64
 }

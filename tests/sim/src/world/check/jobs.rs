@@ -54,7 +54,7 @@ impl Check for Jobs {
 
 impl Jobs {
     fn look(&mut self, store: &Store, service: &Service) -> Verdict {
-        let iteration = service.job_status.map(|status| status.iteration);
+        let iteration = service.job_status.as_ref().map(|status| status.iteration);
         let present = |task: &&Arc<Task>| task.job_iteration == iteration;
         let tasks: Vec<&Arc<Task>> = store.tasks_of_service(service.id.as_str()).filter(present).collect();
         let results: BTreeSet<JobSlot> = tasks

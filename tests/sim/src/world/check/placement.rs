@@ -58,7 +58,8 @@ fn overspent(store: &Store, node: &Node) -> Option<String> {
 
 fn has_room(snapshot: &Store, writes: &[Write], now: Timestamp) -> Verdict {
     let mut store = snapshot.clone();
-    let command = Command { id: String::new(), at: now, writes: writes.to_vec(), independent: true };
+    let command =
+        Command { id: String::new(), at: now, writes: writes.to_vec(), independent: true, unknown: Default::default() };
     if store.apply(store.index() + 1, &command).is_err() {
         return Ok(());
     }

@@ -3,12 +3,12 @@
 use async_trait::async_trait;
 use skep_model::Result;
 use skep_model::id::{ContainerId, EndpointId, NetworkId};
-use skep_model::netstate::{AttachRequest, DesiredNetwork, EndpointNames, LocalNetState};
+use skep_model::netstate::{ConnectRequest, DesiredNetwork, EndpointNames, LocalNetState};
 
 /// Makes desired networks and endpoints real. netd's client implements it; tests use a
 /// recording one. Every call is idempotent and answers once the kernel agrees.
 #[async_trait]
-pub trait Attach: Send + Sync + 'static {
+pub trait Netd: Send + Sync + 'static {
     /// Replaces all local networks and endpoints: what the engine knows after a start.
     async fn sync(&self, state: LocalNetState) -> Result<()>;
 
@@ -19,16 +19,16 @@ pub trait Attach: Send + Sync + 'static {
     async fn remove_network(&self, id: &NetworkId) -> Result<()>;
 
     /// Adds all legs of a container, or none. A port in use is `Conflict`.
-    async fn attach(&self, request: AttachRequest) -> Result<()>;
+    async fn connect(&self, request: ConnectRequest) -> Result<()>;
 
     /// Removes every leg of a container.
-    async fn detach(&self, container: &ContainerId) -> Result<()>;
+    async fn disconnect(&self, container: &ContainerId) -> Result<()>;
 
     /// Has legs answer to other names.
     async fn rename(&self, names: EndpointNames) -> Result<()>;
 
     /// Removes one leg.
-    async fn detach_endpoint(&self, endpoint: &EndpointId) -> Result<()>;
+    async fn disconnect_endpoint(&self, endpoint: &EndpointId) -> Result<()>;
 }
 
 /// Agrees to everything and does nothing: for tests of an engine that needs no network.
@@ -36,7 +36,7 @@ pub trait Attach: Send + Sync + 'static {
 pub struct NoNetwork;
 
 #[async_trait]
-impl Attach for NoNetwork {
+impl Netd for NoNetwork {
     async fn sync(&self, _: LocalNetState) -> Result<()> {
         Ok(())
     }
@@ -49,15 +49,15 @@ impl Attach for NoNetwork {
         Ok(())
     }
 
-    async fn attach(&self, _: AttachRequest) -> Result<()> {
+    async fn connect(&self, _: ConnectRequest) -> Result<()> {
         Ok(())
     }
 
-    async fn detach(&self, _: &ContainerId) -> Result<()> {
+    async fn disconnect(&self, _: &ContainerId) -> Result<()> {
         Ok(())
     }
 
-    async fn detach_endpoint(&self, _: &EndpointId) -> Result<()> {
+    async fn disconnect_endpoint(&self, _: &EndpointId) -> Result<()> {
         Ok(())
     }
 
