@@ -19,7 +19,11 @@ use records::Records;
 use skep_model::Result;
 use skep_model::volume::VolumeInfo;
 use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
+
+/// Directory below the data root.
+const DIRECTORY: &str = "volumes";
 
 /// Knows the containers that keep a volume from being removed.
 pub(crate) trait VolumeUsers {
@@ -40,7 +44,7 @@ impl Volumes {
     pub(crate) fn open(shared: &Shared, installed: Arc<Installed>) -> Result<Self> {
         let config = &shared.config;
         Ok(Self {
-            records: Records::open(&config.data_root.join("volumes"), config.exec_root.join("volumes"))?,
+            records: Records::open(&config.data_root.join(DIRECTORY), config.exec_root.join("volumes"))?,
             installed,
             search_path: SearchPath::new(&config.exec_root),
             events: shared.events.clone(),
@@ -72,6 +76,26 @@ impl Volumes {
     /// Returns the path that a container binds.
     pub(crate) fn mount_source(&self, volume: &VolumeInfo) -> String {
         self.records.mount_source(volume)
+    }
+
+    /// Returns the present path of a mount's `source`, if that is in the volume's directory under another data root.
+    pub(crate) fn moved_source(&self, name: &str, source: &Path, old_root: &Path) -> Option<PathBuf> {
+        let data = self.records.data(name);
+        // The source of a subpath is stored with its symbolic links resolved, so it need not begin with its root.
+        if source.starts_with(&data) || data.canonicalize().is_ok_and(|real| source.starts_with(real)) {
+            return None;
+        }
+        let is_ours = match self.records.find(name).filter(|volume| self.records.refusal(volume).is_none()) {
+            // A `device` is the user's path, whatever it looks like.
+            Some(volume) => volume.driver == "local" && volume.options.is_empty(),
+            None => source.starts_with(old_root),
+        };
+        if !is_ours {
+            return None;
+        }
+        let tail = Path::new(DIRECTORY).join(name).join(records::DATA);
+        let old_data = source.ancestors().filter(|path| path.ends_with(&tail)).last()?;
+        Some(data.iter().chain(source.strip_prefix(old_data).ok()?).collect())
     }
 
     /// Returns the names of the plugins that can be drivers now, without calling any.

@@ -33,7 +33,7 @@ impl Containers {
     async fn load_container(self: &Arc<Self>, id: ContainerId) {
         let dir = self.paths.container_dir(&id);
         let file = dir.join(record::RECORD);
-        let info = match record::load(&dir) {
+        let mut info = match record::load(&dir) {
             Ok(Some(info)) if info.id == id => info,
             Ok(Some(other)) => {
                 let why = format!("it is the record of container {:?}", other.id.0);
@@ -44,6 +44,11 @@ impl Containers {
             Ok(None) => return self.keep_unreadable(&id, &Unreadable::new(&file, "it is missing", Vec::new())),
             Err(error) => return self.keep_unreadable(&id, &error),
         };
+        if self.relocate(&mut info)
+            && let Err(error) = record::save(&dir, &info, true)
+        {
+            tracing::warn!(%id, %error, "cannot record the paths of a container in the moved data root");
+        }
         match shim::read_started(&self.paths.run_dir(&id)) {
             Ok(started) => {
                 let container = Container::new(info, Vec::new());

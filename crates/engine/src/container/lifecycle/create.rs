@@ -78,9 +78,6 @@ impl Containers {
         let reservation = self.reserve_name(&name, &id)?;
         // Last of all: what is refused makes no folders on the host.
         sources::prepare(&wishes).await?;
-        let dir = self.paths.container_dir(&id);
-        let text = |path: PathBuf| path.to_string_lossy().into_owned();
-        let overlay = self.paths.overlay_dir(&id);
         let layers = self.images.layer_dirs(&image.id)?;
         let mut info = ContainerInfo {
             id: id.clone(),
@@ -91,23 +88,12 @@ impl Containers {
             args,
             state: ContainerState::default(),
             image_id: image.id.clone(),
-            log_path: if host.log_config.driver == "json-file" {
-                text(dir.join(format!("{id}-json.log")))
-            } else {
-                String::new()
-            },
-            hostname_path: text(dir.join("hostname")),
-            hosts_path: text(dir.join("hosts")),
-            resolv_conf_path: text(dir.join("resolv.conf")),
-            lower_dir: layers.iter().map(|path| path.to_string_lossy()).collect::<Vec<_>>().join(":"),
-            merged_dir: text(overlay.join("merged")),
-            upper_dir: text(overlay.join("diff")),
-            work_dir: text(overlay.join("work")),
             endpoints,
             config,
             host,
             ..ContainerInfo::default()
         };
+        self.locate(&mut info, &layers);
         let made = self.make(&mut info, wishes, layers).await;
         if let Err(error) = made {
             self.unmake(&info).await;

@@ -4,6 +4,7 @@ mod adopt;
 mod change;
 mod connect;
 mod create;
+mod locate;
 mod memory;
 mod monitor;
 mod remove;

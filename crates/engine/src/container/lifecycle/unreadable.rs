@@ -82,6 +82,7 @@ impl Containers {
         let started = shim::read_started(&run_dir).ok().flatten();
         let started = started.filter(|started| process::is_alive(started.shim_pid, started.shim_start_ticks));
         let mut info = salvage(id, error);
+        self.relocate(&mut info);
         info.state.status = ContainerStatus::Dead;
         if let Some(started) = &started {
             info.state.status = ContainerStatus::Running;

@@ -30,7 +30,7 @@ fn load_one(folder: &Path, name: &str) -> Option<Record> {
     validate::object_name("volume", name).ok()?;
     let path = folder.join(RECORD);
     let error = match state_file::read::<Record>(&path) {
-        Ok(Some(record)) if record.info.name == name => return Some(record),
+        Ok(Some(record)) if record.info.name == name => return Some(relocate(folder, record)),
         Ok(Some(_)) if is_dying(name) => {
             let _ = std::fs::remove_dir_all(folder);
             return None;
@@ -48,6 +48,18 @@ fn load_one(folder: &Path, name: &str) -> Option<Record> {
         Err(error) => error,
     };
     Some(rebuild(folder, name, &error))
+}
+
+/// Points a record from a moved data root at its present folder. It is saved for older versions, which trust the path.
+fn relocate(folder: &Path, mut record: Record) -> Record {
+    let (stored, data) = (Path::new(&record.info.mountpoint), folder.join(DATA));
+    if record.info.driver == "local" && stored.ends_with(DATA) && stored != data {
+        record.info.mountpoint = data.to_string_lossy().into_owned();
+        if let Err(error) = save(&folder.join(RECORD), &record) {
+            tracing::warn!(volume = record.info.name, %error, "cannot record the path of a volume in the moved data root");
+        }
+    }
+    record
 }
 
 /// Removes what a create left that was cut off before its record was there: an empty folder for
@@ -98,6 +110,10 @@ fn write_anew(path: &Path, record: &Record) -> Result<()> {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(error.into()),
         _ => {}
     }
+    save(path, record)
+}
+
+fn save(path: &Path, record: &Record) -> Result<()> {
     let bytes = serde_json::to_vec(record).map_err(|error| Error::internal(error.to_string()))?;
     state_file::write(path, &bytes, Durability::Durable)
 }

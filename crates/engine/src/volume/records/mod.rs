@@ -19,7 +19,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
 const RECORD: &str = "volume.json";
-const DATA: &str = "_data";
+pub(super) const DATA: &str = "_data";
 
 /// The ownership of a new volume.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
