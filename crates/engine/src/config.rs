@@ -34,7 +34,7 @@ pub struct EngineConfig {
     pub defaults: Defaults,
 }
 
-/// How layers come and go.
+/// Limits of pulls and pushes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Transfers {
     /// Layers of one image that come over at the same time.
@@ -71,7 +71,7 @@ pub struct Defaults {
     pub host_gateways: Vec<IpAddr>,
     /// Folders that describe devices; without any, the usual ones.
     pub device_folders: Vec<PathBuf>,
-    /// Where networks take their subnets from; none is Docker's own choice.
+    /// Pools for the subnets of new networks; none is Docker's own choice.
     pub address_pools: Vec<AddressPool>,
     /// Default options of networks with the driver `bridge`, except the default bridge.
     pub network_options: BTreeMap<String, String>,
@@ -100,7 +100,7 @@ pub struct DefaultBridge {
     /// Its containers reach each other.
     pub inter_container: bool,
     pub masquerade: bool,
-    /// Where ports are published that name no address.
+    /// The default address of published ports.
     pub publish_address: IpAddr,
     pub mtu: u32,
     /// The part of its subnet that containers' addresses are from.

@@ -1,4 +1,4 @@
-//! Which other architectures' programs run here: the kernel hands them to an emulator that is registered with
+//! Finds the foreign architectures that run here: those with an emulator registered with
 //! `binfmt_misc`.
 
 use skep_model::image::host_architecture;

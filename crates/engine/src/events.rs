@@ -60,7 +60,7 @@ impl Events {
         let _ = self.sender.send(event);
     }
 
-    /// Tells about a container, with its name, image and labels.
+    /// Emits a container event, with its name, image and labels.
     pub(crate) fn emit_container(&self, info: &ContainerInfo, action: &str, extra: &[(&str, &str)]) {
         if !info.plugin.is_empty() {
             // What plugins do is told in their own events.
@@ -82,7 +82,7 @@ impl Events {
         });
     }
 
-    /// Tells about a network or a volume.
+    /// Emits an event of any other kind of object.
     pub(crate) fn emit_object(&self, kind: &'static str, action: &str, id: &str, attributes: &[(&str, &str)]) {
         let attributes = attributes.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect();
         let (action, id) = (action.to_owned(), id.to_owned());

@@ -1,6 +1,7 @@
 //! The builder: a Dockerfile and a context become an image.
 //!
-//! [`parse`], [`expand`], [`args`] and [`stages`] decide and are pure; [`given`], [`context`], [`fetch`], [`git`], [`copy`], [`layered`] and [`space`] touch files;
+//! [`parse`], [`expand`], [`args`] and [`stages`] decide and are pure; [`given`], [`context`], [`fetch`], [`git`],
+//! [`copy`], [`layered`] and [`space`] touch files;
 //! [`cache`] and [`cache_mounts`] remember; [`execute`] goes through the stages. Everything
 //! temporary is one directory of the image store, removed at the end; RUN's containers are
 //! removed by the step that made them.

@@ -120,13 +120,13 @@ impl Launcher {
         })
     }
 
-    /// Where the shim finds the profile.
+    /// Stores the profile for the shim.
     pub(super) fn seccomp_profile(&self, profile: Option<&serde_json::Value>) -> Result<Option<SeccompProfile>> {
         let directory = self.config.exec_root.join("seccomp");
         profile.map(|profile| confinement::store_profile(&directory, profile)).transpose()
     }
 
-    /// How its shim makes them.
+    /// Returns the user namespace that the shim sets up under `userns-remap`.
     pub(super) fn shim_users(&self, info: &ContainerInfo) -> Result<Option<ShimUsers>> {
         let Some(range) = self.config.defaults.user_range(&info.host).filter(|_| info.plugin.is_empty()) else {
             return Ok(None);
@@ -169,7 +169,7 @@ impl Launcher {
         })
     }
 
-    /// Where the shared memory is that this container offers, or that it sees with another.
+    /// Returns the shared memory that this container offers, or that it sees with another.
     fn shared_memory(&self, info: &ContainerInfo, run_dir: &Path) -> Result<Option<PathBuf>> {
         if let Some(other) = info.host.ipc_mode.strip_prefix("container:") {
             let shared = self.paths.run_dir(&self.registry.info(other)?.id).join(files::SHARED_MEMORY);

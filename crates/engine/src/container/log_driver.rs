@@ -17,7 +17,7 @@ const FILES_DEFAULT: u32 = 1;
 const ROTATED_BYTES: u64 = 20 * 1024 * 1024;
 const ROTATED_FILES: u32 = 5;
 const JOURNAL_SOCKET: &str = "/run/systemd/journal/socket";
-/// Where syslog listens on this machine, the first that is there.
+/// Local syslog sockets; the first that exists is used.
 const SYSLOG_SOCKETS: [&str; 3] = ["/dev/log", "/var/run/syslog", "/var/run/log"];
 const SYSLOG_PORT: u16 = 514;
 

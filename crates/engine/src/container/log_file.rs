@@ -14,6 +14,8 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use tokio::sync::mpsc;
 
+/// Lines between reader and client.
+pub(super) const LINES_MAX: usize = 256;
 /// Rotated files looked for.
 const ROTATED_MAX: u32 = 100;
 /// Read backwards in pieces of this size.
@@ -28,7 +30,7 @@ struct Entry {
     time: String,
 }
 
-/// Where reading goes on: an open file, and what follows its last whole line.
+/// The read position: an open file, and what follows its last whole line.
 pub(super) struct Position {
     file: File,
     rest: Vec<u8>,
@@ -72,7 +74,7 @@ fn open_log(path: &Path) -> std::io::Result<File> {
 /// A place in the log: index into the rotated files (their number is the current one) and offset.
 type Offset = (usize, u64);
 
-/// Where the lines from `since` on begin: times only grow.
+/// Finds where the lines from `since` on begin: times only grow.
 fn skip_until(files: &[PathBuf], current: &mut File, end: u64, since: Timestamp) -> std::io::Result<Offset> {
     let mut place = (files.len(), offset_of(current, end, since)?);
     for (index, path) in files.iter().enumerate().rev() {
@@ -120,7 +122,7 @@ fn offset_of(file: &mut File, end: u64, since: Timestamp) -> std::io::Result<u64
     Ok(low)
 }
 
-/// Where the last `count` wanted lines begin, but not before `first`. The current file is read to `end`.
+/// Finds where the last `count` wanted lines begin, but not before `first`. The current file is read to `end`.
 fn skip_for_tail(
     files: &[PathBuf],
     current: &mut File,

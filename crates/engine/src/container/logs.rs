@@ -1,6 +1,7 @@
 //! `logs`: streams a container's log to a client.
 
-use crate::container::log_file::{follow, read_present};
+use crate::container::log_file::{LINES_MAX, follow, read_present};
+use crate::container::registry::Snapshot;
 use crate::container::{LogLine, LogOptions, Registry};
 use crate::paths::Paths;
 use crate::shared::Shared;
@@ -8,9 +9,6 @@ use crate::tasks::Tasks;
 use skep_model::{Error, Result};
 use std::sync::Arc;
 use tokio::sync::mpsc;
-
-/// Lines between reader and client.
-const LINES_MAX: usize = 256;
 
 /// Opens containers' logs.
 pub(crate) struct Logs {
@@ -46,7 +44,7 @@ impl Logs {
                 }
             };
             let ended = async move {
-                let over = |s: &crate::container::registry::Snapshot| s.removed || !s.info.state.status.is_running();
+                let over = |s: &Snapshot| s.removed || !s.info.state.status.is_running();
                 let _ = snapshots.wait_for(over).await;
             };
             tokio::select! {

@@ -66,7 +66,7 @@ pub fn random_name() -> String {
     names::generate(rand::random(), 1)
 }
 
-/// Which of a process's streams.
+/// An output stream of a process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Stream {
     Stdout,

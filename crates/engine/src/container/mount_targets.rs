@@ -1,4 +1,4 @@
-//! Where nothing may be mounted: in the kernel's own files a container would deceive its programs, or find no place.
+//! Refuses mount targets in `/proc` and `/sys` that would deceive programs, or cannot be created.
 
 use skep_model::container::{ContainerInfo, MountKind};
 use skep_model::{Error, Result};

@@ -44,7 +44,7 @@ impl Overlays {
         Ok(Tree::of_overlay(&overlay.lower, &overlay.upper, &overlay.work)?)
     }
 
-    /// To whom `cp --archive` gives what it brings: to the container's user, if it has one.
+    /// Returns the owner for `cp --archive`: the container's user, if it has one.
     pub(super) fn user_of_copies(&self, info: &ContainerInfo) -> Result<Option<(u32, u32)>> {
         if info.config.user.is_empty() {
             return Ok(None);

@@ -27,7 +27,7 @@ pub(crate) struct Starting {
     channel: BufReader<UnixStream>,
 }
 
-/// How a start ended.
+/// The result of a start.
 pub(crate) enum Outcome {
     Started(Started),
     Failed(ExitRecord),

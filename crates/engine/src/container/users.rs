@@ -15,7 +15,7 @@ pub(crate) fn check_users(defaults: &Defaults, host: &HostConfig) -> Result<()> 
         (
             host.privileged,
             "privileged mode is incompatible with user namespaces. You must run the container in the host \
-                 namespace when running privileged mode"
+             namespace when running privileged mode"
                 .to_owned(),
         ),
         (host.network_mode == "host", shares("network")),

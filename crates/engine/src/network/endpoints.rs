@@ -128,7 +128,7 @@ impl Networks {
         (text::resolv_conf_of_host(&host_file, &wishes, from), text::resolv_conf_embedded(&host_file, &wishes))
     }
 
-    /// Where a container finds programs of the host.
+    /// Returns the addresses of `host-gateway`.
     fn host_gateways(&self) -> Vec<IpAddr> {
         if !self.config.defaults.host_gateways.is_empty() {
             return self.config.defaults.host_gateways.clone();
@@ -266,7 +266,7 @@ impl Networks {
     }
 }
 
-/// Where the network that a container's ports are published by has them listen; `None` is everywhere.
+/// Returns the main network's default address for published ports; `None` is everywhere.
 fn publish_address(state: &State, info: &ContainerInfo, legs: &BTreeMap<String, EndpointInfo>) -> Option<IpAddr> {
     let network = main_leg(info, legs).and_then(|(_, leg)| state.find(&leg.network_id.0).ok())?;
     let address: IpAddr = network.spec.options.get(OPTION_PUBLISH_ADDRESS)?.parse().ok()?;

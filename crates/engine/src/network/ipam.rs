@@ -12,7 +12,7 @@ const SCAN_MAX: u128 = 1 << 20;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Pool {
     net: IpNet,
-    /// Where addresses are chosen from; within `net`.
+    /// The allocation range, within `net`.
     range: IpNet,
     used: BTreeSet<IpAddr>,
     /// The last one chosen: the next search starts behind it, so that an address is not

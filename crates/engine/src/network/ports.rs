@@ -21,7 +21,7 @@ struct Holding {
     container: ContainerId,
 }
 
-/// Which container holds which host port.
+/// Host ports, and the containers that hold them.
 #[derive(Debug, Default)]
 pub(crate) struct PortTable {
     held: BTreeSet<Holding>,

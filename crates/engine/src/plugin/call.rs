@@ -15,7 +15,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 const ACCEPT: &str = "application/vnd.docker.plugins.v1.2+json";
 
-/// Where a plugin listens.
+/// A plugin's listening address.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Address {
     Unix(PathBuf),
@@ -49,7 +49,7 @@ impl Plugin {
         Ok(told.implements.unwrap_or_default().iter().any(|name| name == subsystem))
     }
 
-    /// Where we find a path of the plugin's.
+    /// Translates a path inside the plugin to the host's.
     ///
     /// # Errors
     /// It is in a part of the plugin that nobody else sees.

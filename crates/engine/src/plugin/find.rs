@@ -14,7 +14,7 @@ const SPECIFICATIONS: [&str; 2] = ["/etc/docker/plugins", "/usr/lib/docker/plugi
 /// A specification is one line, or a small object.
 const SPECIFICATION_BYTES_MAX: u64 = 64 * 1024;
 
-/// Where to look, in this order.
+/// The folders to search, in order.
 #[derive(Debug, Clone)]
 pub(crate) struct SearchPath {
     sockets: Vec<PathBuf>,

@@ -27,7 +27,7 @@ pub struct PluginInfo {
     pub id: String,
     /// With its tag; what volumes call their driver.
     pub name: String,
-    /// Where it came from, in full.
+    /// The full reference that it was pulled from.
     pub reference: String,
     pub enabled: bool,
     pub settings: Settings,

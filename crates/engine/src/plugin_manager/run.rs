@@ -1,4 +1,4 @@
-//! How a managed plugin runs: a container with what its config wants, its socket in a folder
+//! Runs a managed plugin: a container with what its config wants, its socket in a folder
 //! of ours, and a place whose mounts the host sees.
 
 use crate::container::{LogOptions, mounts};
@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
-/// Where plugins make their socket.
+/// The socket directory inside a plugin's container.
 const SOCKETS: &str = "/run/docker/plugins";
 /// For a plugin to answer after its start, unless the client says otherwise.
 const START_TIMEOUT: Duration = Duration::from_secs(30);

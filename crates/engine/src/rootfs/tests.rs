@@ -1,4 +1,5 @@
 use super::*;
+use rustix::fs::FileType;
 use rustix::fs::Mode;
 
 fn write(path: PathBuf, content: &str) {

@@ -21,7 +21,7 @@ impl MountDirs {
         Self { root, turns: Mutex::default() }
     }
 
-    /// Where the content of a volume is while somebody uses it.
+    /// Returns a volume's mount point.
     pub(super) fn of(&self, name: &str) -> PathBuf {
         self.root.join(name).join("fs")
     }

@@ -9,7 +9,6 @@ use tokio::net::{TcpListener, TcpStream};
 pub(crate) struct Request {
     pub(crate) line: String,
     pub(crate) headers: HashMap<String, String>,
-    pub(crate) body: Vec<u8>,
 }
 
 #[derive(Clone)]
@@ -70,7 +69,7 @@ async fn serve(mut stream: TcpStream, log: &Mutex<Vec<String>>, handle: &(dyn Fn
     if stream.read_exact(&mut body).await.is_err() {
         return;
     }
-    let request = Request { line, headers, body };
+    let request = Request { line, headers };
     log.lock().unwrap().push(request.line.clone());
     let answer = handle(&request);
     let mut out =

@@ -17,7 +17,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Component, Path, PathBuf};
 
-/// How an archive is unpacked into a container.
+/// Options for unpacking an archive into a container.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct PutOptions {
     /// A directory never replaces a file, nor the reverse.
@@ -26,7 +26,7 @@ pub struct PutOptions {
     pub as_user: bool,
 }
 
-/// Where an archive goes.
+/// The destination of an archive.
 pub(crate) struct Target {
     pub(crate) view: View,
     pub(crate) directory: OwnedFd,
@@ -157,7 +157,7 @@ fn readonly(is_root: bool) -> Error {
     Error::forbidden(format!("{what} is marked read-only"))
 }
 
-/// Which mount something is in.
+/// Returns the mount id of an open file.
 fn mount_of(fd: BorrowedFd<'_>) -> Result<u64> {
     let found = rustix::fs::statx(fd, "", AtFlags::EMPTY_PATH, StatxFlags::MNT_ID);
     Ok(found.map_err(std::io::Error::from)?.stx_mnt_id)

@@ -36,7 +36,7 @@ pub struct PathStat {
     /// Kind and permissions as `stat` has them.
     pub mode: u32,
     pub modified: Timestamp,
-    /// Where a symbolic link points, else empty.
+    /// The target of a symbolic link, else empty.
     pub link_target: String,
 }
 

@@ -4,7 +4,7 @@ mod health;
 
 use crate::container::attach::{bridge, resize_process};
 use crate::container::channels::{PendingAttach, channels};
-use crate::container::registry::Container;
+use crate::container::registry::{Container, Snapshot};
 use crate::container::shim::{self, Outcome};
 use crate::container::spec::{self, confinement};
 use crate::container::{AttachOptions, Attached, Launcher, Registry, user};
@@ -271,7 +271,7 @@ impl Execs {
         }
         // The output ends a moment before the exit is known.
         let mut snapshots = container.subscribe();
-        let ended = |s: &crate::container::registry::Snapshot| !s.info.exec_ids.contains(&id);
+        let ended = |s: &Snapshot| !s.info.exec_ids.contains(&id);
         let _ = snapshots.wait_for(ended).await;
         drop(guard);
         Ok(self.table.find(&id)?.exit_code.unwrap_or(-1))

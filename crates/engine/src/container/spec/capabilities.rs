@@ -1,4 +1,4 @@
-//! Which capabilities a container gets.
+//! Computes a container's capabilities.
 
 use skep_model::container::HostConfig;
 use skep_model::{Error, Result};

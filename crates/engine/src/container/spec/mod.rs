@@ -37,7 +37,7 @@ pub const MASKED_PATHS: [&str; 12] = [
 ];
 pub const READONLY_PATHS: [&str; 5] = ["/proc/bus", "/proc/fs", "/proc/irq", "/proc/sys", "/proc/sysrq-trigger"];
 
-/// How a container has a namespace.
+/// The origin of one of a container's namespaces.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Namespace {
     /// A new one.
@@ -82,7 +82,7 @@ pub(crate) struct Input<'a> {
     pub(crate) shared_memory: Option<&'a Path>,
     pub(crate) cgroup_path: &'a str,
     pub(crate) hostname: &'a str,
-    /// Where devices are described.
+    /// Folders of CDI specifications.
     pub(crate) device_folders: &'a [PathBuf],
 }
 
@@ -299,7 +299,7 @@ fn file_mounts(input: &Input<'_>) -> Vec<Value> {
         .collect()
 }
 
-/// Where a tmpfs has no mode of its own, it takes that of the folder that it covers.
+/// Returns the tmpfs mounts without a mode; each takes that of the folder that it covers.
 pub(crate) fn tmpfs_without_mode(info: &ContainerInfo) -> impl Iterator<Item = &str> {
     let short = info.host.tmpfs.iter().filter(|(_, options)| !options.split(',').any(|one| one.starts_with("mode=")));
     let long = info.host.mounts.iter().filter(|mount| mount.kind == MountKind::Tmpfs && mount.tmpfs_mode == 0);

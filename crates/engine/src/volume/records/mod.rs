@@ -105,12 +105,12 @@ impl Records {
         state_file::write(&self.folder(&record.info.name).join(RECORD), &bytes, durability)
     }
 
-    /// Where the record is.
+    /// Returns the folder of the record.
     pub(crate) fn folder(&self, name: &str) -> PathBuf {
         self.root.join(name)
     }
 
-    /// Where a directory of ours keeps its content.
+    /// Returns the content directory of a local volume.
     pub(crate) fn data(&self, name: &str) -> PathBuf {
         self.folder(name).join(DATA)
     }
