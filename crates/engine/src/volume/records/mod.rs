@@ -19,7 +19,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
 const RECORD: &str = "volume.json";
-const DATA: &str = "_data";
+pub(super) const DATA: &str = "_data";
 
 /// The ownership of a new volume.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -105,12 +105,12 @@ impl Records {
         state_file::write(&self.folder(&record.info.name).join(RECORD), &bytes, durability)
     }
 
-    /// Where the record is.
+    /// Returns the folder of the record.
     pub(crate) fn folder(&self, name: &str) -> PathBuf {
         self.root.join(name)
     }
 
-    /// Where a directory of ours keeps its content.
+    /// Returns the content directory of a local volume.
     pub(crate) fn data(&self, name: &str) -> PathBuf {
         self.folder(name).join(DATA)
     }
