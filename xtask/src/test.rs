@@ -18,6 +18,8 @@ const TURMOIL_TWICE_SEEDS: &str = "2";
 const STOCK_KERNEL_MEMORY_MIB: u32 = 6144;
 /// An emulated machine is ten to twenty times slower.
 const STOCK_KERNEL_TIMEOUT: Duration = Duration::from_secs(3600);
+/// Test programs side by side: one alone leaves two processors idle for a third of the time.
+const UNITS_AT_ONCE: usize = 2;
 /// The package whose tests want a daemon.
 const SCENARIOS: &str = "skep-conformance";
 /// Scenarios that need the first release built.
@@ -47,7 +49,7 @@ exit $code";
 pub(crate) fn run(filter: Option<&str>, all: bool) -> Result<()> {
     let mut times = Times::default();
     times.measure("build and fixtures", prepare)?;
-    times.measure("units", || units(filter, 1))?;
+    times.measure("units", || units(filter, UNITS_AT_ONCE))?;
     if filter.is_none() && all {
         times.measure("simulation", || simulation(1, SIMULATION_SEEDS))?;
         times.measure("simulated network", || {

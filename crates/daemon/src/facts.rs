@@ -6,6 +6,7 @@ use skep_api::backend::SystemInfo;
 use skep_engine::Engine;
 use skep_engine::container::LOG_DRIVERS;
 use skep_model::node::{ENCRYPTION_PLUGIN, NodeDescription, Platform};
+use skep_model::stored::Unknown;
 use skep_os::{AtomicFile, Durability};
 use std::path::Path;
 use std::time::Duration;
@@ -109,7 +110,7 @@ pub(crate) async fn node_description(system: SystemInfo, volume_plugins: &[Strin
 }
 
 pub(crate) fn platform() -> Platform {
-    Platform { architecture: std::env::consts::ARCH.into(), os: std::env::consts::OS.into() }
+    Platform { architecture: std::env::consts::ARCH.into(), os: std::env::consts::OS.into(), unknown: Unknown::NONE }
 }
 
 fn hostname() -> String {

@@ -135,7 +135,7 @@ fn description(name: &str) -> NodeDescription {
         [("Network", "overlay"), ("Network", "bridge"), ("Network", "host"), ("Volume", "local"), ("Log", "json-file")];
     NodeDescription {
         hostname: name.into(),
-        platform: Platform { architecture: "x86_64".into(), os: "linux".into() },
+        platform: Platform { architecture: "x86_64".into(), os: "linux".into(), unknown: Default::default() },
         nano_cpus: 2_000_000_000,
         memory_bytes: 1 << 30,
         engine_version: "1".into(),
@@ -204,7 +204,8 @@ async fn a_service_runs_is_replaced_and_scaled_on_the_managers_own_node() {
     let secret_id = control.create_secret(secret).await.unwrap();
     let mut spec = service("web", 3);
     let file = FileTarget { name: "pw".into(), mode: 0o444, ..FileTarget::default() };
-    spec.task.container.secrets = vec![SecretReference { secret_id, secret_name: "pw".into(), file }];
+    spec.task.container.secrets =
+        vec![SecretReference { secret_id, secret_name: "pw".into(), file, unknown: Default::default() }];
     control.create_service(spec).await.unwrap();
     until(&control, "three running tasks", |control| count(control, TaskState::Running) == 3).await;
     assert_eq!(machine.running(), 3);

@@ -107,6 +107,7 @@ async fn join(swarm: &Swarm) -> Result<Identity, Failure> {
             csr_pem: request.pem().to_owned(),
             token: swarm.token.to_text(),
             availability: String::new(),
+            ..Default::default()
         };
         let asked = async {
             let channel = connect_for_join(&swarm.address, &swarm.token).await?;
@@ -144,7 +145,7 @@ impl Agent {
         let mut client = DispatcherClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX);
         let description = NodeDescription {
             hostname: format!("agent{number}"),
-            platform: Platform { architecture: "x86_64".into(), os: "linux".into() },
+            platform: Platform { architecture: "x86_64".into(), os: "linux".into(), unknown: Default::default() },
             nano_cpus: 4_000_000_000,
             memory_bytes: 8 << 30,
             trust_root_pem: identity.root_pem().to_string(),

@@ -112,7 +112,7 @@ fn messages(session_id: String) -> impl Strategy<Value = (usize, Vec<u8>)> {
         (0..METHODS.len(), bytes()),
         (prop_oneof![Just(csr), text().prop_map(String::from)], text(), text()).prop_map(
             |(csr_pem, token, availability)| {
-                (1, encoded(&IssueNodeCertificateRequest { csr_pem, token, availability }))
+                (1, encoded(&IssueNodeCertificateRequest { csr_pem, token, availability, ..Default::default() }))
             }
         ),
         (bytes(), id.clone(), text()).prop_map(|(description, session_id, data_path_address)| {

@@ -108,6 +108,7 @@ async fn ask(channel: Channel, csr_pem: &str, token: &str) -> Result<(), tonic::
         csr_pem: csr_pem.to_owned(),
         token: token.to_owned(),
         availability: String::new(),
+        ..Default::default()
     };
     NodeCaClient::new(channel).issue_node_certificate(request).await.map(drop)
 }

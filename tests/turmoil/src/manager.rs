@@ -145,6 +145,7 @@ async fn ask(address: &str, token: &str) -> Result<StoredIdentity> {
         csr_pem: request.pem().to_owned(),
         token: token.to_text(),
         availability: String::new(),
+        ..Default::default()
     };
     let answer = NodeCaClient::new(channel).issue_node_certificate(message).await;
     let answer = answer.map_err(|status| Error::unavailable(status.message()))?.into_inner();

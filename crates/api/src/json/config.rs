@@ -3,6 +3,7 @@
 use super::{Empty, Words, duration, list_or_null, map_or_null, nanos, wire, zero};
 use skep_model::container::{ContainerConfig, HealthConfig};
 use skep_model::network::PortKey;
+use skep_model::stored::Unknown;
 use skep_model::{Error, Result};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -105,6 +106,7 @@ impl Config {
             on_build: self.on_build.unwrap_or_default(),
             network_disabled: self.network_disabled,
             mac_address: self.mac_address,
+            unknown: Unknown::NONE,
         })
     }
 
@@ -171,6 +173,7 @@ impl Healthcheck {
             start_period: checked("StartPeriod", self.start_period)?,
             start_interval: checked("StartInterval", self.start_interval)?,
             retries,
+            unknown: Unknown::NONE,
         })
     }
 

@@ -23,7 +23,12 @@ fn some() -> Vec<Arc<ContainerInfo>> {
     web.config.exposed_ports = ["80/tcp".parse().unwrap(), "443/tcp".parse().unwrap()].into();
     web.ports.insert(
         "80/tcp".parse().unwrap(),
-        vec![PortBinding { host_ip: "0.0.0.0".parse().ok(), host_port: 8080, host_port_end: 0 }],
+        vec![PortBinding {
+            host_ip: "0.0.0.0".parse().ok(),
+            host_port: 8080,
+            host_port_end: 0,
+            unknown: Default::default(),
+        }],
     );
     web.endpoints.insert("net1".into(), EndpointInfo { network_id: "n1".into(), ..EndpointInfo::default() });
     web.mounts.push(ModelMountPoint { name: "data".into(), destination: "/data".into(), ..ModelMountPoint::default() });

@@ -77,7 +77,12 @@ fn running() -> ContainerInfo {
     info.config.exposed_ports = ["80/tcp".parse().unwrap(), "81/tcp".parse().unwrap()].into();
     info.ports.insert(
         "80/tcp".parse().unwrap(),
-        vec![ModelBinding { host_ip: "0.0.0.0".parse().ok(), host_port: 8099, host_port_end: 0 }],
+        vec![ModelBinding {
+            host_ip: "0.0.0.0".parse().ok(),
+            host_port: 8099,
+            host_port_end: 0,
+            unknown: Default::default(),
+        }],
     );
     let leg = EndpointInfo {
         ip_address: Some("172.17.0.2".parse().unwrap()),

@@ -15,6 +15,7 @@ use skep_model::container::{
     Ulimit as ModelUlimit,
 };
 use skep_model::network::{PortBinding as ModelBinding, PortKey};
+use skep_model::stored::Unknown;
 use skep_model::{Error, Result};
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -198,6 +199,7 @@ impl HostConfig {
             runtime: self.runtime,
             isolation: self.isolation,
             console_size: self.console_size.unwrap_or_default(),
+            unknown: Unknown::NONE,
         })
     }
 
@@ -355,7 +357,7 @@ impl PortBinding {
             "" => None,
             text => Some(text.parse().map_err(|_| Error::invalid(format!("invalid IP address: {text}")))?),
         };
-        Ok(ModelBinding { host_ip, host_port, host_port_end })
+        Ok(ModelBinding { host_ip, host_port, host_port_end, unknown: Unknown::NONE })
     }
 }
 
@@ -383,7 +385,7 @@ impl RestartPolicy {
                 "invalid restart policy: maximum retry count can only be used with 'on-failure'",
             ));
         }
-        Ok(ModelRestart { mode, maximum_retry_count })
+        Ok(ModelRestart { mode, maximum_retry_count, unknown: Unknown::NONE })
     }
 
     fn of(policy: &ModelRestart) -> Self {
@@ -400,13 +402,13 @@ impl RestartPolicy {
 impl LogConfig {
     fn into_model(self) -> ModelLog {
         let driver = if self.kind.is_empty() { ModelLog::default().driver } else { self.kind };
-        ModelLog { driver, options: self.config }
+        ModelLog { driver, options: self.config, unknown: Unknown::NONE }
     }
 }
 
 impl Ulimit {
     pub(crate) fn into_model(self) -> ModelUlimit {
-        ModelUlimit { name: self.name, soft: self.soft, hard: self.hard }
+        ModelUlimit { name: self.name, soft: self.soft, hard: self.hard, unknown: Unknown::NONE }
     }
 
     pub(crate) fn of(limit: &ModelUlimit) -> Self {

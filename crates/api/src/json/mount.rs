@@ -2,6 +2,7 @@
 
 use super::{refuse, unsupported, wire, zero};
 use skep_model::container::{BindReach, Mount as ModelMount, MountKind, MountPoint as ModelMountPoint};
+use skep_model::stored::Unknown;
 use skep_model::{Error, Result};
 use std::collections::BTreeMap;
 
@@ -175,6 +176,7 @@ impl Mount {
             tmpfs_mode: tmpfs.mode,
             tmpfs_options: tmpfs.options.iter().map(|words| words.join("=")).collect(),
             reach,
+            unknown: Unknown::NONE,
         })
     }
 

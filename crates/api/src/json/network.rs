@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 use skep_model::network::{IpamConfig as ModelIpam, NetworkInfo, NetworkScope, NetworkSpec};
 use skep_model::node::Node;
 use skep_model::service::{ClusterNetwork, PublishMode, Service};
+use skep_model::stored::Unknown;
 use skep_model::task::{Task, TaskState};
 use skep_model::{Error, Result, Timestamp};
 use std::collections::BTreeMap;
@@ -105,6 +106,7 @@ impl CreateBody {
             ipam_driver: ipam.driver,
             ipam_options: ipam.options.unwrap_or_default(),
             ipam: ipam.config.into_iter().map(IpamConfig::into_model).collect::<Result<_>>()?,
+            unknown: Unknown::NONE,
         };
         Ok((spec, scope))
     }
@@ -166,6 +168,7 @@ impl IpamConfig {
             ip_range: optional(&self.ip_range, "ip-range")?,
             gateway: optional(&self.gateway, "gateway address")?,
             aux_addresses,
+            unknown: Unknown::NONE,
         };
         let outside =
             |address: &std::net::IpAddr| config.subnet.is_some_and(|subnet: ipnet::IpNet| !subnet.contains(address));

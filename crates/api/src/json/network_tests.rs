@@ -95,7 +95,11 @@ fn verbose_tells_the_services_and_where_their_tasks_are() {
     let mut web = Service { id: "s1".into(), ..Service::default() };
     web.spec.name = "web".into();
     web.spec.task.networks.push(NetworkAttachmentConfig { target: "lsgk".into(), ..Default::default() });
-    web.endpoint.virtual_ips.push(VirtualIp { network: "lsgk".into(), address: address("10.0.1.2/24") });
+    web.endpoint.virtual_ips.push(VirtualIp {
+        network: "lsgk".into(),
+        address: address("10.0.1.2/24"),
+        unknown: Default::default(),
+    });
     let attachments =
         vec![TaskAttachment { network: "lsgk".into(), addresses: vec![address("10.0.1.3/24")], ..Default::default() }];
     let mut running =

@@ -6,6 +6,7 @@ use crate::filters::Filters;
 use serde::Serialize;
 use serde_json::{Value, json};
 use skep_model::node::{Availability, Node as Model, NodeDescription, NodeSpec as ModelSpec, NodeState, Role};
+use skep_model::stored::Unknown;
 use skep_model::task::AssignedResource;
 use skep_model::{Error, Result};
 use std::collections::{BTreeMap, BTreeSet};
@@ -31,6 +32,7 @@ impl NodeSpec {
             labels: self.labels,
             role: read_role(&self.role)?,
             availability: read_availability(&self.availability)?,
+            unknown: Unknown::NONE,
         })
     }
 
@@ -225,7 +227,7 @@ mod tests {
             spec: ModelSpec { role: Role::Manager, ..ModelSpec::default() },
             description: NodeDescription {
                 hostname: "node1".into(),
-                platform: Platform { architecture: "x86_64".into(), os: "linux".into() },
+                platform: Platform { architecture: "x86_64".into(), os: "linux".into(), unknown: Default::default() },
                 nano_cpus: 2_000_000_000,
                 plugins: vec![("Volume".into(), "local".into())],
                 ..NodeDescription::default()
@@ -237,6 +239,7 @@ mod tests {
                 reachable: true,
                 raft_id: 1,
                 learner: false,
+                unknown: Default::default(),
             }),
             ..Model::default()
         }

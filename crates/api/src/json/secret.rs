@@ -7,6 +7,7 @@ use crate::filters::Filters;
 use base64::Engine as _;
 use serde::{Deserialize, Serialize};
 use skep_model::secret::{Config as ModelConfig, ConfigSpec, Secret as ModelSecret, SecretSpec};
+use skep_model::stored::Unknown;
 use skep_model::{Error, Result};
 use std::collections::BTreeMap;
 
@@ -33,14 +34,14 @@ impl Body {
     /// Content that is not base64, drivers that skep does not have.
     pub(crate) fn into_secret(self) -> Result<SecretSpec> {
         let (name, labels, data, template_driver) = self.into_parts()?;
-        Ok(SecretSpec { name, labels, data, template_driver })
+        Ok(SecretSpec { name, labels, data, template_driver, unknown: Unknown::NONE })
     }
 
     /// # Errors
     /// Content that is not base64, drivers that skep does not have.
     pub(crate) fn into_config(self) -> Result<ConfigSpec> {
         let (name, labels, data, template_driver) = self.into_parts()?;
-        Ok(ConfigSpec { name, labels, data, template_driver })
+        Ok(ConfigSpec { name, labels, data, template_driver, unknown: Unknown::NONE })
     }
 
     fn into_parts(self) -> Result<Parts> {

@@ -10,6 +10,7 @@ use crate::json::host_config::Ulimit;
 use crate::json::mount::{Driver, Mount};
 use skep_model::node::Platform as ModelPlatform;
 use skep_model::service as model;
+use skep_model::stored::Unknown;
 use skep_model::{Error, Result};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -42,6 +43,7 @@ impl ServiceSpec {
             rollback: self.rollback_config.map(|config| config.into_model("rollback")).transpose()?,
             endpoint: self.endpoint_spec.unwrap_or_default().into_model()?,
             left_out,
+            unknown: Unknown::NONE,
         })
     }
 }
@@ -91,6 +93,7 @@ impl UpdateConfig {
             monitor: if monitor.is_zero() { model::UpdateConfig::default().monitor } else { monitor },
             max_failure_ratio: self.max_failure_ratio,
             order,
+            unknown: Unknown::NONE,
         })
     }
 }
@@ -103,7 +106,7 @@ impl EndpointSpec {
             other => return Err(Error::invalid(format!("invalid ResolutionMode: {other:?}"))),
         };
         let ports = self.ports.into_iter().map(PortConfig::into_model).collect::<Result<_>>()?;
-        Ok(model::EndpointSpec { mode, ports })
+        Ok(model::EndpointSpec { mode, ports, unknown: Unknown::NONE })
     }
 }
 
@@ -123,6 +126,7 @@ impl PortConfig {
             target_port: port(self.target_port)?,
             published_port: port(self.published_port)?,
             publish_mode,
+            unknown: Unknown::NONE,
         })
     }
 }
@@ -148,6 +152,7 @@ impl TaskSpec {
             // Options without a driver are the default driver's.
             log_driver: self.log_driver.filter(|driver| *driver != Driver::default()).map(|d| (d.name, d.options)),
             force_update: self.force_update,
+            unknown: Unknown::NONE,
         })
     }
 }
@@ -180,6 +185,7 @@ impl Resources {
             reserve_nano_cpus: reservations.nano_cpus,
             reserve_memory_bytes: reservations.memory_bytes,
             reserve_generic,
+            unknown: Unknown::NONE,
         })
     }
 }
@@ -202,6 +208,7 @@ impl RestartPolicy {
             delay: or("restart-delay", self.delay, default.delay)?,
             max_attempts: self.max_attempts.unwrap_or(default.max_attempts),
             window: or("restart-window", self.window, default.window)?,
+            unknown: Unknown::NONE,
         })
     }
 }
@@ -220,14 +227,22 @@ impl Placement {
             constraints: self.constraints,
             spread,
             max_replicas_per_node: self.max_replicas,
-            platforms: platforms.map(|p| ModelPlatform { architecture: p.architecture, os: p.os }).collect(),
+            platforms: platforms
+                .map(|p| ModelPlatform { architecture: p.architecture, os: p.os, unknown: Unknown::NONE })
+                .collect(),
+            unknown: Unknown::NONE,
         })
     }
 }
 
 impl NetworkAttachment {
     fn into_model(self) -> model::NetworkAttachmentConfig {
-        model::NetworkAttachmentConfig { target: self.target, aliases: self.aliases, driver_opts: self.driver_opts }
+        model::NetworkAttachmentConfig {
+            target: self.target,
+            aliases: self.aliases,
+            driver_opts: self.driver_opts,
+            unknown: Unknown::NONE,
+        }
     }
 }
 
@@ -272,6 +287,7 @@ impl ContainerSpec {
             security_opt,
             // Comes in a header.
             pull_auth: model::PullAuth::default(),
+            unknown: Unknown::NONE,
         })
     }
 }
@@ -288,6 +304,7 @@ impl SecretReference {
             secret_id: self.secret_id.into(),
             secret_name: self.secret_name,
             file: file.into_model(),
+            unknown: Unknown::NONE,
         })
     }
 }
@@ -305,12 +322,13 @@ impl ConfigReference {
             config_id: self.config_id.into(),
             config_name: self.config_name,
             file: file.into_model(),
+            unknown: Unknown::NONE,
         })
     }
 }
 
 impl FileTarget {
     fn into_model(self) -> model::FileTarget {
-        model::FileTarget { name: self.name, uid: self.uid, gid: self.gid, mode: self.mode }
+        model::FileTarget { name: self.name, uid: self.uid, gid: self.gid, mode: self.mode, unknown: Unknown::NONE }
     }
 }

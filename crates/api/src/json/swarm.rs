@@ -6,6 +6,7 @@ use crate::backend::{InitRequest, JoinRequest};
 use serde::Serialize;
 use skep_model::cluster::{Cluster, ClusterSpec, ExternalCa as ModelExternalCa, Meta as ModelMeta, SecretBytes};
 use skep_model::node::{Availability, NodeDescription};
+use skep_model::stored::Unknown;
 use skep_model::{Error, Result};
 use std::collections::BTreeMap;
 
@@ -173,11 +174,11 @@ impl ExternalCa {
                 self.url
             )));
         }
-        Ok(ModelExternalCa { url: self.url, options: self.options, ca_cert: self.ca_cert })
+        Ok(ModelExternalCa { url: self.url, options: self.options, ca_cert: self.ca_cert, unknown: Unknown::NONE })
     }
 
     fn of(external: &ModelExternalCa) -> Self {
-        let ModelExternalCa { url, options, ca_cert } = external.clone();
+        let ModelExternalCa { url, options, ca_cert, .. } = external.clone();
         Self { protocol: CA_PROTOCOL.into(), url, options, ca_cert }
     }
 }

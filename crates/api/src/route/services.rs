@@ -15,6 +15,7 @@ use serde_json::json;
 use skep_engine::image::RegistryAuth;
 use skep_manager::Control;
 use skep_model::service::{ClusterNetwork, PullAuth, Service as Model, ServiceMode, ServiceSpec as ModelSpec};
+use skep_model::stored::Unknown;
 use skep_model::task::Task as TaskModel;
 use skep_model::{Error, Result};
 use std::collections::HashMap;
@@ -97,7 +98,7 @@ fn warnings(spec: &ModelSpec, networks: &[Arc<ClusterNetwork>]) -> Vec<String> {
 
 fn pull_auth(headers: &HeaderMap) -> Option<PullAuth> {
     let RegistryAuth { username, password, identity_token } = registry_auth(headers)?;
-    Some(PullAuth { username, password, identity_token })
+    Some(PullAuth { username, password, identity_token, unknown: Unknown::NONE })
 }
 
 pub(crate) async fn update(

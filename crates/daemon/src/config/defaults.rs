@@ -8,6 +8,7 @@ use serde::Deserialize;
 use skep_engine::container::LOG_DRIVERS;
 use skep_engine::{AddressPool, DefaultBridge, Defaults};
 use skep_model::container::{LogConfig, Ulimit};
+use skep_model::stored::Unknown;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -133,7 +134,7 @@ fn log(driver: Option<&str>, options: &[String], warnings: &mut Vec<String>) -> 
         return Ok(usual);
     }
     let options = options.iter().map(|text| pair(text, "log-opt")).collect::<Result<_>>()?;
-    Ok(LogConfig { driver: driver.to_owned(), options })
+    Ok(LogConfig { driver: driver.to_owned(), options, unknown: Unknown::NONE })
 }
 
 /// `bridge=KEY=VALUE`, or `bridge={"KEY": "VALUE"}`.
@@ -199,7 +200,7 @@ fn parse_limit(text: &str) -> Result<Ulimit> {
     let limit = if value.starts_with('{') { serde_json::from_str(&value)? } else { skep_cli::parse_ulimit(text)? };
     let Limit { soft, hard } = serde_json::from_value(limit)?;
     ensure!(hard == -1 || (soft != -1 && soft <= hard), "invalid default-ulimit \"{text}\": the soft limit is higher");
-    Ok(Ulimit { name, soft, hard })
+    Ok(Ulimit { name, soft, hard, unknown: Unknown::NONE })
 }
 
 fn parse_size(text: &str) -> anyhow::Result<i64> {
@@ -252,7 +253,10 @@ mod tests {
             of_file.leaves_forwarding && of_file.no_new_privileges && of_file.init && !of_file.bridge.inter_container
         );
         assert_eq!(of_file.log.options["max-file"], "3");
-        assert_eq!(of_file.ulimits, [Ulimit { name: "nofile".into(), soft: 1024, hard: 64000 }]);
+        assert_eq!(
+            of_file.ulimits,
+            [Ulimit { name: "nofile".into(), soft: 1024, hard: 64000, unknown: Default::default() }]
+        );
     }
 
     #[test]

@@ -126,6 +126,7 @@ async fn ask(channel: Channel, token: &str) -> Result<StoredIdentity, Status> {
         csr_pem: request.pem().to_owned(),
         token: token.to_owned(),
         availability: String::new(),
+        ..Default::default()
     };
     let answer = NodeCaClient::new(channel).issue_node_certificate(message).await?.into_inner();
     Ok(StoredIdentity {
@@ -151,7 +152,7 @@ impl Agent {
         let mut client = DispatcherClient::new(identity.connect(address).await.unwrap());
         let description = NodeDescription {
             hostname: hostname.into(),
-            platform: Platform { architecture: "x86_64".into(), os: "linux".into() },
+            platform: Platform { architecture: "x86_64".into(), os: "linux".into(), unknown: Default::default() },
             nano_cpus: 4_000_000_000,
             memory_bytes: 8 << 30,
             ..NodeDescription::default()

@@ -48,6 +48,7 @@ async fn join_manager(dir: &Path, first: &Manager) -> Manager {
         csr_pem: request.pem().to_owned(),
         token: token.to_text(),
         availability: String::new(),
+        ..Default::default()
     };
     let answer = NodeCaClient::new(channel).issue_node_certificate(message).await.unwrap().into_inner();
     let stored = StoredIdentity {

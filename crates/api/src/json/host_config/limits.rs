@@ -3,6 +3,7 @@
 use super::{HostConfig, or};
 use crate::json::wire;
 use skep_model::container::{DeviceMapping, DeviceRate, DeviceRequest as ModelRequest, RateKind, Resources};
+use skep_model::stored::Unknown;
 use skep_model::{Error, Result};
 use std::collections::BTreeMap;
 
@@ -81,6 +82,7 @@ impl HostConfig {
             pids_limit: self.pids_limit.unwrap_or_default(),
             oom_kill_disable: self.oom_kill_disable.unwrap_or_default(),
             blkio_weight: self.blkio_weight,
+            unknown: Unknown::NONE,
         })
     }
 
@@ -93,7 +95,7 @@ impl HostConfig {
         ];
         let of = |(kind, list): (RateKind, &Rates)| {
             let list = list.clone().unwrap_or_default().into_iter();
-            list.map(move |limit| DeviceRate { kind, path: limit.path, rate: limit.rate })
+            list.map(move |limit| DeviceRate { kind, path: limit.path, rate: limit.rate, unknown: Unknown::NONE })
         };
         rates.into_iter().flat_map(of).collect()
     }
@@ -115,6 +117,7 @@ impl DeviceRequest {
             device_ids: self.device_ids.unwrap_or_default(),
             capabilities: self.capabilities.unwrap_or_default(),
             options: self.options,
+            unknown: Unknown::NONE,
         }
     }
 
@@ -136,6 +139,7 @@ impl DeviceJson {
             path_in_container,
             path_on_host: self.path_on_host,
             cgroup_permissions: or(&self.cgroup_permissions, "rwm"),
+            unknown: Unknown::NONE,
         }
     }
 

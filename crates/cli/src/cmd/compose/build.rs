@@ -5,7 +5,7 @@ use super::progress::{self, note};
 use super::{Context, bake, order};
 use crate::flags::compose::Build as BuildFlags;
 use crate::output::Diverted;
-use crate::{Client, Failure, Outcome};
+use crate::{Failure, Outcome};
 use anyhow::{Context as _, anyhow};
 use skep_compose::{Build, LocalService};
 use std::collections::{BTreeMap, BTreeSet};
@@ -102,7 +102,7 @@ async fn build_one(context: &Context<'_>, service: &LocalService, flags: &BuildF
     let inline = wish.inline.as_deref().map(written).transpose()?;
     let variables = context.files()?.project.environment();
     let (secrets, _files) = secrets(&wish.secrets, variables)?;
-    let mut words = words(context.client, wish, flags);
+    let mut words = words(wish, flags);
     words.extend(secrets.iter().map(|secret| format!("--secret={secret}")));
     if let Some(file) = &inline {
         words.push(format!("--file={}", file.path().display()));
@@ -127,7 +127,7 @@ async fn build_one(context: &Context<'_>, service: &LocalService, flags: &BuildF
         (false, true) => Some(Diverted::to_nowhere()),
         (false, false) => Some(Diverted::to_standard_error()),
     };
-    let built = type_in(client, words).await;
+    let built = type_in(context.client, words).await;
     drop(diverted);
     built.map_err(|failure| match failure {
         Failure::Code(code) => Failure::Code(code),
