@@ -27,7 +27,7 @@ pub(crate) fn build(arguments: &[&str]) -> Result<Vec<Program>> {
 
 fn program(message: &Value) -> Option<Program> {
     // Programs that tests start are named as well.
-    message["profile"]["test"].as_bool().filter(|&is_test| is_test)?;
+    message["profile"]["test"].as_bool().filter(|&is_test| is_test && message["target"]["test"] == true)?;
     let executable = message["executable"].as_str()?.into();
     let folder = Path::new(message["manifest_path"].as_str()?).parent()?.to_owned();
     let source = Path::new(message["target"]["src_path"].as_str()?);

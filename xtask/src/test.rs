@@ -37,7 +37,10 @@ export SKEP_TEST_BALANCER=ipvs
 \"$4\" --include-ignored --skip netd_process ${6:+\"$6\"} || code=1
 modprobe -a veth vxlan br_netfilter
 export SKEP_TEST_PATIENCE=8
+# Docker's ingress namespace inherits this from the first namespace, in which its daemon does not run here.
+echo 1 >/proc/sys/net/ipv4/ip_forward
 \"$1\" --ignored ${6:+\"$6\"} || code=1
+echo 0 >/proc/sys/net/ipv4/ip_forward
 scenarios='the_readme dual_stack course_8_networks open_connections twenty_services_of_ten_tasks
 a_storm_leaves_no_difference a_cut_link_and_dead_managers_hurt_nobody_else a_hostile_container_hurts_nobody_else'
 for scenario in ${6:-$scenarios}; do

@@ -1,5 +1,6 @@
 //! Where decisions become containers: the seam between a task and the machine.
 
+use crate::network_info::network_info;
 use crate::serving;
 use crate::spec::{TASK_ID_LABEL, TASK_LABEL, container_spec, needs_gateway};
 use crate::step::Started;
@@ -11,10 +12,10 @@ use skep_engine::events::Event;
 use skep_engine::image::RegistryAuth;
 use skep_engine::network::{GATEWAY_NETWORK, dns_names};
 use skep_model::container::{ContainerInfo, ContainerStatus, EndpointInfo, HealthStatus, InjectedFile, MountKind};
-use skep_model::id::{AttachmentId, ContainerId, EndpointId, NetworkId, TaskId};
+use skep_model::id::{AttachmentId, ContainerId, NetworkId, TaskId};
 use skep_model::image::Reference;
-use skep_model::netstate::{ClusterNetState, DesiredNetwork, NetworkKind};
-use skep_model::network::{IpamConfig, NetworkContainer, NetworkInfo, NetworkScope, NetworkSpec, mac_of, mac_text};
+use skep_model::netstate::ClusterNetState;
+use skep_model::network::{NetworkInfo, NetworkScope};
 use skep_model::node::AttachmentWish;
 use skep_model::service::{PortConfig, PublishMode, PullAuth};
 use skep_model::stored::Unknown;
@@ -23,7 +24,6 @@ use skep_model::{Error, ErrorKind, Result};
 use skep_netd::client::NetdClient;
 use skep_recurring::RecurringEach;
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::sync::{broadcast, mpsc};
@@ -33,7 +33,6 @@ use tokio_util::sync::CancellationToken;
 /// is here is used.
 const REGISTRY_ANSWER_MAX: Duration = Duration::from_secs(3);
 const PULL_PROGRESS_QUEUE: usize = 64;
-const VXLAN_OPTION: &str = "com.docker.network.driver.overlay.vxlanid_list";
 
 /// The condition that `watch` waits for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -442,65 +441,6 @@ fn bound_ports(task: &Task, info: &ContainerInfo) -> Vec<PortConfig> {
         .collect()
 }
 
-/// An overlay as the engine shows it. The node's own networks need no telling.
-fn network_info(state: &ClusterNetState, network: &DesiredNetwork) -> Option<NetworkInfo> {
-    let (vni, ingress) = match network.kind {
-        NetworkKind::Overlay { vni, .. } => (vni, false),
-        NetworkKind::Mesh { vni, .. } => (vni, true),
-        NetworkKind::Bridge { .. } | NetworkKind::Direct { .. } => return None,
-    };
-    let ipam = network.subnets.iter().map(|subnet| IpamConfig {
-        subnet: Some(subnet.net),
-        ip_range: None,
-        gateway: subnet.gateway,
-        aux_addresses: BTreeMap::new(),
-        unknown: Unknown::NONE,
-    });
-    Some(NetworkInfo {
-        id: network.id.clone(),
-        scope: NetworkScope::Swarm,
-        spec: NetworkSpec {
-            name: network.name.clone(),
-            driver: "overlay".into(),
-            internal: network.internal,
-            enable_ipv6: network.subnets.iter().any(|subnet| subnet.net.addr().is_ipv6()),
-            ingress,
-            options: [(VXLAN_OPTION.to_owned(), vni.to_string())].into(),
-            ipam_driver: "default".into(),
-            ipam: ipam.collect(),
-            ..NetworkSpec::default()
-        },
-        vni,
-        balancer: balancer_leg(state, network),
-        peers: peers(state, network),
-        ..NetworkInfo::default()
-    })
-}
-
-fn balancer_leg(state: &ClusterNetState, network: &DesiredNetwork) -> Option<NetworkContainer> {
-    let own = *state.load_balancer_addresses.get(&network.id)?;
-    Some(NetworkContainer {
-        name: format!("{}-endpoint", network.name),
-        // Nothing else has it: an id of an endpoint is as long and is made of the same digits.
-        endpoint_id: EndpointId(format!("{:0<64.64}", hex_text(network.id.as_str()))),
-        mac_address: mac_text(mac_of(own.addr())),
-        ipv4: Some(own),
-        ipv6: state.load_balancer_addresses_ipv6.get(&network.id).copied(),
-        unknown: Unknown::NONE,
-    })
-}
-
-fn hex_text(text: &str) -> String {
-    text.bytes().map(|byte| format!("{byte:02x}")).collect()
-}
-
-/// This node and those that have something on the network.
-fn peers(state: &ClusterNetState, network: &DesiredNetwork) -> Vec<IpAddr> {
-    let remotes = state.remotes.get(&network.id).into_iter().flatten().map(|remote| remote.tunnel);
-    let nodes: BTreeSet<IpAddr> = remotes.chain(state.data_path_address).collect();
-    nodes.into_iter().collect()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -556,7 +496,7 @@ mod tests {
         let info = ContainerInfo { name: "one".into(), ..ContainerInfo::default() };
         let mut leg = EndpointInfo { endpoint_id: "e1".into(), ..EndpointInfo::default() };
         assert_eq!(wish(&info, &leg).names, ["one"]);
-        leg.endpoint_id = EndpointId::default();
+        leg.endpoint_id = Default::default();
         assert!(wish(&info, &leg).names.is_empty());
     }
 

@@ -17,6 +17,7 @@ mod join;
 mod local_db;
 mod manager_addresses;
 mod network;
+mod network_info;
 mod notices;
 mod renew;
 mod report;

@@ -116,6 +116,24 @@ async fn a_leader_without_a_majority_refuses_writes_and_follows_when_it_is_back(
     }
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_manager_that_lags_does_not_deny_an_acknowledged_write() {
+    let dirs = [0; 3].map(|_| tempfile::tempdir().unwrap());
+    let (first, others) = three(&dirs).await;
+    let lagging = others[1].control();
+    others[1].replicator().cut(true);
+    write(&first.control(), "new").await.unwrap();
+    assert_eq!(lagging.remove_config("new").await.unwrap_err().kind, skep_model::ErrorKind::Unavailable);
+
+    others[1].replicator().cut(false);
+    eventually("it follows", || lagging.leader().is_some()).await;
+    lagging.remove_config("new").await.unwrap();
+    assert_eq!(lagging.remove_config("new").await.unwrap_err().kind, skep_model::ErrorKind::NotFound);
+    for manager in others.into_iter().chain([first]) {
+        manager.shutdown().await;
+    }
+}
+
 /// Managers on two continents.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn distant_managers_keep_their_leader_and_elect_another() {

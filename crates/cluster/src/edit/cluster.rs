@@ -92,7 +92,7 @@ pub fn update_cluster(store: &Store, version: u64, spec: ClusterSpec) -> Result<
     }
     check_spec(&spec)?;
     let mut cluster = (**present).clone();
-    cluster.spec = spec;
+    cluster.spec = ClusterSpec { unknown: cluster.spec.unknown, ..spec };
     Ok(vec![Write::put(Object::Cluster(cluster.into()))])
 }
 

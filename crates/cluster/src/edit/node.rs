@@ -31,7 +31,7 @@ pub fn update_node(store: &Store, id: &NodeId, version: u64, spec: NodeSpec) -> 
         return Err(precondition(format!("node {id} cannot be promoted: {reason}")));
     }
     let mut node = (**present).clone();
-    node.spec = spec;
+    node.spec = NodeSpec { unknown: node.spec.unknown, ..spec };
     Ok(vec![Write::put(Object::Node(Arc::new(node)))])
 }
 

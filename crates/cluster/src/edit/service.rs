@@ -93,7 +93,7 @@ pub fn update_service(
     }
     // Every update of a job runs it again, as in the reference.
     if let Some(job) = &mut service.job_status {
-        *job = JobStatus { iteration: job.iteration + 1, last_execution: now, unknown: Unknown::NONE };
+        (job.iteration, job.last_execution) = (job.iteration + 1, now);
     }
     service.previous_spec = Some(Box::new(if rollback { before } else { previous_spec(store, present, before) }));
     put_with_level(store, service)

@@ -219,11 +219,27 @@ impl Control {
         self.replicator.store().snapshot()
     }
 
+    /// Carries out a user's request. A refusal stands only once an empty command has gone through the log: until
+    /// then this store may lack a write that another manager has acknowledged.
     async fn edit<T>(
         &self,
-        decide: impl FnMut(&Store, Timestamp, &mut dyn IdSource) -> Result<(T, Vec<Write>)>,
+        mut decide: impl FnMut(&Store, Timestamp, &mut dyn IdSource) -> Result<(T, Vec<Write>)>,
     ) -> Result<T> {
-        edit(&self.replicator, decide).await
+        let mut is_current = false;
+        loop {
+            let mut refused = false;
+            let noting =
+                |store: &Store, now, ids: &mut dyn IdSource| decide(store, now, ids).inspect_err(|_| refused = true);
+            let refusal = match edit(&self.replicator, noting).await {
+                Err(refusal) if refused && !is_current => refusal,
+                outcome => return outcome,
+            };
+            match self.replicator.propose(Vec::new(), false).await {
+                Ok(_) => is_current = true,
+                Err(_) if refusal.kind == skep_model::ErrorKind::InvalidArgument => return Err(refusal),
+                Err(error) => return Err(error.into()),
+            }
+        }
     }
 
     /// Nodes go by their host names.

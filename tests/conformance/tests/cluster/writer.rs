@@ -251,6 +251,8 @@ impl OneWriter {
                 let Some(Known::Is(before)) = self.services.get(name).cloned() else { bail!("{name} is certain") };
                 self.services.insert(name.to_owned(), Known::OneOf(vec![None, Some(before)]));
             }
+            // It answers from its own store, which may lag. The service stays expected.
+            Answer::Refused(404, _) if self.may_be_first_release() => self.another_manager(),
             Answer::Refused(status, text) => bail!("remove {name}, acknowledged before: {status} {text}"),
         }
         Ok(())
@@ -317,6 +319,11 @@ impl OneWriter {
                 }
             }
         }
+    }
+
+    fn may_be_first_release(&self) -> bool {
+        let version = self.managers[self.at].get("/version").ok();
+        version.is_none_or(|version| version["Platform"]["Name"] == "skep 0.1.0")
     }
 
     fn another_manager(&mut self) {

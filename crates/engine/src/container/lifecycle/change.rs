@@ -7,7 +7,6 @@ use crate::image::NewImage;
 use crate::rootfs::mount_points;
 use skep_model::container::{ContainerInfo, ContainerSpec, ContainerStatus, Resources, RestartMode, RestartPolicy};
 use skep_model::id::ContainerId;
-use skep_model::stored::Unknown;
 use skep_model::{Error, Result, validate};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -206,7 +205,7 @@ fn merge(before: &Resources, wanted: &Resources) -> Resources {
         blkio_weight: if wanted.blkio_weight == 0 { before.blkio_weight } else { wanted.blkio_weight },
         device_rates: before.device_rates.clone(),
         memory_swappiness: before.memory_swappiness,
-        unknown: Unknown::NONE,
+        unknown: before.unknown.clone(),
     };
     // Two ways to say the same; the newer wish is meant.
     if wanted.nano_cpus != 0 {

@@ -1,0 +1,69 @@
+//! Describes the swarm's networks to the engine, for `network ls` and `inspect` on this node; pure.
+
+use skep_model::id::EndpointId;
+use skep_model::netstate::{ClusterNetState, DesiredNetwork, NetworkKind};
+use skep_model::network::{IpamConfig, NetworkContainer, NetworkInfo, NetworkScope, NetworkSpec, mac_of, mac_text};
+use skep_model::stored::Unknown;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+const VXLAN_OPTION: &str = "com.docker.network.driver.overlay.vxlanid_list";
+
+/// An overlay as the engine shows it. The node's own networks need no telling.
+pub(crate) fn network_info(state: &ClusterNetState, network: &DesiredNetwork) -> Option<NetworkInfo> {
+    let (vni, ingress) = match network.kind {
+        NetworkKind::Overlay { vni, .. } => (vni, false),
+        NetworkKind::Mesh { vni, .. } => (vni, true),
+        NetworkKind::Bridge { .. } | NetworkKind::Direct { .. } => return None,
+    };
+    let ipam = network.subnets.iter().map(|subnet| IpamConfig {
+        subnet: Some(subnet.net),
+        ip_range: None,
+        gateway: subnet.gateway,
+        aux_addresses: BTreeMap::new(),
+        unknown: Unknown::NONE,
+    });
+    Some(NetworkInfo {
+        id: network.id.clone(),
+        scope: NetworkScope::Swarm,
+        spec: NetworkSpec {
+            name: network.name.clone(),
+            driver: "overlay".into(),
+            internal: network.internal,
+            enable_ipv6: network.subnets.iter().any(|subnet| subnet.net.addr().is_ipv6()),
+            ingress,
+            options: [(VXLAN_OPTION.to_owned(), vni.to_string())].into(),
+            ipam_driver: "default".into(),
+            ipam: ipam.collect(),
+            ..NetworkSpec::default()
+        },
+        vni,
+        balancer: balancer_leg(state, network),
+        peers: peers(state, network),
+        ..NetworkInfo::default()
+    })
+}
+
+fn balancer_leg(state: &ClusterNetState, network: &DesiredNetwork) -> Option<NetworkContainer> {
+    let own = *state.load_balancer_addresses.get(&network.id)?;
+    Some(NetworkContainer {
+        name: format!("{}-endpoint", network.name),
+        // Nothing else has it: an id of an endpoint is as long and is made of the same digits.
+        endpoint_id: EndpointId(format!("{:0<64.64}", hex_text(network.id.as_str()))),
+        mac_address: mac_text(mac_of(own.addr())),
+        ipv4: Some(own),
+        ipv6: state.load_balancer_addresses_ipv6.get(&network.id).copied(),
+        unknown: Unknown::NONE,
+    })
+}
+
+fn hex_text(text: &str) -> String {
+    text.bytes().map(|byte| format!("{byte:02x}")).collect()
+}
+
+/// This node and those that have something on the network.
+fn peers(state: &ClusterNetState, network: &DesiredNetwork) -> Vec<IpAddr> {
+    let remotes = state.remotes.get(&network.id).into_iter().flatten().map(|remote| remote.tunnel);
+    let nodes: BTreeSet<IpAddr> = remotes.chain(state.data_path_address).collect();
+    nodes.into_iter().collect()
+}
