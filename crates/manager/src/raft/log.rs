@@ -8,6 +8,7 @@
 
 use super::seal::Seal;
 use super::types::{Entry, LogId, TypeConfig, Vote};
+use crate::blocking::blocking;
 use openraft::storage::{IOFlushed, RaftLogStorage};
 use openraft::{EntryPayload, LogState, OptionalSend, RaftLogReader};
 use serde::Serialize;
@@ -35,6 +36,8 @@ const RECENT_BYTES_MAX: usize = 1024 * 1024;
 const WRITE_BYTES: usize = 1024;
 /// Encoded entries in one message to a follower, unless a single one is larger.
 const BATCH_BYTES_MAX: usize = 1024 * 1024;
+/// Entries decoded on a worker thread. More would hold up the heartbeats that are queued on it.
+const INLINE_BYTES_MAX: usize = 32 * 1024;
 /// Chunks of purged entries that go with each write, besides twice as many as it adds: a log of
 /// any length is purged without anybody waiting for it.
 const PURGED_CHUNKS_A_WRITE: usize = 32;
@@ -96,7 +99,7 @@ impl LogStore {
             let Some((last, _)) = records.last() else { return Ok(Ok(())) };
             next = last.saturating_add(1);
             for (index, record) in &records {
-                if let Err(error) = show(*index, self.inner.decode(*index, record)) {
+                if let Err(error) = show(*index, entry_of(&self.inner.seal, *index, record)) {
                     return Ok(Err(error));
                 }
             }
@@ -250,7 +253,10 @@ impl Inner {
         }
         let purged = self.get_meta::<LogId>(PURGED).await?.map_or(0, |id| id.index.saturating_add(1));
         let records = self.on_disk(start.max(purged), end, bytes_max).await?;
-        records.iter().map(|(index, record)| self.decode(*index, record)).collect()
+        let is_large = records.iter().map(|(_, record)| record.len()).sum::<usize>() > INLINE_BYTES_MAX;
+        let seal = self.seal.clone();
+        let decode = move || records.iter().map(|(index, record)| entry_of(&seal, *index, record)).collect();
+        if is_large { blocking(decode).await.map_err(io::Error::other)? } else { decode() }
     }
 
     /// Sealed entries of a range with their index, limited as above.
@@ -273,11 +279,6 @@ impl Inner {
         self.records.read(look).await
     }
 
-    fn decode(&self, index: u64, record: &[u8]) -> io::Result<Entry> {
-        let bytes = self.seal.open(&index.to_be_bytes(), record)?;
-        skep_proto::codec::decode(&bytes).map_err(|e| io::Error::new(io::ErrorKind::InvalidData, e))
-    }
-
     async fn get_meta<T: DeserializeOwned + Send + 'static>(&self, key: &'static [u8]) -> io::Result<Option<T>> {
         let seal = self.seal.clone();
         self.records.read(move |view| meta_of(view, &seal, key)).await
@@ -290,6 +291,11 @@ impl Inner {
     fn recent(&self) -> MutexGuard<'_, Recent> {
         self.recent.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+fn entry_of(seal: &Seal, index: u64, record: &[u8]) -> io::Result<Entry> {
+    let bytes = seal.open(&index.to_be_bytes(), record)?;
+    skep_proto::codec::decode(&bytes).map_err(|e| io::Error::new(io::ErrorKind::InvalidData, e))
 }
 
 /// The chunks of new entries, and the id of the last one.

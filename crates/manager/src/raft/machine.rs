@@ -83,7 +83,7 @@ impl RaftStateMachine<TypeConfig> for Machine {
     }
 
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: Vec<u8>) -> io::Result<()> {
-        let store = decode_store(&snapshot)?;
+        let (store, snapshot) = off_thread(move || Ok((decode_store(&snapshot)?, snapshot))).await?;
         #[cfg(skep_simulated)]
         let store =
             if crate::Sabotage::IgnoreSnapshot.is_planted() { Store::clone(&self.store.snapshot()) } else { store };
