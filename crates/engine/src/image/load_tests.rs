@@ -2,12 +2,12 @@ use super::super::store::tests::tar_of;
 use super::*;
 use tokio::sync::mpsc;
 
-struct Place {
+struct Scratch {
     dir: tempfile::TempDir,
     store: Arc<Store>,
 }
 
-impl Place {
+impl Scratch {
     fn new() -> Self {
         let dir = tempfile::tempdir().unwrap();
         let store = Arc::new(Store::open(dir.path().join("image")).unwrap());
@@ -63,15 +63,15 @@ fn a_docker_archive_in_any_order_with_plain_and_gzip_layers() {
     let (config, zipped) = (config_of(&[&one, &two]), gzip(&two));
     let files: [(&str, &[u8]); 4] =
         [("2/layer.tar", &zipped), ("manifest.json", DOCKER), ("./1/layer.tar", &one), ("c.json", &config)];
-    let place = Place::new();
-    assert_eq!(place.load(&files).unwrap(), ["a:1"]);
-    assert_eq!(place.load_bytes(&gzip(&archive(&files))).unwrap(), ["a:1"]);
-    let index = place.store.index();
+    let scratch = Scratch::new();
+    assert_eq!(scratch.load(&files).unwrap(), ["a:1"]);
+    assert_eq!(scratch.load_bytes(&gzip(&archive(&files))).unwrap(), ["a:1"]);
+    let index = scratch.store.index();
     let image = index.find("a:1").unwrap();
     assert_eq!(image.id, Digest::of(&config));
-    assert!(place.store.diff_path(&image.chain[1]).join("two").exists());
+    assert!(scratch.store.diff_path(&image.chain[1]).join("two").exists());
     // The gzip layer is kept as it came.
-    assert!(place.store.has_blob(&Digest::of(&zipped)));
+    assert!(scratch.store.has_blob(&Digest::of(&zipped)));
 }
 
 #[test]
@@ -96,8 +96,8 @@ fn an_oci_layout_with_an_index_inside_the_index() {
         (&blob(&config), &config),
         (&blob(&zipped), &zipped),
     ];
-    let place = Place::new();
-    assert_eq!(place.load(&files).unwrap(), ["oci:2"]);
+    let scratch = Scratch::new();
+    assert_eq!(scratch.load(&files).unwrap(), ["oci:2"]);
 }
 
 /// An archive as `docker save` makes it, of one image for each name, with its layers.
@@ -121,14 +121,14 @@ fn saved(images: &[(&str, &[&[u8]])], content: impl Fn(&Digest, &[u8]) -> Vec<u8
 fn a_layer_stands_on_top_of_different_others() {
     let (one, two) = (tar_of(&[("one", "1")]), tar_of(&[("two", "2")]));
     let images: [(&str, &[&[u8]]); 3] = [("a:1", &[&one, &two]), ("b:1", &[&two, &one]), ("c:1", &[&one, &one])];
-    let place = Place::new();
-    assert_eq!(place.load_bytes(&saved(&images, |_, layer| layer.to_vec())).unwrap(), ["a:1", "b:1", "c:1"]);
-    assert_eq!(place.count("layers"), 5);
-    let index = place.store.index();
+    let scratch = Scratch::new();
+    assert_eq!(scratch.load_bytes(&saved(&images, |_, layer| layer.to_vec())).unwrap(), ["a:1", "b:1", "c:1"]);
+    assert_eq!(scratch.count("layers"), 5);
+    let index = scratch.store.index();
     for (name, layers) in images {
         for (chain_id, layer) in index.find(name).unwrap().chain.iter().zip(layers) {
             let mut tar = Vec::new();
-            place.store.write_tar(index.layer(chain_id).unwrap(), &mut tar).unwrap();
+            scratch.store.write_tar(index.layer(chain_id).unwrap(), &mut tar).unwrap();
             assert!(tar == *layer, "{name}");
         }
     }
@@ -137,26 +137,26 @@ fn a_layer_stands_on_top_of_different_others() {
 #[test]
 fn a_layer_that_is_there_is_taken_from_the_store_whatever_the_archive_has() {
     let (one, two) = (tar_of(&[("one", "1")]), tar_of(&[("two", "2")]));
-    let place = Place::new();
-    place.load_bytes(&saved(&[("a:1", &[&one])], |_, layer| layer.to_vec())).unwrap();
+    let scratch = Scratch::new();
+    scratch.load_bytes(&saved(&[("a:1", &[&one])], |_, layer| layer.to_vec())).unwrap();
     let lie = tar_of(&[("one", "other")]);
     let first = Digest::of(&one);
     let archive =
         saved(&[("b:1", &[&two, &one])], |digest, layer| if *digest == first { &lie } else { layer }.to_vec());
-    assert_eq!(place.load_bytes(&archive).unwrap(), ["b:1"]);
-    let index = place.store.index();
-    let file = place.store.diff_path(&index.find("b:1").unwrap().chain[1]).join("one");
+    assert_eq!(scratch.load_bytes(&archive).unwrap(), ["b:1"]);
+    let index = scratch.store.index();
+    let file = scratch.store.diff_path(&index.find("b:1").unwrap().chain[1]).join("one");
     assert_eq!(std::fs::read_to_string(file).unwrap(), "1");
     // Where the store does not have it, the same lie is found out.
-    let error = Place::new().load_bytes(&archive).unwrap_err();
+    let error = Scratch::new().load_bytes(&archive).unwrap_err();
     assert!(error.contains("does not match its digest"), "{error}");
 }
 
 fn check_refused(files: &[(&str, &[u8])], text: &str) {
-    let place = Place::new();
-    let error = place.load(files).unwrap_err();
+    let scratch = Scratch::new();
+    let error = scratch.load(files).unwrap_err();
     assert!(error.contains(text), "{error}");
-    assert_eq!((place.count("layers"), place.count("blobs/sha256")), (0, 0), "{text}");
+    assert_eq!((scratch.count("layers"), scratch.count("blobs/sha256")), (0, 0), "{text}");
 }
 
 #[test]
@@ -192,7 +192,7 @@ fn links_in_an_archive_never_leave_it() {
     let mut header = tar::Header::new_gnu();
     header.set_size(DOCKER.len() as u64);
     builder.append_data(&mut header, "manifest.json", DOCKER).unwrap();
-    let error = Place::new().load_bytes(&builder.into_inner().unwrap()).unwrap_err();
+    let error = Scratch::new().load_bytes(&builder.into_inner().unwrap()).unwrap_err();
     assert!(error.contains("\"c.json\" is missing"), "{error}");
 }
 
@@ -201,10 +201,10 @@ fn a_cut_archive_is_an_error() {
     let one = tar_of(&[("one", "1")]);
     let whole = archive(&[("1/layer.tar", &one), ("manifest.json", DOCKER)]);
     for length in [0, 100, 600, 1000, 2000] {
-        assert!(Place::new().load_bytes(&whole[..length]).is_err(), "{length}");
+        assert!(Scratch::new().load_bytes(&whole[..length]).is_err(), "{length}");
     }
     let zipped = gzip(&whole);
-    assert!(Place::new().load_bytes(&zipped[..zipped.len() / 2]).is_err());
+    assert!(Scratch::new().load_bytes(&zipped[..zipped.len() / 2]).is_err());
 }
 
 mod random {
@@ -219,13 +219,13 @@ mod random {
             bytes in proptest::collection::vec(any::<u8>(), 0..2048),
             manifest in "[\\[\\]{}\":,a-zA-Z0-9./]{0,200}",
         ) {
-            let place = Place::new();
-            let _ = place.load_bytes(&bytes);
-            let _ = place.load(&[("manifest.json", manifest.as_bytes()), ("index.json", &bytes)]);
-            let _ = place.load(&[("index.json", manifest.as_bytes())]);
+            let scratch = Scratch::new();
+            let _ = scratch.load_bytes(&bytes);
+            let _ = scratch.load(&[("manifest.json", manifest.as_bytes()), ("index.json", &bytes)]);
+            let _ = scratch.load(&[("index.json", manifest.as_bytes())]);
             let config: [(&str, &[u8]); 3] = [("manifest.json", DOCKER), ("c.json", &bytes), ("1/layer.tar", &bytes)];
-            prop_assert!(place.load(&config).is_err());
-            prop_assert_eq!(place.count("layers"), 0);
+            prop_assert!(scratch.load(&config).is_err());
+            prop_assert_eq!(scratch.count("layers"), 0);
         }
     }
 }

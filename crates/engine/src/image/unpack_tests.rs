@@ -51,11 +51,11 @@ impl Tar {
 }
 
 /// A root with a neighbour that must never change.
-struct Place {
+struct Scratch {
     dir: tempfile::TempDir,
 }
 
-impl Place {
+impl Scratch {
     fn new() -> Self {
         let dir = tempfile::tempdir().unwrap();
         std::fs::create_dir(dir.path().join("root")).unwrap();
@@ -83,8 +83,8 @@ impl Place {
 }
 
 fn check_refused(tar: Tar, text: &str) {
-    let place = Place::new();
-    let error = place.unpack(tar).unwrap_err().to_string();
+    let scratch = Scratch::new();
+    let error = scratch.unpack(tar).unwrap_err().to_string();
     assert!(error.contains(text), "{error}");
 }
 
@@ -105,53 +105,53 @@ fn hard_links_that_climb_out_are_refused() {
 
 #[test]
 fn absolute_names_and_hard_link_targets_are_inside_the_root() {
-    let place = Place::new();
-    place.unpack(Tar::new().file("/etc/passwd", "mine").hard_link("/b", "/etc/passwd")).unwrap();
-    assert_eq!(place.read("etc/passwd"), "mine");
-    assert_eq!(place.read("b"), "mine");
-    assert_eq!(place.at("b").metadata().unwrap().nlink(), 2);
+    let scratch = Scratch::new();
+    scratch.unpack(Tar::new().file("/etc/passwd", "mine").hard_link("/b", "/etc/passwd")).unwrap();
+    assert_eq!(scratch.read("etc/passwd"), "mine");
+    assert_eq!(scratch.read("b"), "mine");
+    assert_eq!(scratch.at("b").metadata().unwrap().nlink(), 2);
     check_refused(Tar::new().hard_link("a", "/etc/hostname"), "/");
 }
 
 #[test]
 fn planted_symlinks_lead_nowhere_but_into_the_root() {
-    let place = Place::new();
-    let outside = place.dir.path().join("outside");
+    let scratch = Scratch::new();
+    let outside = scratch.dir.path().join("outside");
     let outside = outside.to_str().unwrap();
     // Through an absolute link: the same path below the root, made on the way if missing.
     let tar = Tar::new().symlink("l", outside).file("l/secret", "evil");
-    assert!(place.unpack(tar).is_err());
-    let place = Place::new();
-    place.unpack(Tar::new().symlink("l", "../outside").dir("outside").file("l/secret", "evil")).unwrap();
-    assert_eq!(place.read("outside/secret"), "evil");
+    assert!(scratch.unpack(tar).is_err());
+    let scratch = Scratch::new();
+    scratch.unpack(Tar::new().symlink("l", "../outside").dir("outside").file("l/secret", "evil")).unwrap();
+    assert_eq!(scratch.read("outside/secret"), "evil");
     // A chain of links, and one that climbs many levels.
-    let place = Place::new();
+    let scratch = Scratch::new();
     let tar = Tar::new().symlink("a", "../../../../../../..").symlink("b", "a").file("b/x", "1");
-    place.unpack(tar).unwrap();
-    assert_eq!(place.read("x"), "1");
+    scratch.unpack(tar).unwrap();
+    assert_eq!(scratch.read("x"), "1");
 }
 
 #[test]
 fn writing_onto_a_symlink_replaces_the_link() {
-    let place = Place::new();
-    let target = place.dir.path().join("outside/secret");
+    let scratch = Scratch::new();
+    let target = scratch.dir.path().join("outside/secret");
     let tar = Tar::new().symlink("l", target.to_str().unwrap()).file("l", "evil");
-    place.unpack(tar).unwrap();
-    assert_eq!(place.read("l"), "evil");
-    assert!(place.at("l").symlink_metadata().unwrap().is_file());
+    scratch.unpack(tar).unwrap();
+    assert_eq!(scratch.read("l"), "evil");
+    assert!(scratch.at("l").symlink_metadata().unwrap().is_file());
     // The same with a directory over a link, and attributes for it.
-    let place = Place::new();
-    place.unpack(Tar::new().symlink("l", "../outside").dir("l").file("l/new", "1")).unwrap();
-    assert!(place.at("l").symlink_metadata().unwrap().is_dir());
+    let scratch = Scratch::new();
+    scratch.unpack(Tar::new().symlink("l", "../outside").dir("l").file("l/new", "1")).unwrap();
+    assert!(scratch.at("l").symlink_metadata().unwrap().is_dir());
 }
 
 #[test]
 fn a_hard_link_through_a_planted_symlink_stays_inside() {
     check_refused(Tar::new().symlink("l", "../outside").hard_link("x", "l/secret"), "l/secret");
     // To a link itself: links the link, not what it points at.
-    let place = Place::new();
-    place.unpack(Tar::new().symlink("l", "../outside/secret").hard_link("x", "l").file("x", "1")).unwrap();
-    assert_eq!(place.read("x"), "1");
+    let scratch = Scratch::new();
+    scratch.unpack(Tar::new().symlink("l", "../outside/secret").hard_link("x", "l").file("x", "1")).unwrap();
+    assert_eq!(scratch.read("x"), "1");
 }
 
 #[test]
@@ -162,22 +162,22 @@ fn magic_links_and_loops_are_errors() {
 
 #[test]
 fn overlay_attributes_in_a_tar_are_not_taken_over() {
-    let place = Place::new();
+    let scratch = Scratch::new();
     let pairs = [("SCHILY.xattr.trusted.overlay.redirect", &b"/etc"[..]), ("SCHILY.xattr.user.a", b"1\0\n=")];
-    place.unpack(Tar::new().pax(pairs).dir("d")).unwrap();
-    assert_eq!(xattr::get(place.at("d"), "trusted.overlay.redirect").unwrap(), None);
-    assert_eq!(xattr::get(place.at("d"), "user.a").unwrap().as_deref(), Some(&b"1\0\n="[..]));
+    scratch.unpack(Tar::new().pax(pairs).dir("d")).unwrap();
+    assert_eq!(xattr::get(scratch.at("d"), "trusted.overlay.redirect").unwrap(), None);
+    assert_eq!(xattr::get(scratch.at("d"), "user.a").unwrap().as_deref(), Some(&b"1\0\n="[..]));
 }
 
 #[test]
 fn truncated_and_garbage_tars_are_errors() {
     let whole = Tar::new().file("a", &"x".repeat(2000)).bytes();
     for length in [1, 100, 511, 513, 1000, 2511] {
-        let place = Place::new();
-        assert!(unpack(&whole[..length], &place.at("")).is_err(), "{length}");
+        let scratch = Scratch::new();
+        assert!(unpack(&whole[..length], &scratch.at("")).is_err(), "{length}");
     }
-    let place = Place::new();
-    assert!(unpack(&[7_u8; 4096][..], &place.at("")).is_err());
+    let scratch = Scratch::new();
+    assert!(unpack(&[7_u8; 4096][..], &scratch.at("")).is_err());
 }
 
 #[test]
@@ -187,8 +187,8 @@ fn oversized_metadata_is_refused_before_it_fills_memory() {
     header.set_size(1 << 40);
     header.set_cksum();
     let stream = io::Cursor::new(header.as_bytes().to_vec()).chain(io::repeat(b'a'));
-    let place = Place::new();
-    let error = unpack(stream, &place.at("")).unwrap_err().to_string();
+    let scratch = Scratch::new();
+    let error = unpack(stream, &scratch.at("")).unwrap_err().to_string();
     assert!(error.contains("metadata of one entry is too large"), "{error}");
 }
 
@@ -218,9 +218,9 @@ fn sparse_files_keep_their_holes() {
         gnu.sparse[0].set_length(512);
         gnu.set_real_size((64 << 20) + 512);
     });
-    let place = Place::new();
-    place.unpack(tar).unwrap();
-    let metadata = place.at("holes").metadata().unwrap();
+    let scratch = Scratch::new();
+    scratch.unpack(tar).unwrap();
+    let metadata = scratch.at("holes").metadata().unwrap();
     assert_eq!(metadata.len(), (64 << 20) + 512);
     assert!(metadata.blocks() * 512 < 1 << 20, "{} blocks", metadata.blocks());
 }
@@ -242,30 +242,30 @@ fn owners_modes_times_and_kinds_are_kept() {
         })
         .raw(b"d/fifo", EntryType::Fifo, b"", b"", |h| h.set_mode(0o622))
         .symlink("d/l", "/nowhere");
-    let place = Place::new();
-    let unpacked = place.unpack(tar).unwrap();
+    let scratch = Scratch::new();
+    let unpacked = scratch.unpack(tar).unwrap();
     assert_eq!((unpacked.size, unpacked.entries), (1, 5));
-    let suid = place.at("d/suid").metadata().unwrap();
+    let suid = scratch.at("d/suid").metadata().unwrap();
     assert_eq!((suid.mode() & 0o7777, suid.uid(), suid.gid()), (0o6755, 1001, 1002));
     assert_eq!((suid.mtime(), suid.mtime_nsec()), (1234, 500_000_000));
-    let null = place.at("d/null").metadata().unwrap();
+    let null = scratch.at("d/null").metadata().unwrap();
     assert!(null.file_type().is_char_device());
     assert_eq!((null.rdev(), null.mode() & 0o777), (0x103, 0o666));
-    assert!(place.at("d/fifo").metadata().unwrap().file_type().is_fifo());
-    assert_eq!(place.at("d/l").symlink_metadata().unwrap().mtime(), 1000);
-    let d = place.at("d").metadata().unwrap();
+    assert!(scratch.at("d/fifo").metadata().unwrap().file_type().is_fifo());
+    assert_eq!(scratch.at("d/l").symlink_metadata().unwrap().mtime(), 1000);
+    let d = scratch.at("d").metadata().unwrap();
     assert_eq!((d.permissions().mode() & 0o7777, d.mtime()), (0o1777, 1000));
 }
 
 #[test]
 fn whiteouts_become_overlay_marks() {
     let tar = Tar::new().dir("d").file("d/.wh.gone", "").file("d/.wh..wh..opq", "").file(".wh..wh.plnk", "");
-    let place = Place::new();
-    place.unpack(tar).unwrap();
-    let gone = place.at("d/gone").symlink_metadata().unwrap();
+    let scratch = Scratch::new();
+    scratch.unpack(tar).unwrap();
+    let gone = scratch.at("d/gone").symlink_metadata().unwrap();
     assert!(gone.file_type().is_char_device() && gone.rdev() == 0);
-    assert_eq!(xattr::get(place.at("d"), whiteout::OPAQUE_XATTR).unwrap().as_deref(), Some(&b"y"[..]));
-    assert_eq!(std::fs::read_dir(place.at("")).unwrap().count(), 1);
+    assert_eq!(xattr::get(scratch.at("d"), whiteout::OPAQUE_XATTR).unwrap().as_deref(), Some(&b"y"[..]));
+    assert_eq!(std::fs::read_dir(scratch.at("")).unwrap().count(), 1);
     check_refused(Tar::new().file(".wh...", ""), "not a legal whiteout");
 }
 
@@ -275,28 +275,28 @@ fn a_whiteout_hides_only_the_layers_below() {
         Tar::new().file("f", "new").file(".wh.f", "").dir("d").file("d/x", "1").file(".wh.d", ""),
         Tar::new().file(".wh.f", "").file("f", "new").file(".wh.d", "").dir("d").file("d/x", "1"),
     ] {
-        let place = Place::new();
-        place.unpack(tar).unwrap();
-        assert_eq!((place.read("f"), place.read("d/x")), ("new".into(), "1".into()));
-        assert_eq!(xattr::get(place.at("d"), whiteout::OPAQUE_XATTR).unwrap().as_deref(), Some(&b"y"[..]));
+        let scratch = Scratch::new();
+        scratch.unpack(tar).unwrap();
+        assert_eq!((scratch.read("f"), scratch.read("d/x")), ("new".into(), "1".into()));
+        assert_eq!(xattr::get(scratch.at("d"), whiteout::OPAQUE_XATTR).unwrap().as_deref(), Some(&b"y"[..]));
     }
 }
 
 #[test]
 fn later_entries_replace_earlier_ones() {
-    let place = Place::new();
-    place.unpack(Tar::new().dir("d").file("d/x", "1").file("d", "now a file").file("d", "again")).unwrap();
-    assert_eq!(place.read("d"), "again");
-    let place = Place::new();
-    place.unpack(Tar::new().dir("d").file("d/x", "1").dir("d").file("d/y", "2")).unwrap();
-    assert_eq!((place.read("d/x"), place.read("d/y")), ("1".into(), "2".into()));
+    let scratch = Scratch::new();
+    scratch.unpack(Tar::new().dir("d").file("d/x", "1").file("d", "now a file").file("d", "again")).unwrap();
+    assert_eq!(scratch.read("d"), "again");
+    let scratch = Scratch::new();
+    scratch.unpack(Tar::new().dir("d").file("d/x", "1").dir("d").file("d/y", "2")).unwrap();
+    assert_eq!((scratch.read("d/x"), scratch.read("d/y")), ("1".into(), "2".into()));
 }
 
 #[test]
 fn an_empty_archive_is_an_empty_layer() {
-    let place = Place::new();
-    assert_eq!(place.unpack(Tar::new()).unwrap(), Unpacked::default());
-    assert_eq!(unpack(&b""[..], &place.at("")).unwrap(), Unpacked::default());
+    let scratch = Scratch::new();
+    assert_eq!(scratch.unpack(Tar::new()).unwrap(), Unpacked::default());
+    assert_eq!(unpack(&b""[..], &scratch.at("")).unwrap(), Unpacked::default());
 }
 
 mod random {
@@ -308,8 +308,8 @@ mod random {
 
         #[test]
         fn random_bytes_never_panic(bytes in proptest::collection::vec(any::<u8>(), 0..4096)) {
-            let place = Place::new();
-            let _ = unpack(&bytes[..], &place.at(""));
+            let scratch = Scratch::new();
+            let _ = unpack(&bytes[..], &scratch.at(""));
         }
 
         #[test]
@@ -330,10 +330,10 @@ mod random {
                     .sum();
                 bytes[block + 148..block + 156].copy_from_slice(format!("{sum:06o}\0 ").as_bytes());
             }
-            let place = Place::new();
-            let _ = unpack(&bytes[..], &place.at(""));
-            prop_assert_eq!(std::fs::read_dir(place.dir.path().join("outside")).unwrap().count(), 1);
-            prop_assert_eq!(std::fs::read_dir(place.dir.path()).unwrap().count(), 2);
+            let scratch = Scratch::new();
+            let _ = unpack(&bytes[..], &scratch.at(""));
+            prop_assert_eq!(std::fs::read_dir(scratch.dir.path().join("outside")).unwrap().count(), 1);
+            prop_assert_eq!(std::fs::read_dir(scratch.dir.path()).unwrap().count(), 2);
         }
     }
 }

@@ -7,11 +7,11 @@ fn write(path: PathBuf, content: &str) {
     std::fs::write(path, content).unwrap();
 }
 
-struct Place {
+struct Scratch {
     dir: tempfile::TempDir,
 }
 
-impl Place {
+impl Scratch {
     fn new() -> Self {
         let dir = tempfile::tempdir().unwrap();
         write(dir.path().join("low/etc/keep"), "low");
@@ -37,9 +37,9 @@ fn is_mounted(path: &Path) -> bool {
 
 #[test]
 fn a_mount_shows_all_layers_and_writes_to_the_upper_one() {
-    let place = Place::new();
-    let rootfs = place.create();
-    let seen = rootfs.with_mounted(&place.lower(), |root| {
+    let scratch = Scratch::new();
+    let rootfs = scratch.create();
+    let seen = rootfs.with_mounted(&scratch.lower(), |root| {
         std::fs::write(root.join("etc/new"), "new").unwrap();
         assert!(!is_mounted(&rootfs.merged), "nobody else sees the mount");
         Ok(std::fs::read_to_string(root.join("etc/high")).unwrap()
@@ -48,19 +48,19 @@ fn a_mount_shows_all_layers_and_writes_to_the_upper_one() {
     assert_eq!(seen.unwrap(), "highlow");
     assert_eq!(std::fs::read_to_string(rootfs.upper.join("etc/new")).unwrap(), "new");
     assert_eq!(rootfs.size().unwrap(), 3);
-    let failed: Result<()> = rootfs.with_mounted(&place.lower(), |_| Err(Error::internal("no")));
+    let failed: Result<()> = rootfs.with_mounted(&scratch.lower(), |_| Err(Error::internal("no")));
     assert!(failed.is_err() && !is_mounted(&rootfs.merged));
-    Rootfs::remove(place.dir.path(), "c1").unwrap();
+    Rootfs::remove(scratch.dir.path(), "c1").unwrap();
     assert!(!rootfs.upper.exists());
-    Rootfs::remove(place.dir.path(), "c1").unwrap();
+    Rootfs::remove(scratch.dir.path(), "c1").unwrap();
 }
 
 #[test]
 fn changes_are_listed_as_docker_does() {
-    let place = Place::new();
-    let rootfs = place.create();
+    let scratch = Scratch::new();
+    let rootfs = scratch.create();
     rootfs
-        .with_mounted(&place.lower(), |root| {
+        .with_mounted(&scratch.lower(), |root| {
             std::fs::remove_file(root.join("etc/gone")).unwrap();
             std::fs::write(root.join("etc/keep"), "changed").unwrap();
             std::fs::write(root.join("etc/new"), "new").unwrap();
@@ -70,7 +70,7 @@ fn changes_are_listed_as_docker_does() {
             Ok(())
         })
         .unwrap();
-    let changes = rootfs.changes(&place.lower()).unwrap();
+    let changes = rootfs.changes(&scratch.lower()).unwrap();
     let lines: Vec<String> = changes.iter().map(|c| format!("{:?} {}", c.kind, c.path)).collect();
     assert_eq!(
         lines,
@@ -105,26 +105,26 @@ fn many_layers_can_be_mounted() {
 #[test]
 fn paths_with_separators_are_mounted() {
     let dir = tempfile::tempdir().unwrap();
-    let place = dir.path().join("a:b,c\\d");
-    write(place.join("low/file"), "x");
-    let rootfs = Rootfs::create(&place, "c1").unwrap();
-    let entries = rootfs.with_mounted(&[place.join("low")], |root| Ok(std::fs::read_dir(root).unwrap().count()));
+    let scratch = dir.path().join("a:b,c\\d");
+    write(scratch.join("low/file"), "x");
+    let rootfs = Rootfs::create(&scratch, "c1").unwrap();
+    let entries = rootfs.with_mounted(&[scratch.join("low")], |root| Ok(std::fs::read_dir(root).unwrap().count()));
     assert_eq!(entries.unwrap(), 1);
 }
 
 #[test]
 fn an_overlay_as_data_root_is_refused_with_a_reason() {
-    let place = Place::new();
-    let rootfs = place.create();
-    let error = rootfs.with_mounted(&place.lower(), |root| Rootfs::create(root, "c2")).unwrap_err();
+    let scratch = Scratch::new();
+    let rootfs = scratch.create();
+    let error = rootfs.with_mounted(&scratch.lower(), |root| Rootfs::create(root, "c2")).unwrap_err();
     assert!(error.message.contains("is on overlayfs"), "{error}");
 }
 
 #[test]
 fn whiteouts_of_nothing_are_no_change() {
-    let place = Place::new();
-    let rootfs = place.create();
+    let scratch = Scratch::new();
+    let rootfs = scratch.create();
     let gone = rootfs.upper.join("never");
     rustix::fs::mknodat(rustix::fs::CWD, gone, FileType::CharacterDevice, Mode::empty(), 0).unwrap();
-    assert_eq!(rootfs.changes(&place.lower()).unwrap(), []);
+    assert_eq!(rootfs.changes(&scratch.lower()).unwrap(), []);
 }
