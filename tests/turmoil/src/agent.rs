@@ -127,7 +127,7 @@ impl Session<'_> {
     fn description(&self) -> NodeDescription {
         NodeDescription {
             hostname: agent_name(self.number),
-            platform: Platform { architecture: "x86_64".into(), os: "linux".into() },
+            platform: Platform { architecture: "x86_64".into(), os: "linux".into(), ..Platform::default() },
             nano_cpus: 8_000_000_000,
             memory_bytes: 16 << 30,
             ..NodeDescription::default()
