@@ -1,12 +1,17 @@
-//! Builds the program that `--init` puts before a container's command.
+//! Builds the two programs that a shim carries inside: the monitor, and process 1 of `--init`.
+//!
+//! Stable cargo lets no crate depend on another's program, so this runs the compiler and cargo itself.
 
-use std::path::PathBuf;
+use std::ffi::OsString;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::{env, error::Error};
 
-const SOURCE: &str = "init/main.rs";
+type Result<T> = std::result::Result<T, Box<dyn Error>>;
+
+const INIT_SOURCE: &str = "init/main.rs";
 /// A few kilobytes without a library, a loader or a place of its own.
-const OPTIONS: [&str; 12] = [
+const INIT_OPTIONS: [&str; 12] = [
     "--edition=2024",
     "--crate-name=docker_init",
     "--crate-type=bin",
@@ -18,20 +23,59 @@ const OPTIONS: [&str; 12] = [
     "-Clink-arg=-nostdlib",
     "-Clink-arg=-static",
     "-Clink-arg=-Wl,--build-id=none,-z,noseparate-code",
-    SOURCE,
+    INIT_SOURCE,
 ];
 
-fn main() -> Result<(), Box<dyn Error>> {
-    println!("cargo::rerun-if-changed={SOURCE}");
-    let variable = |name: &str| env::var_os(name).ok_or_else(|| format!("{name} is not set"));
-    let out = PathBuf::from(variable("OUT_DIR")?).join("docker-init");
+const MONITOR: &str = "skep-monitor";
+/// One profile for every build of skep: tests run the monitor that users get.
+const MONITOR_PROFILE: &str = "monitor";
+/// Static and at a fixed address: what a loader relocates is memory of each container's own.
+const MONITOR_OPTIONS: [&str; 2] = ["-Ctarget-feature=+crt-static", "-Crelocation-model=static"];
+/// The monitor's sources, from this folder.
+const MONITOR_SOURCES: [&str; 7] =
+    ["../monitor", "../cgroup", "../derive", "../model", "../os", "../../Cargo.toml", "../../Cargo.lock"];
+/// Levels of `OUT_DIR` below the target folder: `[triple/]profile/build/package/out`.
+const OUT_DIR_DEPTH: usize = 5;
+
+fn main() -> Result<()> {
+    let out = PathBuf::from(variable("OUT_DIR")?);
+    build_init(&out)?;
+    build_monitor(&out)
+}
+
+fn build_init(out: &Path) -> Result<()> {
+    println!("cargo::rerun-if-changed={INIT_SOURCE}");
     let mut rustc = Command::new(variable("RUSTC")?);
-    rustc.args(OPTIONS).arg("--target").arg(variable("TARGET")?).arg("-o").arg(out);
+    rustc.args(INIT_OPTIONS).arg("--target").arg(variable("TARGET")?).arg("-o").arg(out.join("docker-init"));
     if let Some(linker) = env::var_os("RUSTC_LINKER") {
         rustc.arg("-C").arg(format!("linker={}", linker.display()));
     }
-    if !rustc.status()?.success() {
-        return Err(format!("{SOURCE} cannot be built").into());
+    run(&mut rustc, INIT_SOURCE)
+}
+
+fn build_monitor(out: &Path) -> Result<()> {
+    for source in MONITOR_SOURCES {
+        println!("cargo::rerun-if-changed={source}");
     }
+    // A folder of its own, as the calling cargo has locked its one; shared by clippy, tests and release.
+    let outer = out.ancestors().take(OUT_DIR_DEPTH + 1).find(|folder| folder.join("CACHEDIR.TAG").exists());
+    let folder = outer.unwrap_or(out).join("inner");
+    let target = variable("TARGET")?;
+    let mut cargo = Command::new(variable("CARGO")?);
+    cargo.args(["rustc", "--locked", "--package", MONITOR, "--bin", MONITOR, "--profile", MONITOR_PROFILE]);
+    cargo.arg("--target").arg(&target).arg("--target-dir").arg(&folder).arg("--").args(MONITOR_OPTIONS);
+    // Clippy, and flags such as a fuzzer's, are meant for the outer build.
+    cargo.env_remove("RUSTC_WORKSPACE_WRAPPER").env("CARGO_ENCODED_RUSTFLAGS", "").env("CARGO_INCREMENTAL", "0");
+    cargo.env("CARGO_BUILD_BUILD_DIR", &folder);
+    run(&mut cargo, MONITOR)?;
+    std::fs::copy(folder.join(target).join(MONITOR_PROFILE).join(MONITOR), out.join(MONITOR))?;
     Ok(())
+}
+
+fn variable(name: &str) -> Result<OsString> {
+    Ok(env::var_os(name).ok_or_else(|| format!("{name} is not set"))?)
+}
+
+fn run(command: &mut Command, what: &str) -> Result<()> {
+    if command.status()?.success() { Ok(()) } else { Err(format!("{what} cannot be built").into()) }
 }

@@ -23,7 +23,7 @@ const PURE: [&str; 5] = ["skep-model", "skep-cluster", "skep-compose", "skep-got
 const HELPERS: [&str; 3] = ["skep-os", "skep-recurring", "skep-units"];
 
 /// Dependencies between our own crates; everything not listed is refused.
-const ALLOWED: [(&str, &[&str]); 28] = [
+const ALLOWED: [(&str, &[&str]); 29] = [
     ("skep-derive", &[]),
     ("skep-os", &["skep-model"]),
     ("skep-units", &[]),
@@ -38,7 +38,8 @@ const ALLOWED: [(&str, &[&str]); 28] = [
     ("skep-cgroup", &[]),
     ("skep-tls", &["skep-model"]),
     ("skep-engine", &["skep-cgroup", "skep-tls", "skep-model"]),
-    ("skep-shim", &["skep-cgroup", "skep-model"]),
+    ("skep-monitor", &["skep-cgroup", "skep-model"]),
+    ("skep-shim", &["skep-cgroup", "skep-monitor", "skep-model"]),
     ("skep-netd", &["skep-proto", "skep-model"]),
     ("skep-manager", &["skep-cluster", "skep-identity", "skep-proto", "skep-records", "skep-model"]),
     ("skep-agent", &["skep-engine", "skep-netd", "skep-identity", "skep-proto", "skep-records", "skep-model"]),

@@ -75,6 +75,7 @@ impl Daemon {
             data_root: root.path().join("data"),
             exec_root: root.path().join("exec"),
             program: "/proc/self/exe".into(),
+            monitor: &[],
             insecure_registries: vec![],
             registry_mirrors: vec![],
             transfers: Default::default(),

@@ -98,6 +98,7 @@ impl Lab {
             data_root: dir.path().join("data"),
             exec_root: dir.path().join("exec"),
             program: "/proc/self/exe".into(),
+            monitor: &[],
             insecure_registries: Vec::new(),
             registry_mirrors: Vec::new(),
             transfers: Default::default(),

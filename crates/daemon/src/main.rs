@@ -69,7 +69,7 @@ fn shim(args: &[OsString]) -> ExitCode {
         complain("usage: skep shim RUN_DIRECTORY");
         return ExitCode::from(2);
     };
-    exit_code(skep_shim::main(Path::new(run_dir)))
+    skep_shim::main(Path::new(run_dir)).into()
 }
 
 fn netd(args: Vec<OsString>) -> Result<()> {

@@ -165,6 +165,7 @@ fn engine_config(config: &Config, program: PathBuf) -> Result<EngineConfig> {
         data_root: config.data_root.clone(),
         exec_root: config.exec_root.clone(),
         program,
+        monitor: skep_shim::MONITOR,
         insecure_registries: config.insecure_registries.clone(),
         registry_mirrors: config.registry_mirrors.clone(),
         transfers: config.transfers,

@@ -15,6 +15,8 @@ pub struct EngineConfig {
     pub exec_root: PathBuf,
     /// The skep binary, run as `<program> shim <run directory>`.
     pub program: PathBuf,
+    /// The small program that the shim of a running container becomes.
+    pub monitor: &'static [u8],
     /// `host[:port]` or CIDR of registries spoken to over plain HTTP or without
     /// verifying certificates. Loopback always is.
     pub insecure_registries: Vec<String>,

@@ -9,8 +9,8 @@
 //! # Start
 //! The engine writes [`ShimConfig`] and an OCI bundle into a run directory, and starts
 //! `skep shim <run directory>` with one end of a socket pair as its standard input (a
-//! descriptor that can be passed without a fork hook in the parent). The shim makes a
-//! session of its own. Over the socket pair, one JSON value a line:
+//! descriptor that can be passed without a fork hook in the parent), and the monitor's
+//! program as its standard output. The shim makes a session of its own. Over the socket pair, one JSON value a line:
 //!
 //! 1. shim: [`StartReport::Ready`] with its pid, once the namespaces exist, the root is
 //!    mounted and `shim.sock` listens. Nothing of the container runs yet.
@@ -19,7 +19,8 @@
 //! 3. shim: [`StartReport::Started`], or [`StartReport::Failed`] and it exits.
 //!
 //! If the channel closes before `Go`, the shim exits and leaves nothing. After
-//! `Started` the channel is closed; the engine may come and go.
+//! `Started` the channel is closed; the engine may come and go. The shim of a
+//! container then executes the monitor, which keeps its pid, arguments and connections.
 //!
 //! # Files in the run directory
 //! Written to a temporary name, then renamed:

@@ -1,8 +1,11 @@
-//! Two effects that every crate at the edge needs and no pure crate may have: the wall clock, and replacing a file.
+//! Effects that crates at the edge share and no pure crate may have: the wall clock, replacing a file, and files in
+//! memory.
 
 mod atomic_file;
+mod memory_file;
 
 pub use atomic_file::{AtomicFile, Durability};
+pub use memory_file::{memory_file, memory_program};
 use skep_model::Timestamp;
 use std::time::SystemTime;
 

@@ -8,11 +8,11 @@
 //!   there. It gets a file system of its own on top, which is taken away before the process runs.
 
 use crate::error::{LaunchError, ShimError};
-use crate::files::write_json;
 use crate::users::Users;
 use libcontainer::oci_spec::runtime::{LinuxNamespaceBuilder, LinuxNamespaceType, Mount, MountBuilder, Spec};
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use skep_cgroup::{Hierarchy, Visit};
+use skep_monitor::write_json;
 use std::collections::BTreeSet;
 use std::fs::Permissions;
 use std::os::fd::{AsRawFd, RawFd};

@@ -1,26 +1,6 @@
 //! Errors of a shim before its process runs.
 
-use std::path::PathBuf;
-
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum ShimError {
-    #[error("{step}: {source}")]
-    System { step: &'static str, source: std::io::Error },
-    #[error("{}: {source}", path.display())]
-    File { path: PathBuf, source: std::io::Error },
-    #[error("{}: {source}", path.display())]
-    Json { path: PathBuf, source: serde_json::Error },
-    /// The engine went away before it said go.
-    #[error("the engine closed the start channel")]
-    Abandoned,
-}
-
-impl ShimError {
-    /// For `map_err`: names the step that failed.
-    pub(crate) fn at<E: Into<std::io::Error>>(step: &'static str) -> impl FnOnce(E) -> Self {
-        move |source| Self::System { step, source: source.into() }
-    }
-}
+pub(crate) use skep_monitor::ShimError;
 
 /// Why the process could not be started, with the exit code a shell would use.
 #[derive(Debug, Clone, PartialEq, Eq)]

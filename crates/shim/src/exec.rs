@@ -5,11 +5,10 @@
 
 use crate::confine::Confinement;
 use crate::error::LaunchError;
-use crate::files::read_json;
 use crate::launch::execute;
 use crate::procfs::start_ticks;
 use crate::status_pipe::{read_status, write_status};
-use crate::stdio::{self, ChildEnds, ShimEnds};
+use crate::stdio::{self, ChildEnds};
 use crate::sys;
 use crate::workdir::enter_directory;
 use libcontainer::oci_spec::runtime::{PosixRlimitType, Process};
@@ -19,6 +18,7 @@ use nix::sys::socket::{AddressFamily, ControlMessage, MsgFlags, SockFlag, SockTy
 use nix::unistd::{ForkResult, Pid, pipe2};
 use skep_cgroup::{Entry, Groups};
 use skep_model::shim::{ShimConfig, Started};
+use skep_monitor::{ShimEnds, read_json, set_window_size};
 use std::fs::{File, OpenOptions};
 use std::io::{IoSlice, Write};
 use std::os::fd::{AsRawFd, OwnedFd};
@@ -162,7 +162,7 @@ fn make_streams(config: &ShimConfig, process: &Process) -> Result<MadeStreams, L
 
 fn receive_terminal(socket: &UnixStream, config: &ShimConfig) -> Result<ShimEnds, LaunchError> {
     let master = stdio::receive_descriptor(socket).map_err(LaunchError::runtime)?;
-    ShimEnds::terminal(master, config.open_stdin).map_err(LaunchError::runtime)
+    stdio::terminal_ends(master, config.open_stdin).map_err(LaunchError::runtime)
 }
 
 /// The child's part: everything up to `execve`. Never returns.
@@ -212,7 +212,7 @@ fn connect_streams(plan: &Plan<'_>) -> Result<(), LaunchError> {
             let master =
                 OpenOptions::new().read(true).write(true).open("/dev/pts/ptmx").map_err(runtime("open terminal"))?;
             if plan.console_size != (0, 0) {
-                let _ = sys::set_window_size(master.as_raw_fd(), plan.console_size.0, plan.console_size.1);
+                let _ = set_window_size(master.as_raw_fd(), plan.console_size.0, plan.console_size.1);
             }
             let slave = sys::open_terminal_peer(master.as_raw_fd()).map_err(runtime("open terminal"))?;
             let _ = nix::unistd::fchown(&slave, Some(plan.process.user().uid().into()), None);

@@ -9,10 +9,8 @@ use crate::sys;
 use nix::fcntl::{FcntlArg, fcntl};
 use nix::sys::signal::{SigSet, SigmaskHow, Signal, kill, sigprocmask};
 use nix::unistd::{ForkResult, Pid, execve, setpgid};
-use rustix::fs::{MemfdFlags, SealFlags};
 use std::convert::Infallible;
 use std::ffi::CString;
-use std::fs::File;
 use std::io::{Read, Write};
 use std::os::fd::{AsRawFd, BorrowedFd, OwnedFd, RawFd};
 use std::os::unix::net::UnixStream;
@@ -25,14 +23,8 @@ const CHILD: RawFd = 3;
 
 /// The program as a file that nobody can change, in a container neither.
 pub(crate) fn program() -> Result<OwnedFd, LaunchError> {
-    let made = || -> std::io::Result<OwnedFd> {
-        let file = rustix::fs::memfd_create("docker-init", MemfdFlags::CLOEXEC | MemfdFlags::ALLOW_SEALING)?;
-        let mut file = File::from(file);
-        file.write_all(PROGRAM)?;
-        rustix::fs::fcntl_add_seals(&file, SealFlags::WRITE | SealFlags::GROW | SealFlags::SHRINK | SealFlags::SEAL)?;
-        Ok(file.into())
-    };
-    made().map_err(|error| LaunchError::runtime(format!("make the program of --init: {error}")))
+    let made = skep_os::memory_program(c"docker-init", PROGRAM);
+    made.map(OwnedFd::from).map_err(|error| LaunchError::runtime(format!("make the program of --init: {error}")))
 }
 
 /// Becomes `program`. `execute` runs in the child and returns only if it failed, with the

@@ -4,7 +4,7 @@ use crate::bundle::{self, Bundle};
 use crate::confine::Confinement;
 use crate::error::{EXIT_NOT_EXECUTABLE, LaunchError, ShimError};
 use crate::status_pipe::{ProcessFailure, read_status, write_status};
-use crate::stdio::{self, ChildEnds, ShimEnds};
+use crate::stdio::{self, ChildEnds};
 use crate::users::Users;
 use crate::{init, lookup, sys};
 use libcontainer::container::builder::ContainerBuilder;
@@ -15,6 +15,7 @@ use libcontainer::workload::{Executor, ExecutorError, ExecutorSetEnvsError, Exec
 use nix::fcntl::OFlag;
 use nix::unistd::{Pid, pipe2};
 use skep_model::shim::ShimConfig;
+use skep_monitor::{ShimEnds, set_window_size};
 use std::collections::HashMap;
 use std::ffi::CString;
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
@@ -128,14 +129,14 @@ fn create_with_terminal(
         .map_err(LaunchError::runtime)?;
     let _ = std::fs::remove_file(&path);
     if config.console_size != (0, 0) {
-        let _ = sys::set_window_size(terminal.as_raw_fd(), config.console_size.0, config.console_size.1);
+        let _ = set_window_size(terminal.as_raw_fd(), config.console_size.0, config.console_size.1);
     }
     // `/dev/stdout` is opened by its name, for which the process needs rights of its own.
     let user = config.outside(spec.process().as_ref().map_or(0, |process| process.user().uid()));
     let given = sys::open_terminal_peer(terminal.as_raw_fd())
         .and_then(|slave| nix::unistd::fchown(&slave, Some(user.into()), None));
     given.map_err(|errno| LaunchError::runtime(format!("give the terminal to user {user}: {errno}")))?;
-    let ends = ShimEnds::terminal(terminal, config.open_stdin).map_err(LaunchError::runtime)?;
+    let ends = stdio::terminal_ends(terminal, config.open_stdin).map_err(LaunchError::runtime)?;
     Ok((container, ends))
 }
 

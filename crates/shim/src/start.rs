@@ -1,20 +1,15 @@
-//! From the engine's order to the exit record.
+//! From the engine's order to the running process.
 
 use crate::error::{LaunchError, ShimError};
-use crate::files::{read_json, write_json};
-use crate::forward::Forwarder;
-use crate::log::LogFile;
 use crate::procfs::start_ticks;
-use crate::serve::Server;
-use crate::stdio::ShimEnds;
 use crate::users::Users;
 use crate::{devices, exec, launch, rootfs, surroundings, sys, workdir};
 use libcontainer::oci_spec::runtime::{Process, Spec};
 use nix::sched::CloneFlags;
-use nix::sys::wait::{WaitPidFlag, waitpid};
 use nix::unistd::Pid;
 use skep_cgroup::Groups;
 use skep_model::shim::{ExitRecord, ShimConfig, ShimTarget, StartCommand, StartReport, Started};
+use skep_monitor::{CleanUp, Forwarder, LogFile, Monitor, Server, ShimEnds, read_json, reap_all, write_json};
 use skep_os::now;
 use std::io::{Read, Write};
 use std::os::fd::AsFd;
@@ -31,11 +26,13 @@ enum Work {
 
 /// The whole life of a shim.
 pub(crate) fn run(run_dir: &Path) -> Result<(), ShimError> {
-    let channel = UnixStream::from(sys::take_start_channel().map_err(ShimError::at("take start channel"))?);
+    sys::close_inherited();
+    let channel = UnixStream::from(sys::take_standard(sys::STDIN).map_err(ShimError::at("take start channel"))?);
+    let monitor_program = sys::take_standard(sys::STDOUT).map_err(ShimError::at("take the monitor's program"))?;
     surroundings::reset()?;
     // Fails only for a process that leads a group already, which a spawned one does not.
     let _ = nix::unistd::setsid();
-    let _ = nix::sys::prctl::set_name(c"skep-shim");
+    skep_monitor::set_name();
     std::env::set_current_dir("/").map_err(ShimError::at("change to /"))?;
     nix::sys::prctl::set_child_subreaper(true).map_err(ShimError::at("become subreaper"))?;
     let config: ShimConfig = read_json(&run_dir.join("shim.json"))?;
@@ -73,13 +70,12 @@ pub(crate) fn run(run_dir: &Path) -> Result<(), ShimError> {
     drop(channel);
     // Their namespaces live as long as their processes.
     drop(users);
-    let end = End::of(&config, work);
-    sys::trim_heap();
-    let (exit_code, at) = server.run_to_exit()?;
-    let oom_killed = end.clean_up();
-    let record = ExitRecord { exit_code, at, oom_killed, error: String::new(), started: true };
-    write_json(run_dir, "exit.json", &record)?;
-    server.finish(record)
+    let monitor = Monitor { run_dir: run_dir.to_owned(), server, clean_up: clean_up(&config, work) };
+    // An exec stays here: most end within milliseconds, and have not used libcontainer.
+    if config.target == ShimTarget::Init {
+        monitor.hand_over(monitor_program);
+    }
+    monitor.run()
 }
 
 /// Ends what was started.
@@ -140,9 +136,7 @@ fn report(mut channel: &UnixStream, report: &StartReport) -> Result<(), ShimErro
 fn wait_for_go(server: &mut Server, mut channel: &UnixStream) -> Result<(), ShimError> {
     let mut line = Vec::new();
     loop {
-        if !server.step(Some(channel.as_fd()))?.extra_ready {
-            continue;
-        }
+        server.serve_until_readable(channel.as_fd())?;
         let mut buffer = [0; 256];
         let count = channel.read(&mut buffer).map_err(ShimError::at("read start command"))?;
         if count == 0 || line.len() > START_COMMAND_LENGTH_MAX {
@@ -220,44 +214,20 @@ fn failed(failure: LaunchError) -> ExitRecord {
     ExitRecord { exit_code: failure.exit_code, at: now(), oom_killed: false, error: failure.text, started: false }
 }
 
-/// A shim is the parent of whatever its container left behind.
-fn reap_all() {
-    while waitpid(None, Some(WaitPidFlag::WNOHANG)).is_ok_and(|status| status.pid().is_some()) {}
-}
-
 fn groups_of(spec: &Spec) -> Groups {
-    let path = spec.linux().as_ref().and_then(|linux| linux.cgroups_path().clone());
-    Groups::of_path(&path.unwrap_or_default())
+    Groups::of_path(&groups_path(spec))
 }
 
-/// The clean-up after the process; all else of the specification is forgotten while the process runs.
-enum End {
-    Init { groups: PathBuf, state_dir: PathBuf, kill_rest: bool },
-    Exec,
+fn groups_path(spec: &Spec) -> PathBuf {
+    spec.linux().as_ref().and_then(|linux| linux.cgroups_path().clone()).unwrap_or_default()
 }
 
-impl End {
-    fn of(config: &ShimConfig, work: Work) -> Self {
-        match work {
-            Work::Exec { .. } => Self::Exec,
-            Work::Init { spec } => Self::Init {
-                groups: spec.linux().as_ref().and_then(|linux| linux.cgroups_path().clone()).unwrap_or_default(),
-                state_dir: config.runtime_root.join(&config.container_id),
-                kill_rest: config.shared_process_namespace,
-            },
-        }
-    }
-
-    /// Returns whether the container was killed for want of memory.
-    fn clean_up(self) -> bool {
-        let Self::Init { groups, state_dir, kill_rest } = self else { return false };
-        let groups = Groups::of_path(&groups);
-        let oom_killed = groups.oom_kills() > 0;
-        if kill_rest {
-            groups.kill_all(reap_all);
-        }
-        groups.remove();
-        let _ = std::fs::remove_dir_all(state_dir);
-        oom_killed
-    }
+/// Keeps what the end of the process needs of the specification.
+fn clean_up(config: &ShimConfig, work: Work) -> Option<CleanUp> {
+    let Work::Init { spec } = work else { return None };
+    Some(CleanUp {
+        groups: groups_path(&spec),
+        state_dir: config.runtime_root.join(&config.container_id),
+        kill_rest: config.shared_process_namespace,
+    })
 }

@@ -6,6 +6,7 @@ use nix::cmsg_space;
 use nix::fcntl::{FcntlArg, OFlag, fcntl};
 use nix::sys::socket::{ControlMessageOwned, MsgFlags, recvmsg};
 use nix::unistd::pipe2;
+use skep_monitor::ShimEnds;
 use std::fs::OpenOptions;
 use std::io::IoSliceMut;
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
@@ -16,14 +17,6 @@ pub(crate) struct ChildEnds {
     pub(crate) stdin: OwnedFd,
     pub(crate) stdout: OwnedFd,
     pub(crate) stderr: OwnedFd,
-}
-
-/// The shim's ends, non-blocking. With a terminal, `stdin` and `stdout` are its master.
-#[derive(Default)]
-pub(crate) struct ShimEnds {
-    pub(crate) stdin: Option<OwnedFd>,
-    pub(crate) stdout: Option<OwnedFd>,
-    pub(crate) stderr: Option<OwnedFd>,
 }
 
 /// Three pipes; without `open_stdin`, the process's input is `/dev/null`.
@@ -60,14 +53,11 @@ impl ChildEnds {
     }
 }
 
-impl ShimEnds {
-    /// Both directions of a terminal.
-    pub(crate) fn terminal(master: OwnedFd, open_stdin: bool) -> Result<Self, ShimError> {
-        set_nonblocking(&master)?;
-        let stdin =
-            if open_stdin { Some(master.try_clone().map_err(ShimError::at("duplicate terminal"))?) } else { None };
-        Ok(Self { stdin, stdout: Some(master), stderr: None })
-    }
+/// Returns both directions of a terminal.
+pub(crate) fn terminal_ends(master: OwnedFd, open_stdin: bool) -> Result<ShimEnds, ShimError> {
+    set_nonblocking(&master)?;
+    let stdin = if open_stdin { Some(master.try_clone().map_err(ShimError::at("duplicate terminal"))?) } else { None };
+    Ok(ShimEnds { stdin, stdout: Some(master), stderr: None })
 }
 
 /// Lets the process write to its standard input where that is `/dev/null`, too: libcontainer opens the
@@ -106,28 +96,4 @@ pub(crate) fn set_nonblocking(fd: &impl AsFd) -> Result<(), ShimError> {
     let flags = fcntl(fd.as_fd(), FcntlArg::F_GETFL).map_err(ShimError::at("read descriptor flags"))?;
     let flags = OFlag::from_bits_truncate(flags) | OFlag::O_NONBLOCK;
     fcntl(fd.as_fd(), FcntlArg::F_SETFL(flags)).map(drop).map_err(ShimError::at("set descriptor flags"))
-}
-
-/// One of a process's output streams.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum OutputStream {
-    Stdout,
-    Stderr,
-}
-
-impl OutputStream {
-    /// Its number in the frames sent to clients.
-    pub(crate) fn number(self) -> u8 {
-        match self {
-            Self::Stdout => 1,
-            Self::Stderr => 2,
-        }
-    }
-
-    pub(crate) fn name(self) -> &'static str {
-        match self {
-            Self::Stdout => "stdout",
-            Self::Stderr => "stderr",
-        }
-    }
 }

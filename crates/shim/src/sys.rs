@@ -3,33 +3,23 @@
 
 use nix::sys::signal::{SaFlags, SigAction, SigHandler, SigSet, SigmaskHow, Signal, sigaction, sigprocmask};
 use nix::unistd::{ForkResult, Pid};
-use std::io::Write;
 use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};
 
 /// `CLONE_INTO_CGROUP` of linux/sched.h.
 const CLONE_INTO_CGROUP: u64 = 1 << 33;
 
-/// Says something on standard error.
-pub(crate) fn complain(text: &str) {
-    // There is nobody left to tell if this fails.
-    let _ = writeln!(std::io::stderr(), "skep shim: {text}");
-}
-
-/// Moves the start channel away from standard input and puts `/dev/null` there, and
-/// closes everything else that was inherited.
-pub(crate) fn take_start_channel() -> std::io::Result<OwnedFd> {
+/// Closes all that was inherited beyond the standard descriptors.
+pub(crate) fn close_inherited() {
     // SAFETY: closes descriptors nobody in this process has opened yet.
     unsafe { libc::close_range(3, libc::c_uint::MAX, 0) };
-    // SAFETY: standard input is open (the engine made it a socket) and lives to the end of the call.
-    let channel = nix::fcntl::fcntl(unsafe { BorrowedFd::borrow_raw(0) }, nix::fcntl::FcntlArg::F_DUPFD_CLOEXEC(10))?;
-    // SAFETY: `fcntl` returned a new descriptor that nothing else owns.
-    let channel = unsafe { OwnedFd::from_raw_fd(channel) };
+}
+
+/// Moves what the engine passed as a standard descriptor to another number, and puts `/dev/null` in its place.
+pub(crate) fn take_standard(standard: BorrowedFd<'_>) -> std::io::Result<OwnedFd> {
+    let taken = rustix::io::fcntl_dupfd_cloexec(standard, 10)?;
     let null = std::fs::OpenOptions::new().read(true).write(true).open("/dev/null")?;
-    // SAFETY: both descriptors are open; standard input is replaced as a whole.
-    if unsafe { libc::dup2(null.as_raw_fd(), 0) } < 0 {
-        return Err(std::io::Error::last_os_error());
-    }
-    Ok(channel)
+    replace_standard(null.as_raw_fd(), standard.as_raw_fd())?;
+    Ok(taken)
 }
 
 /// Forks. The caller promises to be single-threaded.
@@ -92,13 +82,6 @@ pub(crate) fn open_terminal_peer(master: RawFd) -> nix::Result<OwnedFd> {
     Ok(unsafe { OwnedFd::from_raw_fd(fd) })
 }
 
-/// Sets the terminal's size in characters.
-pub(crate) fn set_window_size(master: RawFd, height: u16, width: u16) -> nix::Result<()> {
-    let size = libc::winsize { ws_row: height, ws_col: width, ws_xpixel: 0, ws_ypixel: 0 };
-    // SAFETY: TIOCSWINSZ reads a `winsize`, which lives to the end of the call.
-    nix::errno::Errno::result(unsafe { libc::ioctl(master, libc::TIOCSWINSZ, &size) }).map(drop)
-}
-
 /// Takes ownership of a descriptor received over a socket.
 pub(crate) fn own(fd: RawFd) -> OwnedFd {
     // SAFETY: SCM_RIGHTS made the descriptor for this process; no one else knows it.
@@ -146,12 +129,6 @@ pub(crate) fn join_session_keyring(name: &std::ffi::CStr) -> std::io::Result<()>
     // SAFETY: plain integers.
     let result = unsafe { libc::syscall(libc::SYS_keyctl, SET_PERMISSIONS, keyring, PERMISSIONS) };
     if result < 0 { Err(std::io::Error::last_os_error()) } else { Ok(()) }
-}
-
-/// Sends any signal number, also the real-time ones nix has no name for.
-pub(crate) fn send_signal(process: Pid, number: i32) -> nix::Result<()> {
-    // SAFETY: `kill` touches no memory.
-    nix::errno::Errno::result(unsafe { libc::kill(process.as_raw(), number) }).map(drop)
 }
 
 /// Sets user, groups and supplementary groups, keeping permitted capabilities for the
@@ -232,12 +209,6 @@ pub(crate) fn bring_loopback_up() -> std::io::Result<()> {
         return Err(std::io::Error::last_os_error());
     }
     Ok(())
-}
-
-/// Gives freed memory back to the kernel: a shim waits for most of its life.
-pub(crate) fn trim_heap() {
-    // SAFETY: `malloc_trim` is callable at any time.
-    unsafe { libc::malloc_trim(0) };
 }
 
 /// The process's standard input.

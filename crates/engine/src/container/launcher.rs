@@ -36,7 +36,7 @@ pub(crate) struct Launcher {
 impl Launcher {
     pub(crate) fn new(shared: &Shared, registry: Arc<Registry>, overlays: Arc<Overlays>) -> Self {
         Self {
-            program: Program::open(&shared.config.program),
+            program: Program::open(&shared.config.program, shared.config.monitor),
             registry,
             overlays,
             config: shared.config.clone(),

@@ -48,7 +48,7 @@ pub(crate) async fn spawn(program: &Program, run_dir: &Path, config: &ShimConfig
     // No hook between fork and exec: this way the child is spawned without copying our
     // page tables.
     command.arg0("skep").arg("shim").arg(run_dir).stdin(Stdio::from(std::os::fd::OwnedFd::from(theirs)));
-    command.stdout(Stdio::null()).stderr(complaints);
+    command.stdout(program.monitor()?).stderr(complaints);
     let mut child = Command::from(command).spawn().map_err(|e| Error::internal(format!("start shim: {e}")))?;
     // A child of ours until the engine ends; somebody has to reap it.
     tokio::spawn(async move {

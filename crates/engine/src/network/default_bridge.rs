@@ -152,6 +152,7 @@ mod tests {
             data_root: exec_root.into(),
             exec_root: exec_root.into(),
             program: "/none".into(),
+            monitor: &[],
             insecure_registries: Vec::new(),
             registry_mirrors: Vec::new(),
             transfers: Default::default(),

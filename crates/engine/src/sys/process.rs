@@ -6,25 +6,39 @@ use rustix::mount::{MountFlags, OpenTreeFlags, mount_bind, mount_remount, open_t
 use std::fs;
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
 use std::path::{Path, PathBuf};
+use std::process::Stdio;
+use std::sync::OnceLock;
 
 /// The program run as shim.
 ///
 /// A process inside a container can open `/proc/1/exe` in the moment before the
 /// container's own program is executed. The binary is therefore run from a detached,
 /// read-only mount of its file: whoever gets hold of it cannot write to it.
-#[derive(Debug)]
 pub(crate) struct Program {
     path: PathBuf,
     readonly: Option<OwnedFd>,
+    monitor_bytes: &'static [u8],
+    /// One file for all shims, so that they share its pages; made for the first.
+    monitor: OnceLock<Option<fs::File>>,
 }
 
 impl Program {
     /// Opens `path`; without the right to mount, the plain file is used.
-    pub(crate) fn open(path: &Path) -> Self {
+    pub(crate) fn open(path: &Path, monitor_bytes: &'static [u8]) -> Self {
         let readonly = detach_readonly(path)
             .inspect_err(|error| tracing::warn!(%error, "cannot protect the shim's binary from containers"))
             .ok();
-        Self { path: path.to_owned(), readonly }
+        Self { path: path.to_owned(), readonly, monitor_bytes, monitor: OnceLock::new() }
+    }
+
+    /// Returns the monitor's program, to be passed as a shim's standard output. Shims do without one.
+    pub(crate) fn monitor(&self) -> std::io::Result<Stdio> {
+        let file = self.monitor.get_or_init(|| {
+            skep_os::memory_program(c"skep-monitor", self.monitor_bytes)
+                .inspect_err(|error| tracing::warn!(%error, "cannot run programs from memory: shims take more of it"))
+                .ok()
+        });
+        file.as_ref().map_or_else(|| Ok(Stdio::null()), |file| file.try_clone().map(Stdio::from))
     }
 
     /// Returns the path to execute.

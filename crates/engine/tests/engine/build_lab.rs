@@ -102,6 +102,7 @@ impl Lab {
             data_root: dir.join("data"),
             exec_root: dir.join("exec"),
             program: program.to_owned(),
+            monitor: skep_shim::MONITOR,
             insecure_registries: Vec::new(),
             registry_mirrors: Vec::new(),
             transfers: Default::default(),

@@ -262,6 +262,7 @@ pub(crate) fn config(root: &Path) -> EngineConfig {
         data_root: root.join("data"),
         exec_root: root.join("run"),
         program: examples,
+        monitor: skep_shim::MONITOR,
         insecure_registries: Vec::new(),
         registry_mirrors: Vec::new(),
         transfers: Default::default(),

@@ -15,6 +15,7 @@ mod image_push;
 mod image_registry;
 mod image_store;
 mod machine;
+mod monitor;
 mod moved_root;
 mod records;
 mod store_support;

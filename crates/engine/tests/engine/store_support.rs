@@ -13,6 +13,7 @@ pub(crate) fn config(data_root: &Path) -> EngineConfig {
         data_root: data_root.to_owned(),
         exec_root: data_root.join("exec"),
         program: "/proc/self/exe".into(),
+        monitor: &[],
         insecure_registries: Vec::new(),
         registry_mirrors: Vec::new(),
         transfers: Default::default(),

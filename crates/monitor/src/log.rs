@@ -2,7 +2,9 @@
 
 use crate::error::ShimError;
 use crate::forward::Forwarder;
+use crate::inherited::Inherited;
 use crate::stdio::OutputStream;
+use serde::{Deserialize, Serialize};
 use skep_model::Timestamp;
 use skep_model::shim::ShimLog;
 use std::fs::{File, OpenOptions};
@@ -14,8 +16,9 @@ use std::path::{Path, PathBuf};
 const LINE_LENGTH_MAX: usize = 16 * 1024;
 
 /// An open log and the beginnings of lines that are not complete yet.
-pub(crate) struct LogFile {
-    file: File,
+#[derive(Serialize, Deserialize)]
+pub struct LogFile {
+    file: Inherited<File>,
     path: PathBuf,
     max_size_bytes: u64,
     max_files: u32,
@@ -29,7 +32,10 @@ pub(crate) struct LogFile {
 
 impl LogFile {
     /// Opens for appending; a restarted container goes on in its old log.
-    pub(crate) fn open(config: &ShimLog, forwarder: Option<Forwarder>) -> Result<Self, ShimError> {
+    ///
+    /// # Errors
+    /// The file system's.
+    pub fn open(config: &ShimLog, forwarder: Option<Forwarder>) -> Result<Self, ShimError> {
         let file =
             open_for_append(&config.path).map_err(|source| ShimError::File { path: config.path.clone(), source })?;
         let size_bytes = file.metadata().map_or(0, |metadata| metadata.len());
@@ -134,8 +140,8 @@ impl LogFile {
     }
 }
 
-fn open_for_append(path: &Path) -> std::io::Result<File> {
-    OpenOptions::new().append(true).create(true).mode(0o640).open(path)
+fn open_for_append(path: &Path) -> std::io::Result<Inherited<File>> {
+    OpenOptions::new().append(true).create(true).mode(0o640).open(path).map(Inherited)
 }
 
 fn numbered(path: &Path, number: u32) -> PathBuf {

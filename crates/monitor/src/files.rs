@@ -5,17 +5,26 @@ use crate::error::ShimError;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use skep_os::{AtomicFile, Durability};
+use std::fs::File;
+use std::io::BufReader;
 use std::path::Path;
 
 /// Reads a JSON file.
-pub(crate) fn read_json<T: DeserializeOwned>(path: &Path) -> Result<T, ShimError> {
-    let bytes = std::fs::read(path).map_err(|source| ShimError::File { path: path.to_owned(), source })?;
-    serde_json::from_slice(&bytes).map_err(|source| ShimError::Json { path: path.to_owned(), source })
+///
+/// # Errors
+/// It cannot be read, or is no `T`.
+pub fn read_json<T: DeserializeOwned>(path: &Path) -> Result<T, ShimError> {
+    let file = File::open(path).map_err(|source| ShimError::File { path: path.to_owned(), source })?;
+    // The reader that libcontainer uses: another would have all OCI types compiled twice.
+    serde_json::from_reader(BufReader::new(file)).map_err(|source| ShimError::Json { path: path.to_owned(), source })
 }
 
 /// Writes `name` in `dir` at once or not at all. Run directories do not survive a
 /// reboot, so nothing is synced to disk.
-pub(crate) fn write_json<T: Serialize>(dir: &Path, name: &str, value: &T) -> Result<(), ShimError> {
+///
+/// # Errors
+/// The file system's.
+pub fn write_json<T: Serialize>(dir: &Path, name: &str, value: &T) -> Result<(), ShimError> {
     let path = dir.join(name);
     let bytes = serde_json::to_vec(value).map_err(|source| ShimError::Json { path: path.clone(), source })?;
     AtomicFile::new(&path)

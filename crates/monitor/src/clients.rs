@@ -1,7 +1,8 @@
 //! One connection to `shim.sock`: a request, then an answer or a stream.
 
+use crate::inherited::Inherited;
 use crate::stdio::OutputStream;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use skep_model::shim::ShimReply;
 use std::collections::VecDeque;
 use std::io::{ErrorKind, Read, Write};
@@ -16,7 +17,7 @@ pub(crate) const OUTPUT_BUFFER_MAX: usize = 1024 * 1024;
 const FRAME_HEADER_LENGTH: usize = 8;
 
 /// The purpose of a connection.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Role {
     /// It has not said yet.
     Requesting,
@@ -32,12 +33,14 @@ pub(crate) enum Role {
 }
 
 /// A connected client.
+#[derive(Serialize, Deserialize)]
 pub(crate) struct Client {
-    socket: UnixStream,
+    socket: Inherited<UnixStream>,
     pub(crate) role: Role,
     request: Vec<u8>,
     output: VecDeque<u8>,
     /// When it last took something, or had nothing to take.
+    #[serde(skip, default = "Instant::now")]
     pub(crate) last_progress: Instant,
     /// Close once the output is delivered.
     pub(crate) closing: bool,
@@ -51,7 +54,7 @@ impl Client {
     pub(crate) fn new(socket: UnixStream) -> std::io::Result<Self> {
         socket.set_nonblocking(true)?;
         Ok(Self {
-            socket,
+            socket: Inherited(socket),
             role: Role::Requesting,
             request: Vec::new(),
             output: VecDeque::new(),

@@ -2,7 +2,9 @@
 //! loses lines, never holds the container up; the log file has them all.
 
 use crate::error::ShimError;
+use crate::inherited::Inherited;
 use crate::stdio::OutputStream;
+use serde::{Deserialize, Serialize};
 use skep_model::Timestamp;
 use skep_model::shim::{LogAddress, LogForward};
 use skep_model::syslog::SyslogHead;
@@ -15,26 +17,28 @@ const ERROR: u8 = 3;
 const INFORMATION: u8 = 6;
 
 /// A socket that never waits.
-pub(crate) struct Forwarder {
+#[derive(Serialize, Deserialize)]
+pub struct Forwarder {
     socket: Socket,
     wish: LogForward,
 }
 
+#[derive(Serialize, Deserialize)]
 enum Socket {
-    Unix(UnixDatagram, PathBuf),
-    Udp(UdpSocket, SocketAddr),
+    Unix(Inherited<UnixDatagram>, PathBuf),
+    Udp(Inherited<UdpSocket>, SocketAddr),
 }
 
 impl Forwarder {
     /// # Errors
     /// No socket can be made.
-    pub(crate) fn open(wish: &LogForward) -> Result<Self, ShimError> {
+    pub fn open(wish: &LogForward) -> Result<Self, ShimError> {
         let at = ShimError::at::<std::io::Error>;
         let socket = match wish {
             LogForward::Journal { socket: path, .. } | LogForward::Syslog { to: LogAddress::Unix(path), .. } => {
                 let socket = UnixDatagram::unbound().map_err(at("make a socket for the log"))?;
                 socket.set_nonblocking(true).map_err(at("make the log's socket not wait"))?;
-                Socket::Unix(socket, path.clone())
+                Socket::Unix(Inherited(socket), path.clone())
             }
             LogForward::Syslog { to: LogAddress::Udp(address), .. } => {
                 let any: IpAddr = match address {
@@ -43,7 +47,7 @@ impl Forwarder {
                 };
                 let socket = UdpSocket::bind((any, 0)).map_err(at("make a socket for the log"))?;
                 socket.set_nonblocking(true).map_err(at("make the log's socket not wait"))?;
-                Socket::Udp(socket, *address)
+                Socket::Udp(Inherited(socket), *address)
             }
         };
         Ok(Self { socket, wish: wish.clone() })

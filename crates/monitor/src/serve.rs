@@ -3,19 +3,20 @@
 
 use crate::clients::{Client, Role};
 use crate::error::ShimError;
+use crate::inherited::Inherited;
 use crate::log::LogFile;
-use crate::stdio::OutputStream;
-use crate::stdio::ShimEnds;
+use crate::stdio::{OutputStream, ShimEnds};
 use crate::sys;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::signalfd::{SfdFlags, SignalFd};
 use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use nix::unistd::Pid;
+use serde::{Deserialize, Serialize};
 use skep_model::Timestamp;
 use skep_model::shim::{ExitRecord, ShimReply, ShimRequest};
 use skep_os::now;
 use std::collections::VecDeque;
-use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
 use std::os::unix::net::UnixListener;
 use std::time::{Duration, Instant};
 
@@ -30,24 +31,32 @@ const READ_LENGTH: usize = 32 * 1024;
 /// it cannot hold up the container for ever.
 const STALL_MAX: Duration = Duration::from_secs(30);
 /// After the process ended, how long its output may be held open by others.
-pub(crate) const DRAIN_MAX: Duration = Duration::from_millis(250);
+const DRAIN_MAX: Duration = Duration::from_millis(250);
 
 /// The state of the process.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 enum Process {
     NotStarted,
-    Running(Pid),
-    Ended { exit_code: i32, at: Timestamp, seen: Instant },
+    Running(libc::pid_t),
+    /// Only [`Server::run_to_exit`] reaps, and nothing is handed over after that.
+    #[serde(skip)]
+    Ended {
+        exit_code: i32,
+        at: Timestamp,
+        seen: Instant,
+    },
 }
 
 /// All state of a shim's loop.
-pub(crate) struct Server {
-    listener: UnixListener,
-    signals: SignalFd,
+#[derive(Serialize, Deserialize)]
+pub struct Server {
+    listener: Inherited<UnixListener>,
+    /// A signalfd(2) for SIGCHLD, which stays blocked and pending over `execve`.
+    signals: Inherited,
     clients: Vec<Client>,
-    stdout: Option<OwnedFd>,
-    stderr: Option<OwnedFd>,
-    stdin: Option<OwnedFd>,
+    stdout: Option<Inherited>,
+    stderr: Option<Inherited>,
+    stdin: Option<Inherited>,
     /// Input for the process; before it starts, too.
     input: VecDeque<u8>,
     /// Close stdin once `input` is written.
@@ -59,16 +68,12 @@ pub(crate) struct Server {
     record: Option<ExitRecord>,
 }
 
-/// The events of one round of the loop.
-#[derive(Default)]
-pub(crate) struct Round {
-    /// The extra descriptor is readable or closed.
-    pub(crate) extra_ready: bool,
-}
-
 impl Server {
     /// Before the process exists. SIGCHLD is blocked from here on.
-    pub(crate) fn new(
+    ///
+    /// # Errors
+    /// The kernel's.
+    pub fn new(
         listener: UnixListener,
         log: Option<LogFile>,
         terminal: bool,
@@ -81,8 +86,8 @@ impl Server {
             .map_err(ShimError::at("make signal descriptor"))?;
         listener.set_nonblocking(true).map_err(ShimError::at("set up socket"))?;
         Ok(Self {
-            listener,
-            signals,
+            listener: Inherited(listener),
+            signals: Inherited(signals.into()),
             clients: Vec::new(),
             stdout: None,
             stderr: None,
@@ -97,12 +102,21 @@ impl Server {
         })
     }
 
+    /// Serves clients until `other` is readable or closed.
+    ///
+    /// # Errors
+    /// The kernel's.
+    pub fn serve_until_readable(&mut self, other: BorrowedFd<'_>) -> Result<(), ShimError> {
+        while !self.step(Some(other))? {}
+        Ok(())
+    }
+
     /// The process runs from now on.
-    pub(crate) fn started(&mut self, pid: Pid, ends: ShimEnds) {
-        self.process = Process::Running(pid);
-        self.stdin = ends.stdin;
-        self.stdout = ends.stdout;
-        self.stderr = ends.stderr;
+    pub fn started(&mut self, pid: Pid, ends: ShimEnds) {
+        self.process = Process::Running(pid.as_raw());
+        self.stdin = ends.stdin.map(Inherited);
+        self.stdout = ends.stdout.map(Inherited);
+        self.stderr = ends.stderr.map(Inherited);
         if self.stdin.is_none() {
             self.input = VecDeque::new();
         }
@@ -144,11 +158,11 @@ impl Server {
         Ok(())
     }
 
-    /// One round. `extra` is a descriptor the caller wants to know about.
-    pub(crate) fn step(&mut self, extra: Option<BorrowedFd<'_>>) -> Result<Round, ShimError> {
+    /// Serves one round; returns whether `extra` is readable or closed.
+    fn step(&mut self, extra: Option<BorrowedFd<'_>>) -> Result<bool, ShimError> {
         let ready = self.wait(extra)?;
         if ready.signal {
-            while matches!(self.signals.read_signal(), Ok(Some(_))) {}
+            while nix::unistd::read(&self.signals, &mut [0; size_of::<libc::signalfd_siginfo>()]).is_ok() {}
         }
         if ready.listener {
             self.accept();
@@ -174,29 +188,26 @@ impl Server {
             self.read_output(OutputStream::Stderr);
         }
         self.drop_finished_clients();
-        Ok(Round { extra_ready: ready.extra })
+        Ok(ready.extra)
     }
 
-    fn wait(&self, extra: Option<BorrowedFd<'_>>) -> Result<Ready, ShimError> {
+    fn wait<'a>(&'a self, extra: Option<BorrowedFd<'a>>) -> Result<Ready, ShimError> {
         // Once the process has ended, what it left in the pipes is taken at once: nobody waits for its end
         // because a client does not read.
         let has_ended = matches!(self.process, Process::Ended { .. });
         let blocked = self.clients.iter().any(|client| if has_ended { client.is_overfull() } else { client.is_full() });
         let room_for_input = self.input.len() < INPUT_QUEUE_MAX;
-        let mut fds = Vec::with_capacity(self.clients.len() + 6);
-        let mut add = |fd: Option<BorrowedFd<'_>>, flags: PollFlags| -> Option<usize> {
-            // The descriptors outlive the call: they are borrowed from `self`.
-            let fd = fd?;
-            fds.push((fd.as_raw_fd(), flags));
-            Some(fds.len() - 1)
+        let mut polled = Vec::with_capacity(self.clients.len() + 6);
+        let mut add = |fd: Option<BorrowedFd<'a>>, flags: PollFlags| -> Option<usize> {
+            polled.push(PollFd::new(fd?, flags));
+            Some(polled.len() - 1)
         };
-        let output = |fd: &Option<OwnedFd>| if blocked { None } else { fd.as_ref().map(|fd| fd.as_raw_fd()) };
-        let borrow = sys::borrow;
+        let output = |fd: &'a Option<Inherited>| fd.as_ref().filter(|_| !blocked).map(AsFd::as_fd);
         let signal = add(Some(self.signals.as_fd()), PollFlags::POLLIN);
         let listener = add(Some(self.listener.as_fd()), PollFlags::POLLIN);
         let extra = add(extra, PollFlags::POLLIN);
-        let stdout = add(output(&self.stdout).map(borrow), PollFlags::POLLIN);
-        let stderr = add(output(&self.stderr).map(borrow), PollFlags::POLLIN);
+        let stdout = add(output(&self.stdout), PollFlags::POLLIN);
+        let stderr = add(output(&self.stderr), PollFlags::POLLIN);
         let pending = !self.input.is_empty() || self.input_ended;
         let stdin = add(self.stdin.as_ref().filter(|_| pending).map(AsFd::as_fd), PollFlags::POLLOUT);
         let mut clients = Vec::with_capacity(self.clients.len());
@@ -211,7 +222,6 @@ impl Server {
             }
             clients.push(add(Some(client.socket().as_fd()), flags));
         }
-        let mut polled: Vec<PollFd<'_>> = fds.iter().map(|&(fd, flags)| PollFd::new(borrow(fd), flags)).collect();
         match poll(&mut polled, self.timeout()) {
             Ok(_) | Err(nix::Error::EINTR) => {}
             Err(errno) => return Err(ShimError::System { step: "poll", source: errno.into() }),
@@ -359,7 +369,7 @@ impl Server {
         let Process::Running(pid) = self.process else {
             return ShimReply::Error { message: "the process is not running".into() };
         };
-        match sys::send_signal(pid, number) {
+        match sys::send_signal(Pid::from_raw(pid), number) {
             Ok(()) => ShimReply::Ok,
             Err(errno) => ShimReply::Error { message: errno.desc().to_owned() },
         }
@@ -445,7 +455,7 @@ impl Server {
                 Ok(WaitStatus::StillAlive) | Err(_) => return,
                 Ok(_) => continue,
             };
-            if self.process == Process::Running(ended.0) {
+            if self.process == Process::Running(ended.0.as_raw()) {
                 self.process = Process::Ended { exit_code: ended.1, at: now(), seen: Instant::now() };
             }
         }

@@ -1,0 +1,35 @@
+//! The shim's side of the process's standard streams.
+
+use std::os::fd::OwnedFd;
+
+/// The shim's ends, non-blocking. With a terminal, `stdin` and `stdout` are its master.
+#[derive(Default)]
+pub struct ShimEnds {
+    pub stdin: Option<OwnedFd>,
+    pub stdout: Option<OwnedFd>,
+    pub stderr: Option<OwnedFd>,
+}
+
+/// One of a process's output streams.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum OutputStream {
+    Stdout,
+    Stderr,
+}
+
+impl OutputStream {
+    /// Its number in the frames sent to clients.
+    pub(crate) fn number(self) -> u8 {
+        match self {
+            Self::Stdout => 1,
+            Self::Stderr => 2,
+        }
+    }
+
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::Stdout => "stdout",
+            Self::Stderr => "stderr",
+        }
+    }
+}

@@ -1,0 +1,53 @@
+//! Files in memory that nobody can change (memfd_create(2)).
+
+use nix::errno::Errno;
+use nix::fcntl::{FcntlArg, SealFlag, fcntl};
+use nix::sys::memfd::{MFdFlags, memfd_create};
+use std::ffi::CStr;
+use std::fs::File;
+use std::io::{self, Write};
+
+const SEALABLE: MFdFlags = MFdFlags::MFD_CLOEXEC.union(MFdFlags::MFD_ALLOW_SEALING);
+/// Needed where `vm.memfd_noexec` is 1, and unknown before Linux 6.3.
+const EXECUTABLE: MFdFlags = MFdFlags::from_bits_retain(nix::libc::MFD_EXEC);
+
+/// Makes a sealed file of `bytes`; its position is at the end.
+///
+/// # Errors
+/// The kernel's.
+pub fn memory_file(name: &CStr, bytes: &[u8]) -> io::Result<File> {
+    fill(memfd_create(name, SEALABLE)?.into(), bytes)
+}
+
+/// Makes a sealed file that can be executed. A container that gets hold of it cannot write to it.
+///
+/// # Errors
+/// The kernel's: `vm.memfd_noexec` of 2 forbids such files.
+pub fn memory_program(name: &CStr, bytes: &[u8]) -> io::Result<File> {
+    match memfd_create(name, SEALABLE | EXECUTABLE) {
+        Err(Errno::EINVAL) => memory_file(name, bytes),
+        made => fill(made?.into(), bytes),
+    }
+}
+
+fn fill(mut file: File, bytes: &[u8]) -> io::Result<File> {
+    file.write_all(bytes)?;
+    let seals = SealFlag::F_SEAL_WRITE | SealFlag::F_SEAL_GROW | SealFlag::F_SEAL_SHRINK | SealFlag::F_SEAL_SEAL;
+    fcntl(&file, FcntlArg::F_ADD_SEALS(seals))?;
+    Ok(file)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::os::fd::AsRawFd;
+    use std::os::unix::fs::FileExt;
+
+    #[test]
+    fn a_program_can_be_read_and_not_changed() {
+        let file = memory_program(c"x", b"code").unwrap();
+        let path = format!("/proc/self/fd/{}", file.as_raw_fd());
+        assert!(file.write_at(b"evil", 0).is_err() && std::fs::write(&path, "evil").is_err());
+        assert_eq!(std::fs::read(path).unwrap(), b"code");
+    }
+}
