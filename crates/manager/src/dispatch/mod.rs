@@ -409,7 +409,8 @@ mod tests {
     use skep_model::node::Role;
     use skep_proto::dispatcher::dispatcher_server::Dispatcher as _;
 
-    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    /// Runs on one thread: a second one could make the node ready before the call first waits.
+    #[tokio::test]
     async fn an_agent_that_leaves_while_its_session_opens_is_away() {
         let dir = tempfile::tempdir().unwrap();
         let manager = Manager::bootstrap(config(dir.path()), SwarmInit::default()).await.unwrap();
