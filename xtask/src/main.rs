@@ -158,7 +158,7 @@ fn run(command: Command) -> Result<ExitCode> {
         Command::Demo { down: true } => demo::down(),
         Command::Demo { down: false } => demo::up(),
         Command::Test { filter, all } => test::run(filter.as_deref(), all),
-        Command::Units { filter, at_once } => test::units(filter.as_deref(), at_once.get()),
+        Command::Units { filter, at_once } => test::units(filter.as_deref(), true, at_once.get()),
         Command::Clients { filter } => test::clients(filter.as_deref(), true),
         Command::Clusters { filter } => test::clusters(filter.as_deref(), true),
         Command::StockKernel { filter } => test::on_stock_kernel(filter.as_deref(), true),

@@ -20,6 +20,8 @@ const STOCK_KERNEL_MEMORY_MIB: u32 = 6144;
 const STOCK_KERNEL_TIMEOUT: Duration = Duration::from_secs(3600);
 /// Test programs side by side: one alone leaves two processors idle for a third of the time.
 const UNITS_AT_ONCE: usize = 2;
+/// Unit tests that run with `--all`, with `cargo xtask units`, or when a filter is given.
+const LONG_UNITS: [&str; 3] = ["old_failures_stay_fixed", "planted_bugs_are_found", "texts_that_try_to_take_long"];
 /// The package whose tests want a daemon.
 const SCENARIOS: &str = "skep-conformance";
 /// Scenarios that need the first release built.
@@ -52,7 +54,7 @@ exit $code";
 pub(crate) fn run(filter: Option<&str>, all: bool) -> Result<()> {
     let mut times = Times::default();
     times.measure("build and fixtures", prepare)?;
-    times.measure("units", || units(filter, UNITS_AT_ONCE))?;
+    times.measure("units", || units(filter, all, UNITS_AT_ONCE))?;
     if filter.is_none() && all {
         times.measure("simulation", || simulation(1, SIMULATION_SEEDS))?;
         times.measure("simulated network", || {
@@ -80,13 +82,14 @@ fn prepare() -> Result<()> {
 }
 
 /// Tests that need no daemon around them, the simulation's among them; so many programs `at_once`.
-pub(crate) fn units(filter: Option<&str>, at_once: usize) -> Result<()> {
+pub(crate) fn units(filter: Option<&str>, all: bool, at_once: usize) -> Result<()> {
     setup::packages()?;
     let names = ordinary_tests()?;
     let arguments: Vec<&str> = names.iter().flat_map(|name| ["--test", name]).collect();
     let programs = programs::build(&[&["--lib", "--bins"], arguments.as_slice()].concat())?;
     say("unit and integration tests");
-    programs::run(&programs, filter.as_slice(), at_once)
+    let skipped = LONG_UNITS.iter().filter(|_| !all && filter.is_none()).flat_map(|name| ["--skip", name]);
+    programs::run(&programs, &filter.into_iter().chain(skipped).collect::<Vec<_>>(), at_once)
 }
 
 /// Names of the test programs that need nothing around them. They are run with `--workspace`, as all

@@ -55,8 +55,12 @@ pub(crate) type Scenario = (&'static str, fn(&mut Host) -> Result<()>);
 /// Scenarios that run with `cargo xtask test --all` or when they are named.
 const LONG: &[&str] = &[
     "a_netd_that_hangs_is_replaced",
+    "compose_v1",
+    "course_7_compose",
+    "course_7_health",
     "kills_at_random_moments_leave_no_half_state",
     "many_containers_leave_nothing",
+    "postgresql_keeps_its_word",
     "twenty_projects_are_replaced_where_they_changed",
 ];
 
@@ -86,7 +90,7 @@ fn main() {
     let clients = [Client::skep(), Client::debian_docker(), Client::newer_docker()];
     for (index, (name, run)) in every_client.into_iter().enumerate() {
         for (turn, client) in clients.iter().enumerate() {
-            trials.push(trial(client, name, run, index % clients.len() != turn));
+            trials.push(trial(client, name, run, index % clients.len() != turn || LONG.contains(&name)));
         }
     }
     for (name, run) in [

@@ -45,6 +45,8 @@ use skep_conformance::{Client, Lab, Options, trials};
 /// Scenarios that run with `cargo xtask test --all` or when they are named.
 const LONG: &[&str] = &[
     "hundreds_of_replicas_are_updated_and_removed",
+    "hundreds_of_replicas_while_daemons_die",
+    "course_8_services_stacks_secrets",
     "first_release_upgraded_leader_first",
     "first_release_upgraded_leader_last",
     "a_storm_leaves_no_difference",
