@@ -37,8 +37,10 @@ const WRITES: u64 = 40;
 /// Limits for replacing a leader: the worst case, and the median.
 const WORST: Duration = Duration::from_secs(3);
 const MEDIAN: Duration = Duration::from_secs(1);
-/// From so many leaders on a median says something.
-const MEDIAN_ROUNDS: usize = 10;
+/// From so many leaders on the run is a measurement, which `cargo xtask nightly` makes alone and optimised.
+const MEASURED_ROUNDS: usize = 10;
+/// The limit of a normal run. Beside other scenarios heartbeats are slow, and managers wait longer for that.
+const WORST_WHEN_BUSY: Duration = Duration::from_secs(20);
 /// In which a leader without a majority must refuse: it notices within a second and waits one more
 /// for the next leader. The rest is for a busy machine.
 const REFUSES_WITHIN: Duration = Duration::from_secs(5);
@@ -71,7 +73,9 @@ fn a_killed_leader_costs_no_write(lab: &mut Lab) -> Result<()> {
         "{} leaders killed, {accepted} writes accepted; until the next one: median {median:?}, worst {worst:?}",
         gaps.len()
     ));
-    ensure!(worst <= WORST && (gaps.len() < MEDIAN_ROUNDS || median <= MEDIAN), "{in_order:?}");
+    let in_time =
+        if gaps.len() < MEASURED_ROUNDS { worst <= WORST_WHEN_BUSY } else { worst <= WORST && median <= MEDIAN };
+    ensure!(in_time, "{in_order:?}");
     Ok(())
 }
 
