@@ -18,16 +18,18 @@ use std::path::{Path, PathBuf};
 const FILE_LINES_MAX: usize = 500;
 
 /// Crates that decide and do no IO.
-const PURE: [&str; 5] = ["skep-model", "skep-cluster", "skep-compose", "skep-gotemplate", "skep-units"];
+const PURE: [&str; 6] = ["skep-json", "skep-model", "skep-cluster", "skep-compose", "skep-gotemplate", "skep-units"];
 /// Helpers that need no entry in [`ALLOWED`]; a pure crate may use pure ones only.
-const HELPERS: [&str; 3] = ["skep-os", "skep-recurring", "skep-units"];
+const HELPERS: [&str; 4] = ["skep-json", "skep-os", "skep-recurring", "skep-units"];
 
 /// Dependencies between our own crates; everything not listed is refused.
-const ALLOWED: [(&str, &[&str]); 29] = [
+const ALLOWED: [(&str, &[&str]); 31] = [
     ("skep-derive", &[]),
     ("skep-os", &["skep-model"]),
     ("skep-units", &[]),
+    ("skep-json", &[]),
     ("base2histogram", &[]),
+    ("netlink-packet-route", &[]),
     ("rust-criu", &[]),
     ("skep-model", &["skep-derive"]),
     ("skep-cluster", &["skep-model"]),

@@ -199,7 +199,8 @@ fn takes_null(path: &[String]) -> bool {
 mod tests {
     use super::*;
     use crate::canonical::{Base, rewrite};
-    use serde_json::{Value as Json, json};
+    use serde_json::Value as Json;
+    use skep_json::json;
 
     fn merged(base: &str, over: &str) -> std::result::Result<Json, String> {
         let load = |text: &str| {

@@ -15,6 +15,9 @@ const OURS: &str = "skep";
 /// managers by numbers that no command shows. `skep_manager::news` tells the same to people.
 const RAFT: &str = "openraft";
 
+/// Libraries' lines below this level are not in the program (`Cargo.toml`), so [`filter`] cannot ask for them.
+const _: () = assert!(matches!(log::STATIC_MAX_LEVEL, log::LevelFilter::Warn));
+
 /// Reaches the filter of the present logging.
 static SET_LEVEL: OnceLock<Box<dyn Fn(Level) + Send + Sync>> = OnceLock::new();
 

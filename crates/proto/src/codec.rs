@@ -3,10 +3,7 @@
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use skep_model::stored::Stored;
-
-/// Levels of nesting: several times the model's, and few enough for a thread's stack.
-const DEPTH_MAX: usize = 64;
+use skep_model::stored::{ReadError, Stored, from_bytes};
 
 /// Bytes that are not what they should be.
 #[derive(Debug, thiserror::Error)]
@@ -14,7 +11,7 @@ const DEPTH_MAX: usize = 64;
 pub struct DecodeError {
     what: &'static str,
     #[source]
-    source: rmp_serde::decode::Error,
+    source: ReadError,
 }
 
 /// Encodes a model value.
@@ -32,9 +29,7 @@ pub fn encode<T: Serialize>(value: &T) -> Vec<u8> {
 /// # Errors
 /// When the bytes are malformed or of another type.
 pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
-    let mut reader = rmp_serde::Deserializer::from_read_ref(bytes);
-    reader.set_max_depth(DEPTH_MAX);
-    T::deserialize(&mut reader).map_err(|source| DecodeError { what: std::any::type_name::<T>(), source })
+    from_bytes(bytes).map_err(|source| DecodeError { what: std::any::type_name::<T>(), source })
 }
 
 /// Decodes a worker's report without what this version lacks. Unchecked bytes must not reach the log: a newer
@@ -66,6 +61,6 @@ mod tests {
         assert!(decode::<Task>(b"\xff\x00garbage").is_err());
         assert!(decode::<Task>(b"").is_err());
         let nested = |depth| [b"\x81\xa1x".repeat(depth), vec![0]].concat();
-        assert!(decode::<Task>(&nested(DEPTH_MAX - 1)).is_ok() && decode::<Task>(&nested(100_000)).is_err());
+        assert!(decode::<Task>(&nested(63)).is_ok() && decode::<Task>(&nested(100_000)).is_err());
     }
 }

@@ -2,8 +2,9 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use serde_json::{Value, json};
+use serde_json::Value;
 use skep_engine::build::BuildEvent;
+use skep_json::json;
 
 /// Tells these lines from others of the stream.
 const ID: &str = "skep.build.step";

@@ -273,7 +273,7 @@ impl MountPoint {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use skep_json::json;
 
     fn read(value: serde_json::Value) -> Result<ModelMount> {
         serde_json::from_value::<Mount>(value).unwrap().into_model()

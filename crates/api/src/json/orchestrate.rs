@@ -95,7 +95,7 @@ impl Why {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use skep_json::json;
 
     #[test]
     fn nodes_go_by_their_host_names_where_they_are_known() {

@@ -1,8 +1,9 @@
 //! Managed plugins.
 
 use crate::filters::Filters;
-use serde_json::{Value, json};
+use serde_json::Value;
 use skep_engine::plugin::PluginInfo;
+use skep_json::json;
 use skep_model::Result;
 
 pub(crate) const FILTERS: [&str; 2] = ["capability", "enabled"];

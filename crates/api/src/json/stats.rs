@@ -2,8 +2,9 @@
 
 use super::zero;
 use serde::Serialize;
-use serde_json::{Value, json};
+use serde_json::Value;
 use skep_engine::container::{CpuCounters, Stats as Counters};
+use skep_json::json;
 use skep_model::container::ContainerInfo;
 use std::collections::BTreeMap;
 

@@ -93,7 +93,7 @@ pub(crate) fn matches(volume: &VolumeInfo, used: bool, filters: &Filters) -> Res
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use skep_json::json;
     use skep_model::Timestamp;
 
     #[test]

@@ -112,5 +112,5 @@ pub(crate) async fn auth(State(backend): State<Backend>, Json(body): Json<AuthBo
         identity_token: body.identitytoken.unwrap_or_default(),
     };
     backend.engine.images().login(&body.serveraddress.unwrap_or_default(), &auth).await?;
-    ok(&serde_json::json!({ "IdentityToken": "", "Status": "Login Succeeded" }))
+    ok(&skep_json::json!({ "IdentityToken": "", "Status": "Login Succeeded" }))
 }

@@ -11,7 +11,8 @@ use crate::template::Format;
 use crate::{Client, Failure, Outcome, human, raw, stream};
 use anyhow::anyhow;
 use chrono::Utc;
-use serde_json::{Value, json};
+use serde_json::Value;
+use skep_json::json;
 use skep_units::size;
 use std::fmt::Write as _;
 

@@ -6,7 +6,8 @@ use crate::format::{Listing, table};
 use crate::{Client, Outcome, human, raw};
 use anyhow::anyhow;
 use chrono::Utc;
-use serde_json::{Value, json};
+use serde_json::Value;
+use skep_json::json;
 use skep_units::size;
 
 const COLUMNS: [(&str, &str); 5] =

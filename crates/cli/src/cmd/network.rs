@@ -10,7 +10,8 @@ use crate::flags::{ListFlags, RemoveFlags};
 use crate::format::{Listing, joined_labels};
 use crate::{Client, Outcome, human, parse, raw};
 use anyhow::anyhow;
-use serde_json::{Map, Value, json};
+use serde_json::{Map, Value};
+use skep_json::json;
 use skep_units::size;
 
 pub(crate) async fn networks(client: &Client, verb: Network) -> Outcome {

@@ -12,7 +12,8 @@ use crate::pack::Pack;
 use crate::{Client, Outcome, human, raw, stream};
 use anyhow::{Context, anyhow};
 use hyper::Method;
-use serde_json::{Value, json};
+use serde_json::Value;
+use skep_json::json;
 
 pub(crate) async fn dispatch(client: &Client, verb: Plugin) -> Outcome {
     match verb {

@@ -211,7 +211,7 @@ fn health(out: &mut String, check: &Value) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use skep_json::json;
 
     #[test]
     fn people_see_what_docker_shows() {

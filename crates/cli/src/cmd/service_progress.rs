@@ -308,7 +308,7 @@ impl Drop for Display {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use skep_json::json;
 
     fn check(service: &Value, tasks: Value) -> Look {
         look(service, tasks.as_array().unwrap().iter())

@@ -183,7 +183,7 @@ mod tests {
     use super::*;
     use crate::flags::service::Service;
     use crate::flags::{Skep, Verb};
-    use serde_json::json;
+    use skep_json::json;
 
     #[test]
     fn lists_replace_by_key() {

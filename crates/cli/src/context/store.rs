@@ -2,8 +2,9 @@
 
 use crate::docker_config;
 use anyhow::{Result, anyhow, bail};
-use serde_json::{Value, json};
+use serde_json::Value;
 use sha2::{Digest, Sha256};
+use skep_json::json;
 use skep_os::{AtomicFile, Durability};
 use std::fs;
 use std::io::ErrorKind;

@@ -301,7 +301,7 @@ fn neighbours(facts: &Facts) -> Vec<Finding> {
 mod tests {
     use super::super::kernel::{Kernel, options};
     use super::*;
-    use serde_json::json;
+    use skep_json::json;
     use std::collections::BTreeSet;
 
     fn healthy() -> Facts {

@@ -162,7 +162,7 @@ fn certificates(facts: &SwarmFacts, now: DateTime<Utc>) -> Vec<Finding> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use skep_json::json;
 
     fn facts() -> SwarmFacts {
         let node = |name: &str, reachable: &str| {

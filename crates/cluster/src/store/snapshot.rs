@@ -7,17 +7,20 @@ use serde::de::{Error, MapAccess, Visitor};
 use serde::ser::SerializeMap;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use sha2::{Digest, Sha256};
-use skep_model::stored::Raw;
+use skep_model::stored::{Raw, ReadError, from_bytes};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+// Inline, so that the caller compiles the encoding: it has that code already, and this crate is built for speed.
 impl Store {
     /// Equal on every manager at equal index.
+    #[inline]
     pub fn hash(&self) -> [u8; 32] {
         Sha256::digest(self.to_bytes()).into()
     }
 
     /// Snapshot bytes. They hold the CA key and secrets: encrypt them at rest.
+    #[inline]
     pub fn to_bytes(&self) -> Vec<u8> {
         rmp_serde::to_vec_named(self).expect("plain data always serialises to memory")
     }
@@ -26,8 +29,9 @@ impl Store {
     ///
     /// # Errors
     /// The bytes are not a snapshot.
-    pub fn from_bytes(bytes: &[u8]) -> Result<Self, rmp_serde::decode::Error> {
-        rmp_serde::from_slice(bytes)
+    #[inline]
+    pub fn from_bytes(bytes: &[u8]) -> Result<Self, ReadError> {
+        from_bytes(bytes)
     }
 
     /// Takes in an entry of a newer version's snapshot. One that lists no objects is a cache, like `recent`,

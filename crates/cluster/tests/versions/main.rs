@@ -31,7 +31,7 @@ fn golden_bytes_of_every_level_are_understood() {
     let files: Vec<_> = fs::read_dir(GOLDEN).unwrap().map(|entry| entry.unwrap().path()).collect();
     assert!(files.len() > 1);
     for file in files {
-        let golden: Samples = rmp_serde::from_slice(&fs::read(&file).unwrap()).unwrap();
+        let golden: Samples = skep_model::stored::from_bytes(&fs::read(&file).unwrap()).unwrap();
         let check = |name: &str, exact, again: fn(&Value) -> Value| {
             for value in &golden[name] {
                 compare(&format!("{}: {name}", file.display()), value, &again(value), exact);

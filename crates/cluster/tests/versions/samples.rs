@@ -27,7 +27,7 @@ pub(crate) use with_types;
 
 /// Sends a value by way of MessagePack.
 pub(crate) fn sent<T: DeserializeOwned>(value: &impl Serialize) -> T {
-    rmp_serde::from_slice(&rmp_serde::to_vec_named(value).unwrap()).unwrap()
+    skep_model::stored::from_bytes(&rmp_serde::to_vec_named(value).unwrap()).unwrap()
 }
 
 pub(crate) fn samples() -> Samples {

@@ -5,7 +5,8 @@ use super::set;
 use crate::error::Result;
 use crate::tree::Node;
 use crate::units;
-use serde_json::{Value as Json, json};
+use serde_json::Value as Json;
+use skep_json::json;
 
 /// # Errors
 /// An unknown mode, or replicas where there are none.

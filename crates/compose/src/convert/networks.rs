@@ -5,7 +5,8 @@ use super::{Namespace, list, texts};
 use crate::error::Result;
 use crate::project::Project;
 use crate::tree::Node;
-use serde_json::{Value as Json, json};
+use serde_json::Value as Json;
+use skep_json::json;
 use std::collections::BTreeSet;
 
 /// The network of services that name none.

@@ -3,7 +3,8 @@
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
+use serde_json::Value;
+use skep_json::json;
 use skep_model::{Error, Result};
 use std::path::PathBuf;
 use std::time::Duration;

@@ -18,9 +18,11 @@
 
 pub mod derived;
 mod raw;
+mod reader;
 mod unknown;
 
 pub use raw::{Raw, known_items};
+pub use reader::{ReadError, from_bytes};
 pub use skep_derive::Stored;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -1,5 +1,6 @@
 //! Values that are carried without being understood.
 
+use super::reader::{Reader, from_bytes};
 use serde::de::{DeserializeOwned, Error};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_transcode::transcode;
@@ -11,7 +12,7 @@ pub struct Raw(Vec<u8>);
 impl Raw {
     /// Reads it as a `T`, if it is one.
     pub fn parse<T: DeserializeOwned>(&self) -> Option<T> {
-        rmp_serde::from_slice(&self.0).ok()
+        from_bytes(&self.0).ok()
     }
 }
 
@@ -24,7 +25,7 @@ impl std::fmt::Debug for Raw {
 
 impl Serialize for Raw {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        transcode(&mut rmp_serde::Deserializer::from_read_ref(self.0.as_slice()), serializer)
+        transcode(&mut Reader::new(&self.0), serializer)
     }
 }
 

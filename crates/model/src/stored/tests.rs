@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 /// Sends a value by way of MessagePack.
 fn sent<T: DeserializeOwned>(value: &impl Serialize) -> T {
-    rmp_serde::from_slice(&rmp_serde::to_vec_named(value).unwrap()).unwrap()
+    super::from_bytes(&rmp_serde::to_vec_named(value).unwrap()).unwrap()
 }
 
 #[test]

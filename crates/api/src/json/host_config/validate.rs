@@ -52,7 +52,8 @@ fn check_host(entry: &str) -> Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::{Value, json};
+    use serde_json::Value;
+    use skep_json::json;
 
     fn checked(host: Value) -> Result<()> {
         check(&serde_json::from_value(host).unwrap())

@@ -1,7 +1,8 @@
 //! Describes a project's builds as a file for `docker buildx bake`. Pure.
 
-use serde_json::{Map, Value, json};
+use serde_json::{Map, Value};
 use skep_compose::{Build, LocalService};
+use skep_json::json;
 
 /// One target a service.
 pub(super) fn file(services: &[&LocalService]) -> Value {

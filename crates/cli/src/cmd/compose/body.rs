@@ -6,8 +6,9 @@ use super::seen::Seen;
 use super::sharing::{SPACES, before_colon, normal, words};
 use crate::cell::text;
 use anyhow::{Result, anyhow};
-use serde_json::{Value, json};
+use serde_json::Value;
 use skep_compose::LocalService;
+use skep_json::json;
 use std::collections::BTreeSet;
 
 /// Label values that all containers of a project share.

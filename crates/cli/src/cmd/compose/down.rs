@@ -7,7 +7,8 @@ use crate::client::{query, segment};
 use crate::flags::compose::Down;
 use crate::{Failure, Outcome};
 use anyhow::anyhow;
-use serde_json::{Value, json};
+use serde_json::Value;
+use skep_json::json;
 
 pub(super) async fn down(context: &Context<'_>, flags: &Down) -> Outcome {
     if let Some(which) = flags.rmi.as_deref().filter(|which| !matches!(*which, "all" | "local")) {

@@ -8,8 +8,9 @@ use super::{Context, body, hashes, labels, progress, stopping};
 use crate::cell::text;
 use crate::client::{query, segment};
 use crate::{Failure, Outcome};
-use serde_json::{Value, json};
+use serde_json::Value;
 use skep_compose::{LocalNetwork, LocalService, LocalVolume};
+use skep_json::json;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
 

@@ -4,7 +4,8 @@ use super::{labels, sharing};
 use crate::cell::text;
 use crate::client::{query, segment};
 use crate::{Client, Failure, Outcome};
-use serde_json::{Value, json};
+use serde_json::Value;
+use skep_json::json;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A container of a project.

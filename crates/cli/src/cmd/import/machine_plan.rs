@@ -4,7 +4,8 @@ use super::plan::Plan;
 use super::{OWN_NAME, list};
 use crate::cell::text;
 use crate::cmd::stack::same::normal;
-use serde_json::{Map, Value, json};
+use serde_json::{Map, Value};
+use skep_json::json;
 use skep_units::size;
 use std::collections::{BTreeMap, BTreeSet};
 

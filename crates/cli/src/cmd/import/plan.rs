@@ -82,7 +82,7 @@ impl Plan {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use skep_json::json;
 
     #[test]
     fn what_differs_is_named_without_its_values() {

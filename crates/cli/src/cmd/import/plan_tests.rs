@@ -2,7 +2,8 @@
 
 use super::plan::Plan;
 use super::{machine_plan, swarm_plan};
-use serde_json::{Value, json};
+use serde_json::Value;
+use skep_json::json;
 
 fn made(plan: &Plan) -> Vec<String> {
     plan.steps.iter().map(|step| format!("{} {}", step.kind, step.name)).collect()

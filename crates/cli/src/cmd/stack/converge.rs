@@ -64,7 +64,7 @@ fn line(look: &Look) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use skep_json::json;
 
     #[test]
     fn a_line_says_how_far_a_service_is_and_what_is_wrong() {

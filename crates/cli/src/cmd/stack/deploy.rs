@@ -205,7 +205,7 @@ fn explain<T>(result: Outcome<T>, doing: impl FnOnce() -> String) -> Outcome<T> 
 mod tests {
     use super::*;
     use crate::client::ApiError;
-    use serde_json::json;
+    use skep_json::json;
 
     #[test]
     fn a_refusal_says_what_was_being_done() {

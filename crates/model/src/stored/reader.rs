@@ -1,0 +1,459 @@
+//! Reads the MessagePack that `rmp_serde::to_vec_named` writes.
+//!
+//! rmp-serde's own reader offers every type every marker, in code that is compiled anew for each type: 2 MB of the
+//! program. This one parses markers in one place, and calls only the method of a visitor that the type asked for.
+
+use rmp::Marker;
+use serde::de::{self, DeserializeOwned, DeserializeSeed, Expected, Unexpected, Visitor};
+use serde::{Deserializer, forward_to_deserialize_any};
+use std::fmt;
+
+/// Levels of nesting: several times the model's, and few enough for a thread's stack.
+const DEPTH_MAX: u8 = 64;
+
+/// Reads one value from the beginning of `bytes`.
+///
+/// # Errors
+/// The bytes are malformed, too deeply nested, or of another type.
+pub fn from_bytes<T: DeserializeOwned>(bytes: &[u8]) -> Result<T> {
+    T::deserialize(&mut Reader::new(bytes))
+}
+
+/// The reason why bytes cannot be read.
+#[derive(Debug)]
+pub struct ReadError(Box<str>);
+
+type Result<T> = std::result::Result<T, ReadError>;
+
+impl fmt::Display for ReadError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+impl std::error::Error for ReadError {}
+
+impl de::Error for ReadError {
+    #[cold]
+    #[inline(never)]
+    fn custom<T: fmt::Display>(text: T) -> Self {
+        Self(text.to_string().into())
+    }
+}
+
+/// A plain value, or the length of a collection.
+#[derive(Clone, Copy)]
+enum Token<'de> {
+    Nil,
+    Bool(bool),
+    Unsigned(u64),
+    Signed(i64),
+    F32(f32),
+    F64(f64),
+    Str(&'de str),
+    Bin(&'de [u8]),
+    Array(u32),
+    Map(u32),
+}
+
+impl Token<'_> {
+    /// Names the kind and never the value, which may be a secret.
+    #[cold]
+    fn refuse(self, expected: &dyn Expected) -> ReadError {
+        let found = match self {
+            Self::Nil => "nil",
+            Self::Bool(_) => "boolean",
+            Self::Unsigned(_) | Self::Signed(_) | Self::F32(_) | Self::F64(_) => "number",
+            Self::Str(_) => "string",
+            Self::Bin(_) => "bytes",
+            Self::Array(_) => "array",
+            Self::Map(_) => "map",
+        };
+        de::Error::invalid_type(Unexpected::Other(found), expected)
+    }
+}
+
+pub(super) struct Reader<'de> {
+    rest: &'de [u8],
+    depth: u8,
+}
+
+impl<'de> Reader<'de> {
+    pub(super) fn new(bytes: &'de [u8]) -> Self {
+        Self { rest: bytes, depth: 0 }
+    }
+
+    #[inline(never)]
+    fn token(&mut self) -> Result<Token<'de>> {
+        Ok(match Marker::from_u8(self.u8()?) {
+            Marker::Null => Token::Nil,
+            Marker::True => Token::Bool(true),
+            Marker::False => Token::Bool(false),
+            Marker::FixPos(number) => Token::Unsigned(number.into()),
+            Marker::U8 => Token::Unsigned(self.u8()?.into()),
+            Marker::U16 => Token::Unsigned(self.u16()?.into()),
+            Marker::U32 => Token::Unsigned(self.u32()?.into()),
+            Marker::U64 => Token::Unsigned(u64::from_be_bytes(self.array()?)),
+            Marker::FixNeg(number) => Token::Signed(number.into()),
+            Marker::I8 => Token::Signed(i8::from_be_bytes(self.array()?).into()),
+            Marker::I16 => Token::Signed(i16::from_be_bytes(self.array()?).into()),
+            Marker::I32 => Token::Signed(i32::from_be_bytes(self.array()?).into()),
+            Marker::I64 => Token::Signed(i64::from_be_bytes(self.array()?)),
+            Marker::F32 => Token::F32(f32::from_be_bytes(self.array()?)),
+            Marker::F64 => Token::F64(f64::from_be_bytes(self.array()?)),
+            Marker::FixStr(length) => self.str(length.into())?,
+            Marker::Str8 => self.u8().and_then(|length| self.str(length.into()))?,
+            Marker::Str16 => self.u16().and_then(|length| self.str(length.into()))?,
+            Marker::Str32 => self.u32().and_then(|length| self.str(length))?,
+            Marker::Bin8 => Token::Bin(self.u8().and_then(|length| self.take(length.into()))?),
+            Marker::Bin16 => Token::Bin(self.u16().and_then(|length| self.take(length.into()))?),
+            Marker::Bin32 => Token::Bin(self.u32().and_then(|length| self.take(length))?),
+            Marker::FixArray(length) => Token::Array(length.into()),
+            Marker::Array16 => Token::Array(self.u16()?.into()),
+            Marker::Array32 => Token::Array(self.u32()?),
+            Marker::FixMap(length) => Token::Map(length.into()),
+            Marker::Map16 => Token::Map(self.u16()?.into()),
+            Marker::Map32 => Token::Map(self.u32()?),
+            _ => return Err(de::Error::custom("an extension type or a reserved marker")),
+        })
+    }
+
+    fn take(&mut self, length: u32) -> Result<&'de [u8]> {
+        self.rest.split_off(..length as usize).ok_or_else(too_short)
+    }
+
+    fn array<const N: usize>(&mut self) -> Result<[u8; N]> {
+        let (first, rest) = self.rest.split_first_chunk().ok_or_else(too_short)?;
+        self.rest = rest;
+        Ok(*first)
+    }
+
+    fn u8(&mut self) -> Result<u8> {
+        self.array().map(u8::from_be_bytes)
+    }
+
+    fn u16(&mut self) -> Result<u16> {
+        self.array().map(u16::from_be_bytes)
+    }
+
+    fn u32(&mut self) -> Result<u32> {
+        self.array().map(u32::from_be_bytes)
+    }
+
+    fn str(&mut self, length: u32) -> Result<Token<'de>> {
+        str::from_utf8(self.take(length)?).map(Token::Str).map_err(de::Error::custom)
+    }
+
+    fn peek(&self) -> Option<Marker> {
+        self.rest.first().copied().map(Marker::from_u8)
+    }
+
+    fn enter(&mut self, left: u32) -> Result<Items<'_, 'de>> {
+        if self.depth == DEPTH_MAX {
+            return Err(de::Error::custom("nested too deeply"));
+        }
+        self.depth += 1;
+        Ok(Items { reader: self, left })
+    }
+
+    #[inline(never)]
+    fn enter_array(&mut self, expected: &dyn Expected) -> Result<Items<'_, 'de>> {
+        match self.token()? {
+            Token::Array(length) => self.enter(length),
+            other => Err(other.refuse(expected)),
+        }
+    }
+
+    #[inline(never)]
+    fn enter_map(&mut self, expected: &dyn Expected) -> Result<Items<'_, 'de>> {
+        match self.token()? {
+            Token::Map(length) => self.enter(length),
+            other => Err(other.refuse(expected)),
+        }
+    }
+
+    /// A variant is its name, or a map from its name to its content.
+    #[inline(never)]
+    fn enter_variant(&mut self) -> Result<Items<'_, 'de>> {
+        let has_content = self.peek() == Some(Marker::FixMap(1));
+        if has_content {
+            self.u8()?;
+        }
+        self.enter(has_content.into())
+    }
+
+    #[inline(never)]
+    fn name(&mut self, expected: &dyn Expected) -> Result<&'de str> {
+        match self.token()? {
+            Token::Str(name) => Ok(name),
+            other => Err(other.refuse(expected)),
+        }
+    }
+}
+
+fn too_short() -> ReadError {
+    de::Error::custom("unexpected end of the bytes")
+}
+
+impl<'de> Deserializer<'de> for &mut Reader<'de> {
+    type Error = ReadError;
+
+    fn is_human_readable(&self) -> bool {
+        false
+    }
+
+    fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
+        match self.token()? {
+            Token::Nil => visitor.visit_unit(),
+            Token::Bool(value) => visitor.visit_bool(value),
+            Token::Unsigned(value) => visitor.visit_u64(value),
+            Token::Signed(value) => visitor.visit_i64(value),
+            Token::F32(value) => visitor.visit_f32(value),
+            Token::F64(value) => visitor.visit_f64(value),
+            Token::Str(value) => visitor.visit_borrowed_str(value),
+            Token::Bin(value) => visitor.visit_borrowed_bytes(value),
+            Token::Array(length) => self.enter(length)?.all(|items| visitor.visit_seq(items)),
+            Token::Map(length) => self.enter(length)?.all(|items| visitor.visit_map(items)),
+        }
+    }
+
+    fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
+        if let Some(rest) = self.rest.strip_prefix(&[Marker::Null.to_u8()]) {
+            self.rest = rest;
+            return visitor.visit_none();
+        }
+        visitor.visit_some(self)
+    }
+
+    fn deserialize_unit_struct<V: Visitor<'de>>(self, _: &'static str, visitor: V) -> Result<V::Value> {
+        match self.token()? {
+            Token::Nil | Token::Array(0) => visitor.visit_unit(),
+            other => Err(other.refuse(&visitor)),
+        }
+    }
+
+    fn deserialize_newtype_struct<V: Visitor<'de>>(self, _: &'static str, visitor: V) -> Result<V::Value> {
+        visitor.visit_newtype_struct(self)
+    }
+
+    fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
+        self.enter_array(&visitor)?.all(|items| visitor.visit_seq(items))
+    }
+
+    fn deserialize_tuple<V: Visitor<'de>>(self, _: usize, visitor: V) -> Result<V::Value> {
+        self.deserialize_seq(visitor)
+    }
+
+    fn deserialize_tuple_struct<V: Visitor<'de>>(self, _: &'static str, _: usize, visitor: V) -> Result<V::Value> {
+        self.deserialize_seq(visitor)
+    }
+
+    fn deserialize_map<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
+        self.enter_map(&visitor)?.all(|items| visitor.visit_map(items))
+    }
+
+    fn deserialize_struct<V: Visitor<'de>>(self, _: &str, _: &[&str], visitor: V) -> Result<V::Value> {
+        self.deserialize_map(visitor)
+    }
+
+    fn deserialize_enum<V: Visitor<'de>>(self, _: &str, _: &[&str], visitor: V) -> Result<V::Value> {
+        self.enter_variant()?.all(|variant| visitor.visit_enum(variant))
+    }
+
+    fn deserialize_identifier<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
+        let name = self.name(&visitor)?;
+        visitor.visit_borrowed_str(name)
+    }
+
+    forward_to_deserialize_any! {
+        bool i8 i16 i32 i64 u8 u16 u32 u64 f32 f64 char str string bytes byte_buf unit ignored_any
+    }
+}
+
+/// The rest of an array or a map, or the content of a variant.
+struct Items<'a, 'de> {
+    reader: &'a mut Reader<'de>,
+    left: u32,
+}
+
+impl<'de> Items<'_, 'de> {
+    /// Has `visit` read them, and refuses what it leaves.
+    fn all<T>(mut self, visit: impl FnOnce(&mut Self) -> Result<T>) -> Result<T> {
+        let value = visit(&mut self)?;
+        self.leave().map(|()| value)
+    }
+
+    #[inline(never)]
+    fn leave(self) -> Result<()> {
+        self.reader.depth -= 1;
+        if self.left == 0 { Ok(()) } else { Err(de::Error::custom("more items than the type has")) }
+    }
+
+    fn next(&mut self) -> Option<&mut Reader<'de>> {
+        self.left = self.left.checked_sub(1)?;
+        Some(self.reader)
+    }
+
+    fn content(&mut self) -> Result<&mut Reader<'de>> {
+        self.next().ok_or_else(|| de::Error::custom("a variant without its content"))
+    }
+
+    /// An item takes a byte at least, so a false length reserves no more than the input is long.
+    fn length(&self) -> usize {
+        self.reader.rest.len().min(self.left as usize)
+    }
+}
+
+impl<'de> de::SeqAccess<'de> for Items<'_, 'de> {
+    type Error = ReadError;
+
+    fn next_element_seed<T: DeserializeSeed<'de>>(&mut self, seed: T) -> Result<Option<T::Value>> {
+        self.next().map_or(Ok(None), |reader| seed.deserialize(reader).map(Some))
+    }
+
+    fn size_hint(&self) -> Option<usize> {
+        Some(self.length())
+    }
+}
+
+impl<'de> de::MapAccess<'de> for Items<'_, 'de> {
+    type Error = ReadError;
+
+    fn next_key_seed<K: DeserializeSeed<'de>>(&mut self, seed: K) -> Result<Option<K::Value>> {
+        de::SeqAccess::next_element_seed(self, seed)
+    }
+
+    fn next_value_seed<V: DeserializeSeed<'de>>(&mut self, seed: V) -> Result<V::Value> {
+        seed.deserialize(&mut *self.reader)
+    }
+
+    fn size_hint(&self) -> Option<usize> {
+        Some(self.length())
+    }
+}
+
+impl<'de> de::EnumAccess<'de> for &mut Items<'_, 'de> {
+    type Error = ReadError;
+    type Variant = Self;
+
+    fn variant_seed<V: DeserializeSeed<'de>>(self, seed: V) -> Result<(V::Value, Self)> {
+        Ok((seed.deserialize(&mut *self.reader)?, self))
+    }
+}
+
+impl<'de> de::VariantAccess<'de> for &mut Items<'_, 'de> {
+    type Error = ReadError;
+
+    fn unit_variant(self) -> Result<()> {
+        self.next().map_or(Ok(()), serde::Deserialize::deserialize)
+    }
+
+    fn newtype_variant_seed<T: DeserializeSeed<'de>>(self, seed: T) -> Result<T::Value> {
+        seed.deserialize(self.content()?)
+    }
+
+    fn tuple_variant<V: Visitor<'de>>(self, _: usize, visitor: V) -> Result<V::Value> {
+        self.content()?.deserialize_seq(visitor)
+    }
+
+    fn struct_variant<V: Visitor<'de>>(self, _: &'static [&'static str], visitor: V) -> Result<V::Value> {
+        self.content()?.deserialize_map(visitor)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::stored::Raw;
+    use proptest::prelude::*;
+    use serde::{Deserialize, Serialize};
+    use std::collections::BTreeMap;
+    use std::net::IpAddr;
+
+    #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+    struct Unit;
+
+    #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+    struct Pair(char, Unit);
+
+    /// Every form of serde's data model that skep stores.
+    #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+    enum Any {
+        Plain,
+        Numbers(u64, i64, f32, f64),
+        Others { text: String, address: IpAddr, pair: Pair, outcome: std::result::Result<(), bool> },
+        List(Vec<Option<Any>>),
+        Map(BTreeMap<u16, Any>),
+    }
+
+    fn any_value() -> impl Strategy<Value = Any> {
+        // Shifted, so that every width of an integer comes up.
+        let numbers = (any::<(u64, i64)>(), 0..64, -1e9..1e9_f32, -1e99..1e99)
+            .prop_map(|((unsigned, signed), by, a, b)| Any::Numbers(unsigned >> by, signed >> by, a, b));
+        let others = (".{0,120}", any::<(IpAddr, char, std::result::Result<(), bool>)>())
+            .prop_map(|(text, (address, c, outcome))| Any::Others { text, address, pair: Pair(c, Unit), outcome });
+        prop_oneof![Just(Any::Plain), numbers, others].prop_recursive(3, 60, 20, |inner| {
+            prop_oneof![
+                prop::collection::vec(prop::option::of(inner.clone()), 0..20).prop_map(Any::List),
+                prop::collection::btree_map(any::<u16>(), inner, 0..20).prop_map(Any::Map),
+            ]
+        })
+    }
+
+    fn written(value: &impl Serialize) -> Vec<u8> {
+        rmp_serde::to_vec_named(value).unwrap()
+    }
+
+    proptest! {
+        #[test]
+        fn what_is_written_is_read_and_carried_unchanged(value in any_value()) {
+            let bytes = written(&value);
+            prop_assert_eq!(from_bytes::<Any>(&bytes).unwrap(), value);
+            prop_assert_eq!(written(&from_bytes::<Raw>(&bytes).unwrap()), bytes);
+        }
+
+        #[test]
+        fn damaged_bytes_are_refused_or_read_as_by_rmp_serde(value in any_value(), at: prop::sample::Index, byte: u8) {
+            let mut bytes = written(&value);
+            let at = at.index(bytes.len());
+            prop_assert!(from_bytes::<Any>(&bytes[..at]).is_err());
+            bytes[at] = byte;
+            if let Ok(read) = from_bytes::<Any>(&bytes) {
+                // As bytes, since a damaged number may be NaN.
+                prop_assert_eq!(written(&read), written(&rmp_serde::from_slice::<Any>(&bytes).unwrap()));
+            }
+        }
+    }
+
+    #[test]
+    fn lengths_of_32_bits_are_read() {
+        let long = ("x".repeat(70_000), vec![7_u8; 70_000], (0..70_000).map(|n| (n, ())).collect::<BTreeMap<u32, _>>());
+        assert!(from_bytes::<(String, Vec<u8>, BTreeMap<u32, ()>)>(&written(&long)).unwrap() == long);
+        for bin in [b"\xc4\x01a".as_slice(), b"\xc5\0\x01a", b"\xc6\0\0\0\x01a"] {
+            assert_eq!(written(&from_bytes::<Raw>(bin).unwrap()), b"\xc4\x01a");
+        }
+    }
+
+    #[test]
+    fn a_false_length_and_extra_items_are_refused() {
+        assert!(from_bytes::<Vec<u64>>(b"\xdd\xff\xff\xff\xff\x01").is_err());
+        assert!(from_bytes::<(u8, u8)>(&written(&[1, 2, 3])).is_err());
+    }
+
+    #[test]
+    fn nesting_has_a_limit_also_through_variants() {
+        let arrays = |depth: usize| [b"\x91".repeat(depth), vec![0]].concat();
+        assert!(from_bytes::<Raw>(&arrays(DEPTH_MAX.into())).is_ok());
+        assert!(from_bytes::<Raw>(&arrays(usize::from(DEPTH_MAX) + 1)).is_err());
+        assert_eq!(
+            from_bytes::<Any>(&b"\x81\xa4List\x91".repeat(100_000)).unwrap_err().to_string(),
+            "nested too deeply"
+        );
+    }
+
+    #[test]
+    fn a_misplaced_string_is_not_repeated() {
+        let refusal = from_bytes::<Vec<u8>>(&written(&"hunter2")).unwrap_err();
+        assert_eq!(refusal.to_string(), "invalid type: string, expected a sequence");
+    }
+}
