@@ -1,7 +1,7 @@
-//! [`json!`] as serde_json has it, in a tenth of the code.
+//! [`json!`] as serde_json has it, in less code.
 //!
-//! The original spells out a conversion, an insertion and their clean-up after a panic for each entry; skep has
-//! 1,500 entries. Here an entry is one call.
+//! The original spells out a conversion, an insertion and their clean-up after a panic for each entry, of which
+//! skep has more than a thousand. Here an entry is one call.
 
 use serde::Serialize;
 #[doc(hidden)]
