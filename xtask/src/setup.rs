@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 const BUILD: [(&str, &str); 3] =
     [("gcc", "/usr/bin/gcc"), ("pkg-config", "/usr/bin/pkg-config"), ("libseccomp-dev", "/usr/include/seccomp.h")];
 /// Further packages for testing.
-const TESTS: [(&str, &str); 22] = [
+const TESTS: [(&str, &str); 24] = [
     ("busybox-static", "/bin/busybox"),
     ("curl", "/usr/bin/curl"),
     ("iproute2", "/sbin/ip"),
@@ -28,6 +28,9 @@ const TESTS: [(&str, &str); 22] = [
     ("git", "/usr/bin/git"),
     // Servers to install the release on.
     ("debootstrap", "/usr/sbin/debootstrap"),
+    // An authority that speaks ACME, and what reads backups of volumes.
+    ("pebble", "/usr/bin/pebble"),
+    ("zstd", "/usr/bin/zstd"),
     // Clocks that are wrong.
     ("libfaketime", "/usr/lib/x86_64-linux-gnu/faketime"),
     // Services that containers' logs go to.

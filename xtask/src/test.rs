@@ -27,6 +27,14 @@ const SCENARIOS: &str = "skep-conformance";
 /// Scenarios that need the first release built.
 const UPGRADE_SCENARIOS: [&str; 2] =
     ["docker_20_10::first_release_upgraded_leader_first", "docker_20_10::first_release_upgraded_leader_last"];
+/// The scenario that needs an S3-compatible store, and that store's packages.
+const BUCKET_SCENARIO: &str = "docker_20_10::everyday_backups_in_a_bucket";
+const SWIFT: [(&str, &str); 4] = [
+    ("swift-proxy", "/usr/bin/swift-proxy-server"),
+    ("swift-account", "/usr/bin/swift-account-server"),
+    ("swift-container", "/usr/bin/swift-container-server"),
+    ("swift-object", "/usr/bin/swift-object-server"),
+];
 /// Containers on cgroup v2 and a service balanced by IPVS.
 const STOCK_KERNEL_SHORT_SCRIPT: &str = "exec \"$@\"";
 /// The same, encryption, then IPVS: netd's own tests on one host and on several, the take-over from Docker,
@@ -113,6 +121,9 @@ pub(crate) fn clients(filter: Option<&str>, all: bool) -> Result<()> {
 /// Clusters of several machines.
 pub(crate) fn clusters(filter: Option<&str>, all: bool) -> Result<()> {
     let upgrades = filter.map_or(all, |filter| UPGRADE_SCENARIOS.iter().any(|name| name.contains(filter)));
+    if filter.map_or(all, |filter| BUCKET_SCENARIO.contains(filter)) {
+        setup::install(&SWIFT)?;
+    }
     let released = upgrades.then(released::program).transpose()?;
     let more = released.map(|program| ("SKEP_TEST_RELEASED", program.display().to_string()));
     conformance("cluster", "clusters of machines", (filter, all), Build::Debug, more.as_slice())

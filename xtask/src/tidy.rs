@@ -23,7 +23,7 @@ const PURE: [&str; 6] = ["skep-json", "skep-model", "skep-cluster", "skep-compos
 const HELPERS: [&str; 4] = ["skep-json", "skep-os", "skep-recurring", "skep-units"];
 
 /// Dependencies between our own crates; everything not listed is refused.
-const ALLOWED: [(&str, &[&str]); 31] = [
+const ALLOWED: [(&str, &[&str]); 33] = [
     ("skep-derive", &[]),
     ("skep-os", &["skep-model"]),
     ("skep-units", &[]),
@@ -43,8 +43,13 @@ const ALLOWED: [(&str, &[&str]); 31] = [
     ("skep-monitor", &["skep-cgroup", "skep-model"]),
     ("skep-shim", &["skep-cgroup", "skep-monitor", "skep-model"]),
     ("skep-netd", &["skep-proto", "skep-model"]),
+    ("skep-proxy", &["skep-tls", "skep-model"]),
+    ("skep-upkeep", &["skep-api", "skep-engine", "skep-identity", "skep-manager", "skep-tls", "skep-model"]),
     ("skep-manager", &["skep-cluster", "skep-identity", "skep-proto", "skep-records", "skep-model"]),
-    ("skep-agent", &["skep-engine", "skep-netd", "skep-identity", "skep-proto", "skep-records", "skep-model"]),
+    (
+        "skep-agent",
+        &["skep-engine", "skep-netd", "skep-proxy", "skep-identity", "skep-proto", "skep-records", "skep-model"],
+    ),
     ("skep-buildkit", &["skep-engine", "skep-model"]),
     ("skep-api", &["skep-buildkit", "skep-engine", "skep-manager", "skep-model"]),
     ("skep-compose", &[]),

@@ -2,6 +2,7 @@
 
 use crate::contents::{Kind as ContentKind, Named};
 use crate::files::Dependencies;
+use skep_model::https::ProxyTable;
 use skep_model::netstate::ClusterNetState;
 use skep_model::secret::{Config, Secret};
 use skep_model::task::Task;
@@ -38,6 +39,7 @@ pub(crate) struct AssignedSet {
     /// Secrets and configs that come by themselves.
     pub(crate) named: Named,
     pub(crate) network: Option<ClusterNetState>,
+    pub(crate) proxy: Arc<ProxyTable>,
 }
 
 impl AssignedSet {
@@ -109,6 +111,7 @@ impl AssignedSet {
                 self.dependencies.configs.remove(&content.id);
                 self.named.insert((ContentKind::Config, content.id.clone()), content.version);
             }
+            Item::ProxyTable(bytes) => self.proxy = Arc::new(decode(bytes)?),
             Item::NetworkState(bytes) => self.network = if update { Some(decode(bytes)?) } else { None },
             Item::NetworkChange(bytes) => {
                 let network = self.network.as_mut().ok_or(Refused::Malformed("a change of no network state"))?;

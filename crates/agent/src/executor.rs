@@ -1,38 +1,37 @@
 //! Where decisions become containers: the seam between a task and the machine.
 
+use crate::images::Images;
 use crate::network_info::network_info;
+use crate::proxy::{ProxyCommand, ProxyKeeper};
 use crate::serving;
+use crate::sharing::Sharing;
 use crate::spec::{TASK_ID_LABEL, TASK_LABEL, container_spec, needs_gateway};
 use crate::step::Started;
+use crate::swarm_view::SwarmView;
 use crate::template::NodeFacts;
 use async_trait::async_trait;
 use skep_engine::Engine;
 use skep_engine::container::{RemoveOptions, WaitCondition};
 use skep_engine::events::Event;
-use skep_engine::image::RegistryAuth;
 use skep_engine::network::{GATEWAY_NETWORK, dns_names};
+use skep_identity::Identity;
 use skep_model::container::{ContainerInfo, ContainerStatus, EndpointInfo, HealthStatus, InjectedFile, MountKind};
-use skep_model::id::{AttachmentId, ContainerId, NetworkId, TaskId};
-use skep_model::image::Reference;
+use skep_model::https::{ProxyTable, Route};
+use skep_model::id::{AttachmentId, ContainerId, NetworkId, NodeId, TaskId};
 use skep_model::netstate::ClusterNetState;
 use skep_model::network::{NetworkInfo, NetworkScope};
-use skep_model::node::AttachmentWish;
-use skep_model::service::{PortConfig, PublishMode, PullAuth};
+use skep_model::node::{AttachmentWish, NodeDescription};
+use skep_model::service::{PortConfig, PublishMode};
 use skep_model::stored::Unknown;
 use skep_model::task::{Task, TaskContainerStatus};
 use skep_model::{Error, ErrorKind, Result};
 use skep_netd::client::NetdClient;
-use skep_recurring::RecurringEach;
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::{Duration, Instant};
-use tokio::sync::{broadcast, mpsc};
+use tokio::io::DuplexStream;
+use tokio::sync::{broadcast, watch};
 use tokio_util::sync::CancellationToken;
-
-/// How long a registry may take to say whether a tag has moved. After that the image that
-/// is here is used.
-const REGISTRY_ANSWER_MAX: Duration = Duration::from_secs(3);
-const PULL_PROGRESS_QUEUE: usize = 64;
 
 /// The condition that `watch` waits for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -82,6 +81,15 @@ pub trait Executor: Send + Sync + 'static {
         Ok(())
     }
 
+    /// Has the node's HTTPS proxy serve this table.
+    fn want_proxy(&self, _table: &Arc<ProxyTable>) {}
+
+    /// Sends an image to the node at the other end of a tunnel; the leader has checked that it may have it.
+    async fn send_image(&self, _id: &str, _receiver: NodeId, _tunnel: DuplexStream) {}
+
+    /// Does the executor's own lasting work, until it is dropped.
+    async fn run(&self, _view: watch::Receiver<SwarmView>) {}
+
     /// Attachments that containers of no task have.
     fn attachments(&self) -> BTreeMap<AttachmentId, AttachmentWish> {
         BTreeMap::new()
@@ -105,13 +113,28 @@ pub struct EngineExecutor {
     node: NodeFacts,
     /// Containers made by this process: their secrets are in the engine's memory.
     created: Mutex<BTreeSet<ContainerId>>,
-    /// By image: its tasks are made again and again.
-    pulls: RecurringEach<String>,
+    images: Images,
+    proxy: ProxyKeeper,
+    description: Option<watch::Receiver<NodeDescription>>,
 }
 
 impl EngineExecutor {
-    pub fn new(engine: Engine, netd: NetdClient, node: NodeFacts) -> Self {
-        Self { engine, netd, node, created: Mutex::default(), pulls: RecurringEach::default() }
+    pub fn new(engine: Engine, netd: NetdClient, node: NodeFacts, proxy: ProxyCommand) -> Self {
+        let (images, proxy) = (Images::new(engine.clone()), ProxyKeeper::new(engine.clone(), proxy));
+        Self { engine, netd, node, created: Mutex::default(), images, proxy, description: None }
+    }
+
+    /// Makes it that of a member: it shares images with other nodes, listening on `address` while it sends one,
+    /// and gives tasks the access that `description` grants.
+    #[must_use]
+    pub fn in_swarm(
+        mut self,
+        identity: Identity,
+        address: IpAddr,
+        description: watch::Receiver<NodeDescription>,
+    ) -> Self {
+        self.images.sharing = Some(Sharing::start(self.engine.clone(), identity, address));
+        Self { description: Some(description), ..self }
     }
 
     /// The task's container, whatever its name is by now.
@@ -142,7 +165,9 @@ impl EngineExecutor {
             self.remove_container(&info.id).await?;
         }
         let gateway = if needs_gateway(task) { Some(self.engine.gateway_network().await?.spec.name) } else { None };
-        let spec = container_spec(task, &self.node, gateway.as_deref(), files)?;
+        self.check_grants(task)?;
+        let mut spec = container_spec(task, &self.node, gateway.as_deref(), files)?;
+        spec.image_id = task.spec.container.image_pin.as_ref().and_then(|pin| self.images.find(pin));
         let (id, warnings) = self.engine.create(spec).await?;
         for warning in warnings {
             tracing::warn!(task = %task.id, "{warning}");
@@ -158,42 +183,14 @@ impl EngineExecutor {
         unless(removed, &[ErrorKind::NotFound])
     }
 
-    /// An image pinned by digest is as good here as anywhere. A tag may have moved, so its
-    /// registry is asked; but a registry that does not answer keeps no task from running
-    /// when an image is here, and images that never were in a registry are used as they are.
-    /// Answers why a pull failed: the reason to give when it turns out that no image is here.
-    async fn ensure_image(&self, task: &Task, image: &str, cancel: &CancellationToken) -> Result<Option<Error>> {
-        let auth = pull_auth(task, image);
-        let reference = Reference::parse(image)?.with_default_tag();
-        if let Ok(local) = self.engine.images().resolve(image) {
-            if reference.digest.is_some() || local.repo_digests.is_empty() {
-                return Ok(None);
+    /// Refuses a task whose access this node's operator has not allowed, whatever the managers think.
+    fn check_grants(&self, task: &Task) -> Result<()> {
+        let granted = self.description.as_ref().map(|node| node.borrow().grants.clone()).unwrap_or_default();
+        match task.spec.container.host_access.grants().difference(&granted).next() {
+            Some(grant) => {
+                Err(Error::forbidden(format!("this node does not allow services {grant}: see allow-services")))
             }
-            let asked = self.engine.images().remote_digest(image, auth.clone());
-            let digest = match tokio::time::timeout(REGISTRY_ANSWER_MAX, asked).await {
-                Ok(Ok(remote)) => remote.digest,
-                Ok(Err(_)) | Err(_) => return Ok(None),
-            };
-            if local.repo_digests.iter().any(|known| known.ends_with(&digest)) {
-                return Ok(None);
-            }
-        }
-        let failed = self.pull(image, auth, cancel).await.err();
-        if let Some(error) = &failed
-            && self.pulls.failed(&image.to_owned(), error, Instant::now()).is_some()
-        {
-            tracing::warn!(image, %error, "pulling the image of a task failed");
-        }
-        Ok(failed)
-    }
-
-    async fn pull(&self, image: &str, auth: Option<RegistryAuth>, cancel: &CancellationToken) -> Result<()> {
-        let (sender, mut progress) = mpsc::channel(PULL_PROGRESS_QUEUE);
-        let drain = async move { while progress.recv().await.is_some() {} };
-        let pull = self.engine.images().pull(image, None, auth, sender);
-        tokio::select! {
-            (pulled, ()) = async { tokio::join!(pull, drain) } => pulled.map(|_| ()),
-            () = cancel.cancelled() => Err(Error::unavailable("the pull was given up")),
+            None => Ok(()),
         }
     }
 
@@ -234,9 +231,9 @@ impl EngineExecutor {
 #[async_trait]
 impl Executor for EngineExecutor {
     async fn prepare(&self, task: &Task, files: Vec<InjectedFile>, cancel: &CancellationToken) -> Result<()> {
-        let mut not_pulled = self.ensure_image(task, &task.spec.container.image, cancel).await?;
+        let mut not_pulled = self.images.ensure_own(task, cancel).await?;
         for mount in task.spec.container.mounts.iter().filter(|mount| mount.kind == MountKind::Image) {
-            let failed = self.ensure_image(task, &mount.source, cancel).await?;
+            let failed = self.images.ensure(task, &mount.source, cancel).await?;
             not_pulled = not_pulled.or(failed);
         }
         if cancel.is_cancelled() {
@@ -254,7 +251,7 @@ impl Executor for EngineExecutor {
         let info = self.engine.inspect(info.id.as_str())?;
         let healthy = match health_of(&info) {
             HealthStatus::None => {
-                serving::is_ready_soon(info.state.pid, &task.endpoint.ports, info.state.started_at).await
+                serving::is_ready_soon(info.state.pid, &served_ports(task), info.state.started_at).await
             }
             health => health == HealthStatus::Healthy,
         };
@@ -266,6 +263,7 @@ impl Executor for EngineExecutor {
         let id = self.require(task)?.id.clone();
         let exited = self.engine.wait(id.as_str(), WaitCondition::NotRunning)?;
         tokio::pin!(exited);
+        let ports = served_ports(task);
         loop {
             let info = self.engine.inspect(id.as_str())?;
             let health = info.state.status.is_running().then(|| health_of(&info));
@@ -283,7 +281,7 @@ impl Executor for EngineExecutor {
                     return Ok(Seen::Exited { container, cause: result.error });
                 }
                 () = health_change(&mut events, &id) => {}
-                () = serving::ready(info.state.pid, &task.endpoint.ports, info.state.started_at), if is_awaited => {
+                () = serving::ready(info.state.pid, &ports, info.state.started_at), if is_awaited => {
                     return Ok(Seen::Healthy);
                 }
             }
@@ -292,6 +290,9 @@ impl Executor for EngineExecutor {
 
     async fn stop(&self, task: &Task) -> Result<Option<TaskContainerStatus>> {
         let Some(info) = self.find_task(task) else { return Ok(None) };
+        if info.state.status.is_running() {
+            self.proxy.drain(&task.id, serving::drain_max(task)).await;
+        }
         let stopped = self.engine.stop(info.id.as_str(), None, None).await;
         unless(stopped, &[ErrorKind::NotModified, ErrorKind::NotFound])?;
         let after = self.engine.inspect(info.id.as_str()).unwrap_or(info);
@@ -319,6 +320,7 @@ impl Executor for EngineExecutor {
     }
 
     async fn clear_network(&self) -> Result<()> {
+        self.proxy.retire().await;
         self.disconnect_containers().await;
         self.adopt_networks(&ClusterNetState::default()).await;
         self.netd.clear_cluster().await
@@ -326,6 +328,22 @@ impl Executor for EngineExecutor {
 
     async fn note_silence(&self, managers_are_silent: bool) -> Result<()> {
         self.netd.set_silence(managers_are_silent).await
+    }
+
+    fn want_proxy(&self, table: &Arc<ProxyTable>) {
+        self.proxy.want(table);
+    }
+
+    async fn send_image(&self, id: &str, receiver: NodeId, tunnel: DuplexStream) {
+        if let Some(sharing) = &self.images.sharing {
+            sharing.send(id, receiver, tunnel).await;
+        }
+    }
+
+    async fn run(&self, view: watch::Receiver<SwarmView>) {
+        if let Some(sharing) = &self.images.sharing {
+            tokio::join!(Box::pin(sharing.keep_reporting(view)), Box::pin(self.proxy.run()));
+        }
     }
 
     fn attachments(&self) -> BTreeMap<AttachmentId, AttachmentWish> {
@@ -365,13 +383,11 @@ fn wish(info: &ContainerInfo, leg: &EndpointInfo) -> AttachmentWish {
     AttachmentWish { network: leg.network_id.0.clone(), addresses: addresses.collect(), names }
 }
 
-/// Returns the task's credentials, unless `image` is in another registry than the one that they were given for.
-fn pull_auth(task: &Task, image: &str) -> Option<RegistryAuth> {
-    let container = &task.spec.container;
-    let PullAuth { username, password, identity_token, .. } = container.pull_auth.clone();
-    let registry = |image| Reference::parse(image).ok().map(|reference| reference.registry);
-    let given = !container.pull_auth.is_empty() && registry(image) == registry(&container.image);
-    given.then_some(RegistryAuth { username, password, identity_token })
+/// Lists the ports on which a task's process is to listen: the published ones, and those of its HTTPS routes.
+fn served_ports(task: &Task) -> Vec<PortConfig> {
+    let routes = Route::of_labels(&task.service_labels).unwrap_or_default().into_iter();
+    let routed = routes.map(|route| PortConfig { target_port: route.port, ..PortConfig::default() });
+    task.endpoint.ports.iter().cloned().chain(routed).collect()
 }
 
 /// Returns when the container's health may have changed. For a container without a health
@@ -448,14 +464,6 @@ mod tests {
 
     fn host_port(published_port: u16) -> PortConfig {
         PortConfig { target_port: 80, published_port, publish_mode: PublishMode::Host, ..PortConfig::default() }
-    }
-
-    #[test]
-    fn credentials_go_to_their_own_registry_only() {
-        let mut task = Task::default();
-        let container = &mut Arc::make_mut(&mut task.spec).container;
-        (container.image, container.pull_auth.password) = ("a.example/web".into(), "p".into());
-        assert!(pull_auth(&task, "a.example/tools").is_some() && pull_auth(&task, "b.example/tools").is_none());
     }
 
     #[test]

@@ -13,16 +13,19 @@ mod contents;
 mod dial;
 mod executor;
 mod files;
+mod images;
 mod join;
 mod local_db;
 mod manager_addresses;
 mod network;
 mod network_info;
 mod notices;
+mod proxy;
 mod renew;
 mod report;
 mod serving;
 mod session;
+mod sharing;
 mod spec;
 mod step;
 mod swarm_view;
@@ -36,6 +39,7 @@ mod worker;
 pub use attachments::{Attachment, Attachments};
 pub use executor::{EngineExecutor, Executor, Seen, Until};
 pub use join::join;
+pub use proxy::ProxyCommand;
 pub use spec::{TASK_ID_LABEL, TASK_LABEL};
 pub use step::Started;
 pub use swarm_view::SwarmView;
@@ -141,7 +145,8 @@ impl Agent {
         let (view_sender, view) = watch::channel(SwarmView::default());
         let stop = CancellationToken::new();
         let loops = TaskTracker::new();
-        let tunnels = Tunnels::new(dial.clone(), config.task_api.clone(), loops.clone(), stop.clone());
+        let tunnels =
+            Tunnels::new(dial.clone(), config.task_api.clone(), config.executor.clone(), loops.clone(), stop.clone());
         let attachments = Attachments::new(config.executor.clone(), network.clone());
         let (heard, notices) = mpsc::channel(1);
         if let Some(address) = config.listen_addr {
@@ -171,6 +176,8 @@ impl Agent {
         loops.spawn(stop.clone().run_until_cancelled_owned(async move {
             keeper.watch_silence(executor.as_ref(), sessions_view, SILENCE_MAX).await;
         }));
+        let (executor, executor_view) = (config.executor.clone(), view.clone());
+        loops.spawn(stop.clone().run_until_cancelled_owned(async move { executor.run(executor_view).await }));
         loops.spawn(sessions.run(stop.clone()));
         let worker = tokio::spawn(work(worker, receiver, stop.clone()));
         let executor = config.executor.clone();

@@ -2,6 +2,7 @@
 //! the networks they need are there.
 
 use crate::executor::Executor;
+use crate::serving::drain_max;
 use crate::swarm_view::SwarmView;
 use skep_model::id::NetworkId;
 use skep_model::netstate::ClusterNetState;
@@ -18,10 +19,6 @@ use tokio_util::sync::CancellationToken;
 const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(8));
 /// A task that waits longer for its networks fails for a passing reason and asks again.
 const NETWORKS_WAIT_MAX: Duration = Duration::from_secs(30);
-/// How long a stop waits for all nodes' balancers to send nothing new to the task, unless the service
-/// gives its tasks more time to end.
-const DRAIN_MAX: Duration = Duration::from_secs(5);
-
 /// How long there may be no session before there may be names that nobody told this node. A change of
 /// leader takes less.
 pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(3);
@@ -234,11 +231,6 @@ impl NetworkKeeper {
             }
         }
     }
-}
-
-/// How long the balancers may take to let go of a task that is to stop.
-pub(crate) fn drain_max(task: &Task) -> Duration {
-    task.spec.container.stop_grace_period.unwrap_or_default().max(DRAIN_MAX)
 }
 
 /// Whether balancers anywhere may lead connections to the task.

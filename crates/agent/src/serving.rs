@@ -1,13 +1,19 @@
 //! When a task without a health check runs: as soon as something listens on its published ports.
 //! Balancers lead clients to it from then on, and a process needs a moment to open its socket.
+//! And how long they may take to let go of it again.
 
 use skep_model::Timestamp;
 use skep_model::network::Protocol;
 use skep_model::service::PortConfig;
+use skep_model::task::Task;
 use skep_netd::nft::expression::Family;
 use skep_netd::sockets::is_served;
 use skep_recurring::Backoff;
 use std::time::Duration;
+
+/// How long a stop waits for all nodes' balancers to send nothing new to the task, unless the service
+/// gives its tasks more time to end.
+const DRAIN_MAX: Duration = Duration::from_secs(5);
 
 /// A process may never listen itself, as where it leads packets on, or where the port is a mistake.
 const LISTEN_WITHIN: Duration = Duration::from_secs(10);
@@ -38,6 +44,11 @@ pub(crate) async fn ready(process: u32, ports: &[PortConfig], started_at: Timest
 /// Whether it is so within a moment: then the task's start is one step, with one record and one report.
 pub(crate) async fn is_ready_soon(process: u32, ports: &[PortConfig], started_at: Timestamp) -> bool {
     tokio::time::timeout(SOON, ready(process, ports, started_at)).await.is_ok()
+}
+
+/// How long the balancers may take to let go of a task that is to stop.
+pub(crate) fn drain_max(task: &Task) -> Duration {
+    task.spec.container.stop_grace_period.unwrap_or_default().max(DRAIN_MAX)
 }
 
 fn unserved(process: u32, ports: &[PortConfig]) -> Option<u16> {

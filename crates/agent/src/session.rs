@@ -189,6 +189,7 @@ impl Sessions {
         let session_id = first.session_id.clone();
         let period = Duration::from_millis(first.heartbeat_period_ms);
         let period = if period.is_zero() { HEARTBEAT_PERIOD_DEFAULT } else { period };
+        self.view.send_modify(|view| (view.leader, view.sessions) = (address.to_owned(), view.sessions + 1));
         self.take(first).await?;
         self.managers.observe(address, true);
         tracing::info!(manager = address, "session with the manager is up");

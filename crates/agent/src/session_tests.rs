@@ -131,7 +131,7 @@ impl Dispatcher for FakeManager {
     /// Asks for one tunnel.
     async fn tunnel_requests(&self, _: Request<TunnelRequestsRequest>) -> Answer<Self::TunnelRequestsStream> {
         let (sender, receiver) = mpsc::channel(4);
-        sender.send(Ok(TunnelRequest { tunnel_id: "tunnel1".into() })).await.unwrap();
+        sender.send(Ok(TunnelRequest { tunnel_id: "tunnel1".into(), ..TunnelRequest::default() })).await.unwrap();
         let mut broken = self.break_sessions.subscribe();
         tokio::spawn(async move {
             let _ = broken.changed().await;

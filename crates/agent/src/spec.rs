@@ -2,8 +2,10 @@
 
 use crate::template::{NodeFacts, expand};
 use skep_model::container::{
-    ContainerConfig, ContainerSpec, EndpointConfig, HostConfig, InjectedFile, LogConfig, Mount, Resources,
+    ContainerConfig, ContainerSpec, DeviceRequest, EndpointConfig, HostConfig, InjectedFile, LogConfig, Mount,
+    Resources,
 };
+use skep_model::host_access::GPU_RESOURCE;
 use skep_model::level::Level;
 use skep_model::network::{PortBinding, PortKey};
 use skep_model::service::{PublishMode, TaskContainer, TaskResources};
@@ -152,6 +154,7 @@ fn labels(task: &Task, node: &NodeFacts) -> BTreeMap<String, String> {
 
 fn host(task: &Task, node: &NodeFacts) -> Result<HostConfig> {
     let wish = &task.spec.container;
+    let access = &wish.host_access;
     let mut port_bindings: BTreeMap<PortKey, Vec<PortBinding>> = BTreeMap::new();
     for (key, binding) in host_ports(task) {
         port_bindings.entry(key).or_default().push(binding);
@@ -172,10 +175,31 @@ fn host(task: &Task, node: &NodeFacts) -> Result<HostConfig> {
         init: wish.init,
         resources: resources(&task.spec.resources),
         oom_score_adj: wish.oom_score_adj,
-        security_opt: wish.security_opt.clone(),
+        security_opt: [wish.security_opt.as_slice(), &access.security_opt].concat(),
+        privileged: access.privileged,
+        devices: access.devices.clone(),
+        device_requests: gpus(task).into_iter().collect(),
+        shm_size: access.shm_size,
+        ipc_mode: access.ipc_mode.clone(),
+        pid_mode: access.pid_mode.clone(),
         log_config: log_config(task),
         ..HostConfig::default()
     })
+}
+
+/// Asks for the GPUs that the scheduler gave the task, or for all.
+fn gpus(task: &Task) -> Option<DeviceRequest> {
+    match task.resources.get(GPU_RESOURCE) {
+        Some(AssignedResource::Named(names)) => Some(DeviceRequest {
+            driver: "cdi".into(),
+            device_ids: names.iter().cloned().collect(),
+            ..DeviceRequest::default()
+        }),
+        _ if task.spec.container.host_access.gpus < 0 => {
+            Some(DeviceRequest { count: -1, capabilities: vec![vec!["gpu".into()]], ..DeviceRequest::default() })
+        }
+        _ => None,
+    }
 }
 
 fn host_ports(task: &Task) -> impl Iterator<Item = (PortKey, PortBinding)> + '_ {

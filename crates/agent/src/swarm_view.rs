@@ -8,6 +8,10 @@ use skep_model::node::{Node, NodeState};
 pub struct SwarmView {
     /// A session is up.
     pub connected: bool,
+    /// `host:port` of the leader that it is with, or was last.
+    pub leader: String,
+    /// Counts the sessions.
+    pub sessions: u64,
     /// This node as the managers have it.
     pub node: Option<Node>,
     /// (node id, address)

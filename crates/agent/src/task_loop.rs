@@ -4,8 +4,9 @@ use crate::contents::Contents;
 use crate::executor::{Executor, Seen, Until};
 use crate::files::Dependencies;
 use crate::local_db::LocalDb;
-use crate::network::{NetworkKeeper, drain_max, takes_connections};
+use crate::network::{NetworkKeeper, takes_connections};
 use crate::report::Reporter;
+use crate::serving::drain_max;
 use crate::step::{Action, Outcome, Situation, step};
 use skep_model::task::{Task, TaskState, TaskStatus};
 use skep_model::{Error, ErrorKind, Result};
@@ -244,7 +245,8 @@ impl TaskLoop {
     /// Nobody has told the balancers yet: the managers do when they hear that the task drains. As
     /// any stop, this does not wait for long when they are away.
     async fn drain_unhealthy(&mut self) -> Option<()> {
-        if self.task.status.state < TaskState::Running || !takes_connections(&self.task) {
+        let has_routes = self.task.service_labels.contains_key(skep_model::https::ROUTES_LABEL);
+        if self.task.status.state < TaskState::Running || !(takes_connections(&self.task) || has_routes) {
             return Some(());
         }
         let known = self.wanted.wait_for(|wanted| wanted.draining || wanted.desired >= TaskState::Shutdown);

@@ -1,7 +1,8 @@
 //! Tunnels that managers ask for: each is one outgoing connection of ours, inside which
-//! the manager speaks HTTP to this node about the containers of its tasks.
+//! the manager speaks HTTP to this node about the containers of its tasks, or another node gets an image.
 
 use crate::dial::Dial;
+use crate::executor::Executor;
 use async_trait::async_trait;
 use skep_model::Error;
 use skep_proto::dispatcher::dispatcher_client::DispatcherClient;
@@ -32,14 +33,21 @@ pub trait TaskApi: Send + Sync + 'static {
 pub(crate) struct Tunnels {
     dial: Arc<dyn Dial>,
     api: Arc<dyn TaskApi>,
+    executor: Arc<dyn Executor>,
     slots: Arc<Semaphore>,
     tasks: TaskTracker,
     stop: CancellationToken,
 }
 
 impl Tunnels {
-    pub(crate) fn new(dial: Arc<dyn Dial>, api: Arc<dyn TaskApi>, tasks: TaskTracker, stop: CancellationToken) -> Self {
-        Self { dial, api, slots: Arc::new(Semaphore::new(TUNNELS_MAX)), tasks, stop }
+    pub(crate) fn new(
+        dial: Arc<dyn Dial>,
+        api: Arc<dyn TaskApi>,
+        executor: Arc<dyn Executor>,
+        tasks: TaskTracker,
+        stop: CancellationToken,
+    ) -> Self {
+        Self { dial, api, executor, slots: Arc::new(Semaphore::new(TUNNELS_MAX)), tasks, stop }
     }
 
     /// Opens a tunnel to the manager at `address` in the background.
@@ -49,11 +57,11 @@ impl Tunnels {
             return;
         };
         let (dial, api, stop) = (self.dial.clone(), self.api.clone(), self.stop.clone());
-        let address = address.to_owned();
+        let (address, executor) = (address.to_owned(), self.executor.clone());
         self.tasks.spawn(async move {
             tokio::select! {
                 () = stop.cancelled() => {}
-                served = tunnel(&*dial, &*api, &address, request, slot) => {
+                served = tunnel(&*dial, (&*api, &*executor), &address, request, slot) => {
                     if let Err(error) = served {
                         tracing::debug!(manager = address, %error, "a tunnel ended early");
                     }
@@ -65,7 +73,7 @@ impl Tunnels {
 
 async fn tunnel(
     dial: &dyn Dial,
-    api: &dyn TaskApi,
+    (api, executor): (&dyn TaskApi, &dyn Executor),
     address: &str,
     request: TunnelRequest,
     _slot: OwnedSemaphorePermit,
@@ -81,6 +89,10 @@ async fn tunnel(
     let late = |_| Error::unavailable("the manager does not answer");
     let incoming = tokio::time::timeout(OPEN_MAX, opened).await.map_err(late)??.into_inner();
     let (served, tunnels) = buffer();
-    let (carried, ()) = tokio::join!(carry(tunnels, incoming, outgoing, |piece| piece), api.serve(served));
+    let serving = match request.image_id.as_str() {
+        "" => api.serve(served),
+        image => executor.send_image(image, request.receiver.into(), served),
+    };
+    let (carried, ()) = tokio::join!(carry(tunnels, incoming, outgoing, |piece| piece), serving);
     carried.map_err(Error::from)
 }

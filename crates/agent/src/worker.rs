@@ -54,6 +54,7 @@ impl Worker {
         if let Some(network) = &self.assigned.network {
             self.shared.network.want(network.clone());
         }
+        self.shared.executor.want_proxy(&self.assigned.proxy);
         self.shared.network.note_assigned(self.assigned.generation());
         self.shared.contents.want(&self.assigned.named);
         let dependencies = self.assigned.dependencies.clone();

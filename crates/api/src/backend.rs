@@ -35,6 +35,8 @@ pub struct SystemInfo {
     /// Generic resources that tasks may reserve here: counts and names by kind.
     pub counted_resources: BTreeMap<String, i64>,
     pub named_resources: BTreeMap<String, BTreeSet<String>>,
+    /// Access to this machine that its operator allows services.
+    pub allowed: BTreeSet<String>,
     pub insecure_registries: Vec<String>,
     pub registry_mirrors: Vec<String>,
     pub debug: bool,

@@ -17,6 +17,7 @@ mod folded;
 pub mod fuzzing;
 mod json;
 mod log_query;
+mod pin;
 mod reach;
 mod request;
 mod request_head;
@@ -31,6 +32,9 @@ mod upload;
 mod version;
 
 pub use backend::Backend;
+pub use pin::{Pinned, pin_image, registry_auth};
+pub use reach::ask_node;
+pub use route::volume_copies::backup_name;
 pub use router::router;
 pub use server::{Listener, serve};
 pub use swarm_events::tell_swarm_events;

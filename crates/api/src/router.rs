@@ -4,14 +4,15 @@ use crate::backend::Backend;
 use crate::reach::Reaching;
 use crate::route::{
     build, buildkit, containers, disk, events, exec, files, images, networks, networks_trace, networks_verify,
-    nodes_health, orchestrate, plugins, secrets, service_logs, services, streams, swarm, swarm_backup, system, volumes,
+    nodes_health, orchestrate, plugins, secrets, service_logs, services, streams, swarm, swarm_backup, swarm_wide,
+    system, volume_copies, volumes,
 };
 use crate::stale::say_when_stale;
 use crate::upload::to_the_end;
 use crate::version::{Versioned, page_not_found};
 use axum::extract::DefaultBodyLimit;
 use axum::middleware::{from_fn_with_state, map_request};
-use axum::routing::{delete, get, post};
+use axum::routing::{any, delete, get, post};
 use axum::{Extension, Router};
 use skep_buildkit::BuildKit;
 
@@ -22,6 +23,7 @@ pub fn router(backend: Backend) -> Router {
         .merge(container_paths())
         .merge(image_paths())
         .merge(volume_paths())
+        .merge(volume_copies::paths())
         .merge(
             network_paths()
                 .merge(swarm_paths())
@@ -142,6 +144,11 @@ fn swarm_paths() -> Router<Backend> {
         .route("/swarm/unlock", post(swarm::unlock))
         .route("/swarm/unlockkey", get(swarm::unlock_key))
         .route(nodes_health::PATH, get(nodes_health::health))
+        .route("/skep/nodes/{name}/{*rest}", any(swarm_wide::on_node))
+        .route("/skep/images", get(swarm_wide::images))
+        .route("/skep/images/pin", get(swarm_wide::pin))
+        .route("/skep/volumes", get(swarm_wide::volumes))
+        .route("/skep/volumes/{name}/move", post(swarm_wide::move_volume))
         .route("/nodes", get(swarm::nodes))
         .route("/nodes/{name}", get(swarm::node).delete(swarm::remove_node))
         .route("/nodes/{name}/update", post(swarm::update_node))
@@ -163,6 +170,7 @@ fn service_paths() -> Router<Backend> {
         .route("/services/{name}/update", post(services::update))
         .route("/services/{name}/logs", get(service_logs::of_service))
         .route("/services/{name}/rebalance", post(orchestrate::rebalance))
+        .route("/services/{name}/run", post(swarm_wide::run_job))
         .route("/services/{name}/why", get(orchestrate::why_service))
         .route("/tasks", get(services::tasks))
         .route("/tasks/{name}", get(services::task))

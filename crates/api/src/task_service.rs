@@ -1,13 +1,15 @@
 //! The node's end of tunnels: this engine's API for the containers of tasks, whether the
-//! node's network is as wanted, and the paths in it; nothing else.
-//! Whatever a manager asks, other containers of this node are none of its business.
+//! node's network is as wanted and the paths in it, copies of volumes, and prunes; nothing else.
+//! No call looks into, or stops, another container of this node.
 
 use crate::backend::{Backend, InitRequest, JoinRequest, NodeNetwork, Swarm, SwarmStatus, SystemInfo};
 use crate::connection::connection_builder;
 use crate::error::ApiError;
 use crate::reach::call::Call;
 use crate::reach::is_task;
-use crate::route::{containers, exec, files, networks_trace, networks_verify, streams};
+use crate::route::{
+    build, containers, exec, files, images, networks, networks_trace, networks_verify, streams, volume_copies, volumes,
+};
 use crate::upload::to_the_end;
 use crate::version::{Versioned, page_not_found};
 use async_trait::async_trait;
@@ -54,6 +56,13 @@ impl TaskService {
             .route("/exec/{id}/start", post(exec::start))
             .route("/exec/{id}/json", get(exec::inspect))
             .route("/exec/{id}/resize", post(exec::resize))
+            .route("/containers/prune", post(containers::prune))
+            .route("/networks/prune", post(networks::prune))
+            .route("/volumes/prune", post(volumes::prune))
+            .route("/images/prune", post(images::prune))
+            .route("/build/prune", post(build::prune))
+            .merge(volume_copies::paths())
+            .merge(volume_copies::leader_paths())
             .fallback(page_not_found)
             .method_not_allowed_fallback(page_not_found)
             .layer(DefaultBodyLimit::disable())
@@ -72,7 +81,7 @@ impl TaskService {
     }
 }
 
-/// Lets only calls through that are about a task's container or the node's network.
+/// Lets only calls through that are about a task's container, or that serve upkeep.
 async fn only_tasks(State(backend): State<Backend>, request: Request, next: Next) -> Response {
     let checked = check(&backend.engine, request.method(), request.uri().path());
     match checked {
@@ -83,7 +92,11 @@ async fn only_tasks(State(backend): State<Backend>, request: Request, next: Next
 }
 
 fn check(engine: &Engine, method: &Method, path: &str) -> Result<bool> {
-    if [networks_trace::PATH, networks_verify::PATH].contains(&path) {
+    let is_prune = path.ends_with("/prune") && path.matches('/').count() == 2;
+    if is_prune
+        || path.starts_with(volume_copies::PREFIX)
+        || [networks_trace::PATH, networks_verify::PATH].contains(&path)
+    {
         return Ok(true);
     }
     let log_lines = path.strip_prefix("/containers/").and_then(|rest| rest.strip_suffix("/log-lines"));

@@ -13,7 +13,7 @@ use crate::status::Told;
 use crate::trace::{Tracer, wire};
 use crate::tunnel;
 use futures_util::{Stream, stream};
-use skep_engine::build::{Built, CacheRecord, PruneOptions, prune};
+use skep_engine::build::{Built, CacheRecord, PruneOptions};
 use skep_engine::emulators;
 use skep_engine::progress::Progress;
 use skep_model::image::host_architecture;
@@ -146,7 +146,7 @@ impl Control for ControlService {
         };
         let engine = &self.0.0.engine;
         let before = engine.builds().list().await.map_err(status)?;
-        let pruned = prune(engine, options).await.map_err(status)?;
+        let pruned = engine.build_prune(options).await.map_err(status)?;
         let known: u64 = before.iter().filter(|record| pruned.ids.contains(&record.id)).map(|record| record.size).sum();
         let mut steps = pruned.bytes.saturating_sub(known);
         let records: Vec<_> = pruned

@@ -5,6 +5,7 @@ use crate::store::{Holder, Store};
 use ipnet::IpNet;
 use ring::hmac;
 use skep_model::cluster::SecretBytes;
+use skep_model::https::ProxyTable;
 use skep_model::id::{NetworkId, NodeId};
 use skep_model::netstate::{
     Backend, ClusterNetState, DesiredIngress, DesiredNetwork, DesiredService, IngressBackend, NetworkKind, PeerKeys,
@@ -38,6 +39,7 @@ pub struct Assignments {
     pub configs: BTreeMap<String, Arc<Config>>,
     /// Its `generation` is set by the sender.
     pub network: ClusterNetState,
+    pub proxy: ProxyTable,
 }
 
 /// Derives the set from the store.
@@ -56,6 +58,8 @@ pub fn assignments(store: &Store, node: &NodeId) -> Assignments {
     }
     if let Some(node) = store.node(node.as_str()) {
         assignments.network = network_state(store, node);
+        assignments.proxy =
+            crate::https::table(store, node, |task| is_serving(store, task) && takes_new_connections(task));
     }
     assignments
 }

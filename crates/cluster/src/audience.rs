@@ -3,7 +3,9 @@
 
 use crate::assign::{container_aliases, has_legs, is_published, takes_new_connections};
 use crate::command::{Command, Key, Kind};
+use crate::https::has_routes;
 use crate::store::Store;
+use skep_model::https::SECRETS_PREFIX;
 use skep_model::id::{NetworkId, NodeId};
 use skep_model::node::{Node, NodeState, Role};
 use skep_model::service::{ClusterNetwork, Service};
@@ -67,7 +69,12 @@ impl Before {
                 Known::Task(old) => audience.add_task(after, old.as_deref(), after.task(&key.id).map(|t| &**t)),
                 Known::Network(old) => audience.add_network(old.as_deref(), after.network(&key.id).map(|n| &**n)),
                 // Nobody has one that is new; tasks that will have it come with keys of their own.
-                Known::File(was_there) => audience.everyone |= was_there,
+                // Every proxy needs those for HTTPS.
+                Known::File(was_there) => {
+                    let is_for_https =
+                        after.secret(&key.id).is_some_and(|new| new.spec.name.starts_with(SECRETS_PREFIX));
+                    audience.everyone |= *was_there || is_for_https;
+                }
                 Known::Cluster => {
                     audience.everyone = true;
                     audience.all_sessions = true;
@@ -122,10 +129,13 @@ impl Audience {
     fn add_face(&mut self, after: &Store, task: &Task) {
         self.networks.extend(task.attachments.iter().map(|leg| leg.network.clone()));
         let service = after.service(task.service_id.as_str());
-        self.everyone |= !task.endpoint.ports.is_empty() || service.is_some_and(|service| is_published(service));
+        self.everyone |= !task.endpoint.ports.is_empty()
+            || service.is_some_and(|service| is_published(service) || has_routes(service));
     }
 
     fn add_service(&mut self, old: Option<&Service>, new: Option<&Service>) {
+        let [routed, routes] = [old, new].map(|service| service.filter(|s| has_routes(s)).map(|s| &s.spec.labels));
+        self.everyone |= routed != routes;
         let face = |service: Option<&Service>| {
             let spec = service.map(|s| (s.spec.task.networks.clone(), s.spec.name.clone(), s.spec.has_affinity()));
             (service.map(|s| (s.endpoint.clone(), s.pending_delete)), spec)

@@ -1,30 +1,30 @@
 //! Feature levels: a swarm uses a feature only once all its nodes have it.
 
 use crate::command::{Object, Write};
+use crate::labels;
 use crate::store::Store;
 use skep_model::cluster::Cluster;
 use skep_model::container::MountKind;
 use skep_model::level::Level;
 use skep_model::node::Node;
-use skep_model::service::{Service, ServiceSpec};
+use skep_model::service::Service;
 use skep_model::stored::Stored;
 use std::sync::Arc;
 
 /// Nodes that one message names.
 const NODES_NAMED_MAX: usize = 10;
 
-/// A setting of services that older versions cannot read, or would ignore.
-struct Feature {
-    name: &'static str,
-    since: Level,
-    is_used: fn(&ServiceSpec) -> bool,
+/// Returns the newest setting of a service that older versions cannot read or would ignore, with its level.
+fn newest_feature(service: &Service) -> Option<(String, Level)> {
+    if let Some(label) = labels::first_used(&service.spec.labels) {
+        return Some((format!("the label {label}"), Level(0, 3)));
+    }
+    if service.schedule.is_some() {
+        return Some(("a schedule".into(), Level(0, 3)));
+    }
+    let mut mounts = service.spec.task.container.mounts.iter();
+    mounts.any(|mount| mount.kind == MountKind::Image).then(|| ("an image mount".into(), Level(0, 2)))
 }
-
-const FEATURES: &[Feature] = &[Feature {
-    name: "an image mount",
-    since: Level(0, 2),
-    is_used: |spec| spec.task.container.mounts.iter().any(|mount| mount.kind == MountKind::Image),
-}];
 
 /// Returns the swarm's level: that of its oldest node, up or down.
 pub fn of_swarm(store: &Store) -> Level {
@@ -40,18 +40,17 @@ fn in_use(store: &Store) -> Level {
 /// # Errors
 /// Some nodes lack that level.
 pub(crate) fn stamp(store: &Store, service: &mut Service) -> Result<Option<Write>, String> {
-    let newest = FEATURES.iter().filter(|feature| (feature.is_used)(&service.spec)).max_by_key(|feature| feature.since);
-    let Some(Feature { name, since, .. }) = newest else { return Ok(None) };
+    let Some((name, since)) = newest_feature(service) else { return Ok(None) };
     // It never sinks: the previous spec and old tasks keep the feature.
-    service.level = service.level.max(*since);
-    let Some(cluster) = store.cluster().filter(|cluster| cluster.level_in_use < *since) else { return Ok(None) };
-    if let Some(old) = nodes_below(store, *since) {
+    service.level = service.level.max(since);
+    let Some(cluster) = store.cluster().filter(|cluster| cluster.level_in_use < since) else { return Ok(None) };
+    if let Some(old) = nodes_below(store, since) {
         return Err(format!(
             "service {}: {name} needs skep {since} on every node: upgrade or remove {old}",
             service.spec.name
         ));
     }
-    Ok(Some(Write::put(Object::Cluster(Arc::new(Cluster { level_in_use: *since, ..Cluster::clone(cluster) })))))
+    Ok(Some(Write::put(Object::Cluster(Arc::new(Cluster { level_in_use: since, ..Cluster::clone(cluster) })))))
 }
 
 fn nodes_below(store: &Store, level: Level) -> Option<String> {
@@ -101,6 +100,7 @@ mod tests {
     use skep_model::container::Mount;
     use skep_model::node::{NodeDescription, NodeSpec, Role};
     use skep_model::service::ServiceMode;
+    use skep_model::service::ServiceSpec;
 
     fn runs(world: &mut World, name: &str, version: &str) -> Arc<Node> {
         let known = world.store.node(name).unwrap().description.clone();

@@ -10,15 +10,20 @@ pub mod audience;
 pub mod command;
 pub mod edit;
 mod former;
+pub mod https;
 pub mod ids;
+pub mod labels;
 pub mod levels;
 mod object;
 mod overlay;
 pub mod plan;
+mod runs;
 pub mod store;
 
 #[cfg(test)]
 mod testing;
+pub mod timetable;
+pub mod volumes;
 
 pub use command::{Command, Object, Write};
 pub use store::Store;

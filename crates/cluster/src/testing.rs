@@ -56,6 +56,22 @@ impl World {
         world
     }
 
+    /// The same with nodes that say that they run this version.
+    pub(crate) fn current(count: usize) -> Self {
+        let mut world = Self::with_nodes(count);
+        for number in 1..=count {
+            world.describe(&format!("n{number}"), |node| node.engine_version = env!("CARGO_PKG_VERSION").into());
+        }
+        world
+    }
+
+    pub(crate) fn describe(&mut self, node: &str, change: impl FnOnce(&mut NodeDescription)) {
+        let mut description = self.store.node(node).unwrap().description.clone();
+        change(&mut description);
+        let writes = edit::node_ready(&self.store, &NodeId::from(node), description, "192.0.2.1", "192.0.2.1").unwrap();
+        self.apply(writes).unwrap();
+    }
+
     pub(crate) fn apply(&mut self, writes: Vec<Write>) -> std::result::Result<Applied, Rejection> {
         self.commands += 1;
         let command = Command {

@@ -7,13 +7,26 @@ use crate::tree::{Entry, Map, Node, Value};
 /// Ports that one short form may stand for.
 const PORTS_MAX: u32 = 65_536;
 
-/// `[[ip:]published:]target[/protocol]`, with ranges on both sides.
+/// `[[ip:]published:]target[/protocol]`, with ranges on both sides; or `host[/path]:target/https`.
 ///
 /// # Errors
 /// Not a port.
 pub(crate) fn ports(node: &Node, purpose: Purpose) -> Result<Vec<Node>> {
     let text = node.as_text().unwrap_or_default();
     let invalid = |why: &str| node.wrong(&format!("invalid port \"{text}\": {why}"));
+    if let Some(route) = text.strip_suffix("/https") {
+        if purpose != Purpose::Stack {
+            return Err(invalid("only a swarm routes by host name: use skep stack deploy"));
+        }
+        let (place, port) = route.rsplit_once(':').ok_or_else(|| invalid("write HOST[/PATH]:PORT/https"))?;
+        let port: u16 = port.parse().map_err(|_| invalid("Invalid containerPort"))?;
+        let fields = [
+            ("target", Value::Int(port.into())),
+            ("protocol", Value::Text("https".into())),
+            ("host_ip", Value::Text(place.into())),
+        ];
+        return Ok(vec![table(&node.at, fields.into())]);
+    }
     let (ports, protocol) = text.split_once('/').unwrap_or((&text, "tcp"));
     let protocol = protocol.to_ascii_lowercase();
     if !matches!(protocol.as_str(), "tcp" | "udp" | "sctp") {

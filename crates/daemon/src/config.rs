@@ -2,6 +2,7 @@
 
 mod defaults;
 mod hosts;
+mod upkeep;
 
 use crate::options::{self, OPTIONS, Support, Values};
 use anyhow::{Context, Result, anyhow, bail};
@@ -57,6 +58,11 @@ pub(crate) struct Config {
     /// Generic resources that tasks may reserve besides CPU and memory, by kind.
     pub(crate) counted_resources: BTreeMap<String, i64>,
     pub(crate) named_resources: BTreeMap<String, BTreeSet<String>>,
+    /// Access to this machine that services may have.
+    pub(crate) allowed: BTreeSet<String>,
+    /// Percentage of the disk.
+    pub(crate) prune_images_at: Option<u8>,
+    pub(crate) acme: skep_upkeep::AcmeSettings,
     pub(crate) swarm_default_advertise_addr: String,
     pub(crate) bridge_address: Option<IpNet>,
     pub(crate) defaults: Defaults,
@@ -167,6 +173,9 @@ fn build(values: Values) -> Result<Config> {
         oom_score_adj: text("oom-score-adjust").map(parse_score).transpose()?,
         counted_resources: resources.0,
         named_resources: resources.1,
+        allowed: upkeep::allowed(&list("allow-service"))?,
+        prune_images_at: text("prune-images-at").map(upkeep::percentage).transpose()?,
+        acme: upkeep::acme(text)?,
         labels: parse_labels(&list("label"))?,
         swarm_default_advertise_addr: text("swarm-default-advertise-addr").unwrap_or_default().to_owned(),
         bridge_address: text("bip")

@@ -5,9 +5,11 @@ use anyhow::{Context, Result};
 use skep_api::backend::SystemInfo;
 use skep_engine::Engine;
 use skep_engine::container::LOG_DRIVERS;
+use skep_model::host_access::{GPU_RESOURCE, GPUS_GRANT};
 use skep_model::node::{ENCRYPTION_PLUGIN, NodeDescription, Platform};
 use skep_model::stored::Unknown;
 use skep_os::{AtomicFile, Durability};
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
 use tokio::sync::{OnceCell, watch};
@@ -41,6 +43,7 @@ pub(crate) fn system_info(config: &Config) -> Result<SystemInfo> {
         labels: config.labels.clone(),
         counted_resources: config.counted_resources.clone(),
         named_resources: config.named_resources.clone(),
+        allowed: config.allowed.clone(),
         insecure_registries: config.insecure_registries.clone(),
         registry_mirrors: config.registry_mirrors.clone(),
         debug: config.debug,
@@ -53,6 +56,7 @@ pub(crate) fn reload(system: &mut SystemInfo, config: &Config) {
     system.labels.clone_from(&config.labels);
     system.insecure_registries.clone_from(&config.insecure_registries);
     system.registry_mirrors.clone_from(&config.registry_mirrors);
+    system.allowed.clone_from(&config.allowed);
     system.debug = config.debug;
 }
 
@@ -92,7 +96,10 @@ pub(crate) async fn node_description(system: SystemInfo, volume_plugins: &[Strin
     let names = volume_plugins.iter().flat_map(|name| [Some(name.as_str()), name.strip_suffix(":latest")]);
     let volume_drivers = names.flatten().map(|name| ("Volume", name));
     let plugins = log_drivers.chain(PLUGINS).chain(encrypts.then_some(ENCRYPTION_PLUGIN)).chain(volume_drivers);
+    let (grants, gpus) = offered(system.allowed);
+    let gpus = (!gpus.is_empty()).then(|| (GPU_RESOURCE.to_owned(), gpus));
     NodeDescription {
+        grants,
         hostname: system.hostname,
         platform: platform(),
         nano_cpus: i64::try_from(cpus).unwrap_or(1).saturating_mul(1_000_000_000),
@@ -103,10 +110,22 @@ pub(crate) async fn node_description(system: SystemInfo, volume_plugins: &[Strin
         subnets: crate::address::subnets_of_this_node(),
         engine_labels: system.labels,
         generic_resources: system.counted_resources,
-        named_resources: system.named_resources,
+        named_resources: system.named_resources.into_iter().chain(gpus).collect(),
         plugins: plugins.map(|(kind, name)| (kind.to_owned(), name.to_owned())).collect(),
         ..NodeDescription::default()
     }
+}
+
+/// Returns the allowed access without the devices that this machine lacks, and the GPUs that it offers.
+fn offered(mut allowed: BTreeSet<String>) -> (BTreeSet<String>, BTreeSet<String>) {
+    let (described, gpus) = if allowed.is_empty() { Default::default() } else { skep_engine::container::cdi_devices() };
+    allowed.retain(|grant| match grant.as_str() {
+        GPUS_GRANT => !gpus.is_empty(),
+        path if path.starts_with('/') => Path::new(path).exists(),
+        name => !name.contains('=') || described.contains(grant),
+    });
+    let gpus = gpus.into_iter().filter(|_| allowed.contains(GPUS_GRANT)).collect();
+    (allowed, gpus)
 }
 
 pub(crate) fn platform() -> Platform {

@@ -1,5 +1,5 @@
-//! The binary `skep`: one file with the roles of command line, daemon, network daemon and
-//! shim. The only crate that wires the others together.
+//! The binary `skep`: one file with the roles of command line, daemon, network daemon, HTTPS
+//! proxy and shim. The only crate that wires the others together.
 //!
 //! [`wire`] builds the daemon in order and takes it down in reverse; [`role`] is this
 //! node's part in a swarm; [`netd_process`] keeps the network daemon running.
@@ -47,6 +47,7 @@ fn main() -> ExitCode {
         // Before anything else starts a thread: the shim forks.
         Some("shim") => shim(&args[2..]),
         Some("netd") => finish(netd(args[2..].to_vec())),
+        Some("proxy") => finish(proxy(args[2..].to_vec())),
         Some("daemon") => finish(daemon(args[2..].to_vec())),
         Some("raft") => finish(raft_dump::run(args[2..].to_vec())),
         _ => cli(args),
@@ -90,6 +91,22 @@ fn netd(args: Vec<OsString>) -> Result<()> {
     logging::start_at(config::parse_level(text("log-level"))?, config::parse_format(text("log-format"))?);
     let balancer: BalancerChoice = text("balancer").parse()?;
     Ok(skep_netd::main(NetdConfig { socket: path("socket"), state: path("state"), balancer })?)
+}
+
+fn proxy(args: Vec<OsString>) -> Result<()> {
+    let option = |name: &'static str| Arg::new(name).long(name).num_args(1);
+    let matches = Command::new("skep proxy")
+        .bin_name("skep proxy")
+        .no_binary_name(true)
+        .about("Runs the HTTPS proxy; started by skep daemon")
+        .arg(option("socket").required(true))
+        .arg(Arg::new("replace").long("replace").action(clap::ArgAction::SetTrue))
+        .arg(option("log-level").default_value("info"))
+        .arg(option("log-format").default_value("text"))
+        .try_get_matches_from(args)?;
+    let text = |name: &str| matches.get_one::<String>(name).map_or("", String::as_str);
+    logging::start_at(config::parse_level(text("log-level"))?, config::parse_format(text("log-format"))?);
+    Ok(skep_proxy::main(Path::new(text("socket")), matches.get_flag("replace"))?)
 }
 
 fn daemon(args: Vec<OsString>) -> Result<()> {

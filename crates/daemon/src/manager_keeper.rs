@@ -132,13 +132,20 @@ async fn keep(kept: Kept, mut manager: Option<Manager>, state: watch::Sender<Man
     }
 }
 
-/// Lets this machine's events tell of the swarm, too, whenever its manager is up.
-pub(crate) async fn tell_events(engine: Engine, mut state: watch::Receiver<ManagerState>) {
+/// Lets this machine's events tell of the swarm, too, and runs the upkeep, whenever its manager is up.
+pub(crate) async fn accompany(
+    engine: Engine,
+    acme: skep_upkeep::AcmeSettings,
+    mut state: watch::Receiver<ManagerState>,
+) {
     loop {
         let control = state.borrow_and_update().control.clone();
         let told = async {
             match &control {
-                Some(control) => skep_api::tell_swarm_events(&engine, control).await,
+                Some(control) => {
+                    let upkeep = Box::pin(skep_upkeep::run(engine.clone(), control.clone(), acme.clone()));
+                    tokio::join!(skep_api::tell_swarm_events(&engine, control), upkeep).0
+                }
                 None => pending().await,
             }
         };

@@ -94,6 +94,20 @@ pub(crate) const OPTIONS: &[OptionSpec] = &[
     full("registry-mirror", Shape::List, "Registry to try before docker.io").keyed("registry-mirrors"),
     full("node-generic-resource", Shape::List, "Resource that tasks may reserve (kind=count, or kind=name for each)")
         .keyed("node-generic-resources"),
+    full(
+        "allow-service",
+        Shape::List,
+        "Access that services may have here: privileged, ipc, pid, security-opt, gpus, or a device",
+    )
+    .keyed("allow-services"),
+    full(
+        "prune-images-at",
+        Shape::Text,
+        "Percentage of the disk from which unused images are removed (default: never)",
+    ),
+    full("acme-directory", Shape::Text, "URL of the ACME authority for HTTPS routes (default: Let's Encrypt)"),
+    full("acme-email", Shape::Text, "Contact address of the account there"),
+    full("acme-ca", Shape::Text, "Further authorities to trust for that URL, as a PEM file"),
     full("label", Shape::List, "key=value label of this engine").keyed("labels"),
     full("swarm-default-advertise-addr", Shape::Text, "Address or interface to advertise to a swarm by default"),
     full("bip", Shape::Text, "Address and prefix length of the default bridge"),

@@ -10,12 +10,12 @@ mod unlock;
 
 use crate::address::own_listener;
 use crate::facts;
-use crate::manager_keeper::{Kept, ManagerKeeper, ManagerState, tell_events};
+use crate::manager_keeper::{Kept, ManagerKeeper, ManagerState, accompany};
 use crate::netd_adapter::NetdAdapter;
 use crate::swarm_settings::{CERTIFICATES, SwarmDirectory, SwarmSettings, damaged};
 use ipnet::IpNet;
 use rules::may_leave;
-use skep_agent::{Agent, AgentConfig, Attachments, EngineExecutor, Executor, NodeFacts, SwarmView};
+use skep_agent::{Agent, AgentConfig, Attachments, EngineExecutor, Executor, NodeFacts, ProxyCommand, SwarmView};
 use skep_api::backend::SystemInfo;
 use skep_engine::Engine;
 use skep_engine::network::GATEWAY_NETWORK;
@@ -47,6 +47,8 @@ pub(crate) struct Surroundings {
     pub(crate) store: SwarmDirectory,
     /// Address or interface to advertise when none is named.
     pub(crate) default_advertise_addr: String,
+    pub(crate) proxy: ProxyCommand,
+    pub(crate) acme: skep_upkeep::AcmeSettings,
     /// A manager lives on threads of its own, so that nothing else here delays it.
     pub(crate) manager_runtime: Handle,
 }
@@ -315,6 +317,11 @@ impl Shared {
             tracing::warn!(%error, "cannot make the gateway network");
         }
         let description = facts::described(self.around.system.clone(), self.around.engine.clone()).await;
+        let executor = self.executor(identity.node_id()).in_swarm(
+            identity.clone(),
+            settings.listen_addr.ip(),
+            description.clone(),
+        );
         let started = Agent::start(AgentConfig {
             state_dir: self.around.store.directory().join(WORKER),
             identity: identity.clone(),
@@ -323,7 +330,7 @@ impl Shared {
             listen_addr: Some(settings.listen_addr),
             description,
             data_path_address: settings.data_path_addr.clone(),
-            executor: self.executor(identity.node_id()),
+            executor: Arc::new(executor),
             task_api: Arc::new(TunnelEnd(self.task_service())),
         })
         .await;
@@ -340,7 +347,7 @@ impl Shared {
         let kept =
             Kept { config, identity: identity.clone(), view: agent.watch(), managers: settings.managers.clone() };
         let keeper = ManagerKeeper::start(kept, manager, &self.around.manager_runtime);
-        tokio::spawn(tell_events(self.around.engine.clone(), keeper.state()));
+        tokio::spawn(accompany(self.around.engine.clone(), self.around.acme.clone(), keeper.state()));
         tokio::spawn(notices::send(settings.clone(), identity.clone(), keeper.state()));
         Ok(Arc::new(Participant {
             node_id,
@@ -357,13 +364,13 @@ impl Shared {
         skep_api::TaskService::new(self.around.engine.clone(), Arc::new(NetdAdapter(self.around.netd.clone())))
     }
 
-    fn executor(&self, node_id: NodeId) -> Arc<dyn Executor> {
+    fn executor(&self, node_id: NodeId) -> EngineExecutor {
         let node = NodeFacts {
             id: node_id,
             hostname: self.around.system.borrow().hostname.clone(),
             platform: facts::platform(),
         };
-        Arc::new(EngineExecutor::new(self.around.engine.clone(), self.around.netd.clone(), node))
+        EngineExecutor::new(self.around.engine.clone(), self.around.netd.clone(), node, self.around.proxy.clone())
     }
 
     fn certificates(&self) -> CertStore {

@@ -15,7 +15,7 @@ use crate::watchdog::{self, EndAsked, Part};
 use anyhow::{Context, Result};
 use nix::unistd::{Gid, Group};
 use sd_notify::NotifyState;
-use skep_api::backend::Swarm;
+use skep_api::backend::{LocalNodeState, Swarm};
 use skep_api::{Backend, Listener};
 use skep_engine::{Defaults, Engine, EngineConfig};
 use skep_model::netstate::LocalNetState;
@@ -97,8 +97,9 @@ async fn serve(
     started: Instant,
 ) -> Result<bool> {
     let network = Arc::new(NetdAdapter(netd.client()));
-    let engine =
-        Engine::open(engine_config(config, program)?, network.clone()).await.context("cannot open the engine")?;
+    let engine = Engine::open(engine_config(config, program.clone())?, network.clone())
+        .await
+        .context("cannot open the engine")?;
     // After the engine has seen what containers are to have.
     raise_descriptor_limit();
     let (facts, system) = watch::channel(facts::system_info(config)?);
@@ -108,9 +109,17 @@ async fn serve(
         system: system.clone(),
         store: SwarmDirectory::new(config.data_root.join("swarm")),
         default_advertise_addr: config.swarm_default_advertise_addr.clone(),
+        proxy: proxy_command(config, program),
+        acme: config.acme.clone(),
         manager_runtime: runtimes.manager,
     });
     roles.resume();
+    let room = config.prune_images_at.map(|percent| {
+        let (engine, data_root, roles) = (engine.clone(), config.data_root.clone(), roles.clone());
+        // Until the node has taken up its part in the swarm, nothing would keep the last copy of an image.
+        let is_guarded = move || matches!(roles.status().state, LocalNodeState::Inactive | LocalNodeState::Active);
+        tokio::spawn(async move { skep_upkeep::keep_room(engine, &data_root, percent, is_guarded).await })
+    });
     let backend = Backend { engine: engine.clone(), swarm: Arc::new(roles.clone()), network, system };
     watchdog::watch(parts(&runtimes.api, &engine, &roles))?;
     tracing::info!(after = ?started.elapsed(), "the daemon is ready");
@@ -123,6 +132,7 @@ async fn serve(
     };
     let asked = signals.until_end(reloaded).await;
     drop(end);
+    room.inspect(tokio::task::JoinHandle::abort);
     serving.await??;
     // The rest of the time is for netd, and for what comes after.
     let deadline = asked + config.shutdown_timeout * 4 / 5;
@@ -134,6 +144,12 @@ async fn serve(
         tracing::warn!(%error, "the network's kernel objects stay until the next start");
     }
     Ok(needs_network)
+}
+
+fn proxy_command(config: &Config, program: PathBuf) -> skep_agent::ProxyCommand {
+    let format = if config.log_format == crate::config::LogFormat::Json { "json" } else { "text" };
+    let options = ["--log-level", &config.log_level.to_string(), "--log-format", format].map(str::to_owned).into();
+    skep_agent::ProxyCommand { program, directory: config.exec_root.join("proxy"), options }
 }
 
 /// A leader keeps a connection to every node of its swarm.

@@ -7,6 +7,7 @@ use crate::shared::Shared;
 use skep_model::Result;
 use skep_model::container::ContainerInfo;
 use skep_model::image::ImageInfo;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// The image store, together with the containers that use it.
@@ -72,4 +73,9 @@ impl Images {
         }
         Ok(removed)
     }
+}
+
+/// Makes the `needed` images count as those of a running container.
+pub(crate) fn sparing<'a>(needed: &'a BTreeSet<String>, in_use: InUse<'a>) -> impl Fn(&str) -> Vec<(String, bool)> {
+    move |id| if needed.contains(id) { vec![(String::new(), true)] } else { in_use(id) }
 }

@@ -15,7 +15,7 @@
 //! 4. [`image`] and [`rootfs`], [`network`], [`volume`]. They learn of containers only from their arguments
 //!    (`InUse`, `FindContainer`, `VolumeUsers`).
 //! 5. [`plugin`]: the protocol, and the records of installed plugins, which is all that volumes need of them.
-//! 6. `shared` ([`config`], `paths`, [`events`], `tasks`), `id`, `state_file`, `folders` and [`sys`].
+//! 6. `shared` ([`config`], `paths`, [`events`], `tasks`), `id`, `patient`, `state_file`, `folders` and [`sys`].
 
 pub mod build;
 pub mod config;
@@ -34,6 +34,7 @@ pub mod netd;
 pub mod network;
 pub mod own_thread;
 mod paths;
+mod patient;
 pub mod plugin;
 mod plugin_manager;
 pub mod progress;
@@ -46,5 +47,5 @@ mod tasks;
 pub mod volume;
 
 pub use config::{AddressPool, DefaultBridge, Defaults, EngineConfig, Transfers};
-pub use engine::Engine;
+pub use engine::{Engine, ImageGuard};
 pub use netd::Netd;

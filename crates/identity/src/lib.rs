@@ -11,6 +11,7 @@ mod external;
 mod identity;
 mod issuer;
 mod key;
+pub mod link;
 pub mod net;
 pub mod notice;
 mod passphrase;

@@ -207,7 +207,14 @@ async fn obey(
                     }
                 }
                 Some(Item::NetworkState(_) | Item::NetworkChange(_)) => network = true,
-                Some(Item::Secret(_) | Item::Config(_) | Item::SecretContent(_) | Item::ConfigContent(_)) | None => {}
+                Some(
+                    Item::Secret(_)
+                    | Item::Config(_)
+                    | Item::SecretContent(_)
+                    | Item::ConfigContent(_)
+                    | Item::ProxyTable(_),
+                )
+                | None => {}
             }
         }
         if network {

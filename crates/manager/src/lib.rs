@@ -42,6 +42,7 @@ mod server;
 mod store_handle;
 
 pub use config::{ManagerConfig, SwarmInit};
+pub use control::{BackupPlan, backup_plan, follow_period, labels_without_effect, routes, volumes};
 pub use control::{Control, JoinTokens, Move, Moves, RotateFlags, TaskReason, Why};
 pub use manager::Manager;
 pub use raft::{DumpSummary, RaftState};

@@ -4,7 +4,7 @@
 use crate::ca::CaService;
 use crate::config::{ManagerConfig, SwarmInit};
 use crate::control::Control;
-use crate::dispatch::{self, Tunnels};
+use crate::dispatch::{self, Inventories, Tunnels};
 use crate::door::Refusals;
 use crate::external_ca::ExternalSigner;
 use crate::founding::Founded;
@@ -36,7 +36,7 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 pub struct Manager {
     pub(crate) replicator: Replicator,
     identity: Identity,
-    tunnels: Tunnels,
+    inventories: Inventories,
     address: SocketAddr,
     advertise_addr: String,
     stop: CancellationToken,
@@ -231,11 +231,13 @@ impl Manager {
     ) -> Self {
         let stop = CancellationToken::new();
         let tunnels = Tunnels::new(replicator.clone(), identity.clone(), stop.clone());
+        let inventories = Inventories::new(replicator.clone(), identity.clone(), tunnels.clone(), stop.clone());
         let refusals = Arc::new(Refusals::default());
         let (dispatcher, dispatcher_loop) =
-            dispatch::new(replicator.clone(), tunnels.clone(), advertise_addr.clone(), refusals.clone(), stop.clone());
+            dispatch::new(replicator.clone(), tunnels, advertise_addr.clone(), refusals.clone(), stop.clone());
         let services = Services {
             dispatcher,
+            inventories: inventories.clone(),
             ca: CaService::new(replicator.clone(), refusals.clone(), ExternalSigner::new(identity.clone())),
             raft: replicator.service(),
             replicator: replicator.clone(),
@@ -268,7 +270,7 @@ impl Manager {
         let raft_failed = async move { raft.failed().await };
         let supervisor = tokio::spawn(supervise(loops, raft_failed, stop.clone(), failed));
         tracing::info!(node = %identity.node_id(), %address, "manager started");
-        Self { replicator, identity, address, advertise_addr, stop, failure, locks, tunnels, supervisor }
+        Self { replicator, identity, address, advertise_addr, stop, failure, locks, inventories, supervisor }
     }
 
     /// Writes what lies in the files of a manager that does not run as JSON lines, without
@@ -287,7 +289,7 @@ impl Manager {
     pub fn control(&self) -> Control {
         let own = Member { node_id: self.identity.node_id(), address: self.advertise_addr.clone() };
         let external = ExternalSigner::new(self.identity.clone());
-        Control::new(self.replicator.clone(), own, self.locks.clone(), self.tunnels.clone(), external)
+        Control::new(self.replicator.clone(), own, self.locks.clone(), self.inventories.clone(), external)
     }
 
     pub fn identity(&self) -> &Identity {

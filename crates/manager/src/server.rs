@@ -2,7 +2,7 @@
 
 use crate::access::AccessLayer;
 use crate::ca::CaService;
-use crate::dispatch::Dispatcher;
+use crate::dispatch::{Dispatcher, Inventories};
 use crate::door::{Door, Refusals};
 use crate::raft::{RAFT_MESSAGE_BYTES_MAX, RaftService, Replicator};
 use skep_identity::Identity;
@@ -11,6 +11,7 @@ use skep_model::Error;
 use skep_proto::ca::ca_server::CaServer;
 use skep_proto::ca::node_ca_server::NodeCaServer;
 use skep_proto::dispatcher::dispatcher_server::DispatcherServer;
+use skep_proto::dispatcher::inventories_server::InventoriesServer;
 use skep_proto::raft::raft_server::RaftServer;
 use std::sync::Arc;
 use std::time::Duration;
@@ -36,6 +37,7 @@ const CA_MESSAGE_BYTES_MAX: usize = 64 * 1024;
 /// The gRPC services of the cluster port.
 pub(crate) struct Services {
     pub(crate) dispatcher: Dispatcher,
+    pub(crate) inventories: Inventories,
     pub(crate) ca: CaService,
     pub(crate) raft: RaftService,
     pub(crate) replicator: Replicator,
@@ -49,7 +51,7 @@ pub(crate) async fn run(
     services: Services,
     stop: CancellationToken,
 ) -> Result<(), Error> {
-    let Services { dispatcher, ca, raft, replicator, refusals } = services;
+    let Services { dispatcher, inventories, ca, raft, replicator, refusals } = services;
     let (sender, accepted) = mpsc::channel(ACCEPTED_QUEUE_MAX);
     let door = Door::new(identity.clone(), replicator.store().clone(), refusals.clone());
     let router = Server::builder()
@@ -59,6 +61,7 @@ pub(crate) async fn run(
         .http2_keepalive_interval(Some(KEEPALIVE_INTERVAL))
         .http2_keepalive_timeout(Some(KEEPALIVE_TIMEOUT))
         .add_service(DispatcherServer::new(dispatcher).max_decoding_message_size(DISPATCHER_MESSAGE_BYTES_MAX))
+        .add_service(InventoriesServer::new(inventories).max_decoding_message_size(DISPATCHER_MESSAGE_BYTES_MAX))
         .add_service(CaServer::new(ca.clone()).max_decoding_message_size(CA_MESSAGE_BYTES_MAX))
         .add_service(NodeCaServer::new(ca).max_decoding_message_size(CA_MESSAGE_BYTES_MAX))
         .add_service(

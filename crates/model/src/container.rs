@@ -232,6 +232,9 @@ pub struct ContainerSpec {
     /// Whether the image's volumes are plain folders here, whose files are changes like others.
     #[serde(skip)]
     pub without_image_volumes: bool,
+    /// The image to use, whichever has the name in `config` here.
+    #[serde(skip)]
+    pub image_id: Option<String>,
     /// In-memory files placed before start (secrets on tmpfs, configs). Never written to disk.
     #[serde(skip)]
     pub files: Vec<InjectedFile>,

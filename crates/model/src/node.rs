@@ -6,6 +6,7 @@ use crate::id::{AttachmentId, NetworkId, NodeId};
 use crate::level::Level;
 use crate::stored::{Stored, Unknown};
 use crate::time::Timestamp;
+use crate::volume::VolumeMove;
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -99,6 +100,9 @@ pub struct NodeDescription {
     /// Ranges of those links, which no overlay should have.
     #[stored(sparse)]
     pub subnets: BTreeSet<IpNet>,
+    /// Access that its operator allows services; see [`crate::host_access::HostAccess::grants`].
+    #[stored(sparse)]
+    pub grants: BTreeSet<String>,
     pub engine_labels: BTreeMap<String, String>,
     /// (type, name), e.g. `("Volume", "local")`.
     pub plugins: Vec<(String, String)>,
@@ -195,6 +199,12 @@ pub struct Node {
     /// `host` part of the address peers reach its data path at.
     pub data_path_address: String,
     pub certificate: NodeCertificate,
+    /// Named volumes on its own disk, as it last reported them.
+    #[stored(sparse)]
+    pub volumes: BTreeSet<String>,
+    /// Volumes on their way from this node to others.
+    #[stored(sparse)]
+    pub moves: Vec<VolumeMove>,
     pub unknown: Unknown,
 }
 

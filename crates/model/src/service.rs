@@ -2,10 +2,13 @@
 
 use crate::cluster::Meta;
 use crate::container::{HealthConfig, Mount, Ulimit};
-use crate::id::{ConfigId, NetworkId, SecretId, ServiceId};
+use crate::host_access::HostAccess;
+use crate::id::{ConfigId, NetworkId, NodeId, SecretId, ServiceId};
+use crate::inventory::ImagePin;
 use crate::level::Level;
 use crate::network::{NetworkSpec, Protocol};
 use crate::node::Platform;
+use crate::schedule::{BackupStatus, Schedule};
 use crate::stored::{Stored, Unknown};
 use crate::time::Timestamp;
 use ipnet::IpNet;
@@ -215,6 +218,20 @@ pub struct Service {
     /// Lowest level that understands `spec`. An older manager leaves the service as it is.
     #[stored(sparse)]
     pub level: Level,
+    /// Set for jobs that run by the clock.
+    #[stored(sparse)]
+    pub schedule: Option<Schedule>,
+    /// Node with each slot's volumes, by the slot's number.
+    #[stored(sparse)]
+    pub homes: BTreeMap<String, NodeId>,
+    #[stored(sparse)]
+    pub backup: Option<BackupStatus>,
+    /// Image last rolled out because its tag moved; one that failed is not tried again.
+    #[stored(sparse)]
+    pub followed: String,
+    /// Present failures of the leader's upkeep, by topic: `backup`, `certificate of HOST`.
+    #[stored(sparse)]
+    pub troubles: BTreeMap<String, String>,
     pub unknown: Unknown,
 }
 
@@ -277,6 +294,10 @@ pub struct TaskContainer {
     pub security_opt: Vec<String>,
     /// How nodes log in to pull the image; nothing else of the task depends on it.
     pub pull_auth: PullAuth,
+    #[stored(sparse)]
+    pub image_pin: Option<ImagePin>,
+    #[stored(sparse)]
+    pub host_access: HostAccess,
     pub unknown: Unknown,
 }
 

@@ -379,7 +379,9 @@ impl Node {
     pub fn log(&self) -> String {
         let tail = |path: PathBuf| {
             let text = fs::read_to_string(path).unwrap_or_default();
-            let lines: Vec<&str> = text.lines().collect();
+            // A leader writes dozens of these a second while a manager is away; they would leave no other line.
+            let is_noise = |line: &&str| line.contains("WARN openraft::") && line.contains("Unreachable");
+            let lines: Vec<&str> = text.lines().filter(|line| !is_noise(line)).collect();
             lines[lines.len().saturating_sub(LOG_LINES)..].join("\n")
         };
         let netd = self.run.join("skep/netd/netd.log");

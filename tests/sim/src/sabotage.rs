@@ -50,10 +50,12 @@ pub enum Sabotage {
     HastyRemoval,
     /// All tasks are given the same named resource.
     ShareCard,
+    /// A schedule's time is still due after its run has begun.
+    RepeatTime,
 }
 
 impl Sabotage {
-    pub const ALL: [Self; 20] = [
+    pub const ALL: [Self; 21] = [
         Self::FillTwice,
         Self::AnyNode,
         Self::ShareAddress,
@@ -74,6 +76,7 @@ impl Sabotage {
         Self::StopBeforeRelief,
         Self::HastyRemoval,
         Self::ShareCard,
+        Self::RepeatTime,
     ];
 
     /// Changes the writes to those of a planner with this bug.
@@ -120,6 +123,7 @@ impl Sabotage {
                     }
                 }
             }),
+            Self::RepeatTime => repeat_time(writes, store),
             Self::UpdateAll
             | Self::ForgetWake
             | Self::AnswerEarly
@@ -136,6 +140,18 @@ fn each_task(mut writes: Vec<Write>, mut change: impl FnMut(&mut Task, u64)) -> 
     for write in &mut writes {
         if let Write::Put { object: Object::Task(task), expected } = write {
             change(Arc::make_mut(task), *expected);
+        }
+    }
+    writes
+}
+
+fn repeat_time(mut writes: Vec<Write>, store: &Store) -> Vec<Write> {
+    for write in &mut writes {
+        if let Write::Put { object: Object::Service(service), .. } = write
+            && let Some(before) = store.service(service.id.as_str()).and_then(|before| before.schedule.as_ref())
+            && let Some(schedule) = &mut Arc::make_mut(service).schedule
+        {
+            schedule.next = before.next;
         }
     }
     writes

@@ -6,6 +6,7 @@ mod api;
 mod cluster;
 mod endpoints;
 pub(crate) mod engine;
+mod everyday;
 mod images;
 mod machines;
 mod network;
@@ -38,10 +39,13 @@ pub(crate) enum Group {
     Agents,
     /// The swarm's network beside the same made by hand
     Network,
+    /// The HTTPS proxy beside nginx, and images between nodes beside a registry
+    Everyday,
 }
 
 impl Group {
-    const ALL: [Self; 6] = [Self::Engine, Self::Images, Self::Cluster, Self::Plan, Self::Agents, Self::Network];
+    const ALL: [Self; 7] =
+        [Self::Engine, Self::Images, Self::Cluster, Self::Plan, Self::Agents, Self::Network, Self::Everyday];
 
     /// Name of its table in the document.
     fn mark(self) -> &'static str {
@@ -52,6 +56,7 @@ impl Group {
             Self::Plan => "plan",
             Self::Agents => "agents",
             Self::Network => "network",
+            Self::Everyday => "everyday",
         }
     }
 }
@@ -108,7 +113,7 @@ struct Run<'a> {
 impl<'a> Run<'a> {
     fn prepare(options: &'a Options, groups: &[Group]) -> Result<Self> {
         let cli = unpack::docker_cli()?;
-        let beside_docker = groups.iter().any(|group| !matches!(group, Group::Plan | Group::Agents | Group::Network));
+        let beside_docker = groups.iter().any(|group| matches!(group, Group::Engine | Group::Images | Group::Cluster));
         let docker = if options.no_docker || !beside_docker {
             None
         } else {
@@ -142,6 +147,7 @@ impl<'a> Run<'a> {
                 let endpoints = endpoints::measure(program, !self.options.no_build)?;
                 Ok(format!("{}\n{endpoints}", network::measure(program)?))
             }
+            Group::Everyday => everyday::measure(&self.skep.program),
             Group::Agents => agents::measure(&self.skep.program, &self.cli, !self.options.no_build),
         }
     }

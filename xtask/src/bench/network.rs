@@ -23,16 +23,7 @@ const DEADLINE: Duration = Duration::from_secs(60);
 /// Measures skep's network against what an administrator would make by hand.
 pub(crate) fn measure(skep: &Path) -> Result<String> {
     setup::install(&TOOLS)?;
-    let lab = Lab::up(&Options {
-        name: format!("skl-n{}", std::process::id()),
-        hosts: (1..=MACHINES).map(|number| format!("h{number}")).collect(),
-        disk: Disk::Folder,
-        client: Client { label: "skep", program: skep.to_owned() },
-        program: skep.to_owned(),
-        home: target(),
-        daemon_options: Vec::new(),
-        ends_with_process: true,
-    })?;
+    let lab = lab(skep, MACHINES)?;
     lab.form_swarm(1, &[])?;
     let whoami = images::whoami_context()?;
     for node in lab.nodes() {
@@ -69,6 +60,20 @@ pub(crate) fn measure(skep: &Path) -> Result<String> {
     let title = "running until the first answer through another machine: median, 99th of 100";
     rows.push([title, &median, &worst, "-", "≤ 200 ms"].map(str::to_owned).into());
     Ok(plain(&["scenario", "skep", "beside it", "ratio", "must"].map(str::to_owned), &rows))
+}
+
+/// Starts so many machines on one switch.
+pub(super) fn lab(skep: &Path, machines: usize) -> Result<Lab> {
+    Lab::up(&Options {
+        name: format!("skl-n{}", std::process::id()),
+        hosts: (1..=machines).map(|number| format!("h{number}")).collect(),
+        disk: Disk::Folder,
+        client: Client { label: "skep", program: skep.to_owned() },
+        program: skep.to_owned(),
+        home: target(),
+        daemon_options: Vec::new(),
+        ends_with_process: true,
+    })
 }
 
 /// Requests on connections that stay open, and each on a new one.
@@ -143,7 +148,10 @@ impl Tasks {
 }
 
 /// Ours and the other, measured one after the other in each round.
-fn by_turns(ours: impl Fn() -> Result<f64>, other: impl Fn() -> Result<f64>) -> Result<(Vec<f64>, Vec<f64>)> {
+pub(super) fn by_turns(
+    ours: impl Fn() -> Result<f64>,
+    other: impl Fn() -> Result<f64>,
+) -> Result<(Vec<f64>, Vec<f64>)> {
     let rounds = (0..ROUNDS).map(|_| Ok((ours()?, other()?))).collect::<Result<Vec<_>>>()?;
     Ok(rounds.into_iter().unzip())
 }

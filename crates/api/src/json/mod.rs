@@ -23,6 +23,7 @@ pub(crate) mod service;
 pub(crate) mod service_in;
 pub(crate) mod service_out;
 mod service_sent;
+mod service_state;
 pub(crate) mod stats;
 pub(crate) mod swarm;
 pub(crate) mod system;

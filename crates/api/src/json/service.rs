@@ -323,6 +323,9 @@ pub(crate) struct Service {
     pub(crate) status: Option<ServiceStatus>,
     #[serde(rename = "JobStatus", skip_serializing_if = "Option::is_none")]
     pub(crate) job_status: Option<JobStatus>,
+    /// State that Docker's API has no fields for.
+    #[serde(rename = "Skep", skip_serializing_if = "Option::is_none")]
+    pub(crate) own: Option<Value>,
 }
 
 #[derive(Debug, Serialize)]

@@ -287,6 +287,9 @@ impl ContainerSpec {
             security_opt,
             // Comes in a header.
             pull_auth: model::PullAuth::default(),
+            // The managers derive both.
+            image_pin: None,
+            host_access: Default::default(),
             unknown: Unknown::NONE,
         })
     }

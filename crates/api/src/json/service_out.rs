@@ -13,6 +13,8 @@ use super::service::{
 };
 use super::swarm::{Meta, Version};
 use super::{Empty, nanos};
+use skep_model::host_access::GPU_RESOURCE;
+use skep_model::schedule::SENT_AS_SERVICE;
 use skep_model::service as model;
 use skep_model::task::{Task, TaskState};
 use std::time::Duration;
@@ -32,7 +34,12 @@ impl Service {
             endpoint: Endpoint::of(&service.endpoint),
             update_status: service.update_status.as_ref().map(UpdateStatus::of),
             status,
-            job_status: service.job_status.as_ref().map(JobStatus::of),
+            job_status: service
+                .job_status
+                .as_ref()
+                .map(JobStatus::of)
+                .filter(|_| !service.spec.left_out.contains(SENT_AS_SERVICE)),
+            own: super::service_state::of(service),
         }
     }
 }
@@ -53,6 +60,7 @@ impl ServiceStatus {
             wanted += u64::from(counts);
         }
         let desired_tasks = match service.spec.mode {
+            _ if service.schedule.is_some() => wanted,
             model::ServiceMode::Replicated { replicas } => replicas,
             model::ServiceMode::Global | model::ServiceMode::GlobalJob => wanted,
             model::ServiceMode::ReplicatedJob { max_concurrent, .. } => max_concurrent,
@@ -80,7 +88,10 @@ impl ServiceSpec {
             name: spec.name.clone(),
             labels: spec.labels.clone(),
             task_template: TaskSpec { runtime: "container".into(), ..TaskSpec::of(&spec.task) },
-            mode: Mode::of(&spec.mode),
+            mode: match spec.left_out.contains(SENT_AS_SERVICE) {
+                true => Mode::of(&model::ServiceMode::Replicated { replicas: 0 }),
+                false => Mode::of(&spec.mode),
+            },
             update_config: spec.update.as_ref().map(UpdateConfig::of),
             rollback_config: spec.rollback.as_ref().map(UpdateConfig::of),
             networks: vec![],
@@ -218,10 +229,14 @@ impl TaskSpec {
 
 impl Resources {
     fn of(resources: &model::TaskResources) -> Self {
-        let generic = resources.reserve_generic.iter().map(|(kind, value)| GenericResource {
-            named_resource_spec: None,
-            discrete_resource_spec: Some(DiscreteResource { kind: kind.clone(), value: *value }),
-        });
+        // GPUs are reserved by a label.
+        let generic =
+            resources.reserve_generic.iter().filter(|(kind, _)| *kind != GPU_RESOURCE).map(|(kind, value)| {
+                GenericResource {
+                    named_resource_spec: None,
+                    discrete_resource_spec: Some(DiscreteResource { kind: kind.clone(), value: *value }),
+                }
+            });
         Self {
             limits: Some(Limits {
                 nano_cpus: resources.limit_nano_cpus,

@@ -6,13 +6,15 @@ use crate::version::{API_VERSION, ApiVersion};
 use axum::body::Body;
 use axum::extract::Request;
 use axum::response::Response;
-use http::{HeaderValue, StatusCode, header};
+use http::{HeaderValue, Method, StatusCode, header};
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
 use skep_manager::Control;
 use skep_model::id::NodeId;
-use skep_model::{Error, Result};
+use skep_model::{Error, ErrorKind, Result};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
+
+const ERROR_BYTES_MAX: usize = 64 << 10;
 
 /// Lets `node` answer a request, whose path is without its version.
 pub(crate) async fn forward(control: &Control, node: &NodeId, mut request: Request) -> Result<Response, ApiError> {
@@ -39,6 +41,25 @@ pub(crate) async fn forward(control: &Control, node: &NodeId, mut request: Reque
 pub(crate) async fn get(control: &Control, node: &NodeId, path: &str) -> Result<Response> {
     let request = Request::get(path).header(header::HOST, "node").body(Body::empty());
     send(control, node, request.map_err(|_| Error::invalid("malformed request path"))?).await
+}
+
+/// Lets `node` answer a request of ours, with `path` after its version.
+///
+/// # Errors
+/// The node cannot be reached, or its answer is an error: then that one.
+pub async fn ask_node(control: &Control, node: &NodeId, method: Method, path: &str, body: Body) -> Result<Body> {
+    let request = Request::builder().method(method).uri(format!("/v{API_VERSION}{path}")).header(header::HOST, "node");
+    let answer = send(control, node, request.body(body).map_err(|_| Error::invalid("malformed request path"))?).await?;
+    let kind = match answer.status() {
+        status if status.is_success() => return Ok(answer.into_body()),
+        StatusCode::NOT_FOUND => ErrorKind::NotFound,
+        StatusCode::CONFLICT => ErrorKind::Conflict,
+        StatusCode::SERVICE_UNAVAILABLE => ErrorKind::Unavailable,
+        _ => ErrorKind::Internal,
+    };
+    let said = axum::body::to_bytes(answer.into_body(), ERROR_BYTES_MAX).await.unwrap_or_default();
+    let said: serde_json::Value = serde_json::from_slice(&said).unwrap_or_default();
+    Err(Error::new(kind, said["message"].as_str().unwrap_or("the node's answer is malformed")))
 }
 
 async fn send(control: &Control, node: &NodeId, request: Request) -> Result<Response> {

@@ -6,7 +6,8 @@ pub(crate) mod call;
 mod forward;
 pub(crate) mod lines;
 
-pub(crate) use forward::get;
+pub use forward::ask_node;
+pub(crate) use forward::{forward, get};
 pub(crate) use lines::{RemoteLines, remote_lines};
 
 use crate::backend::Backend;
@@ -17,7 +18,6 @@ use axum::body::Body;
 use axum::extract::Request;
 use axum::response::{IntoResponse, Response};
 use call::Call;
-use forward::forward;
 use http::StatusCode;
 use http_body_util::{BodyExt, Limited};
 use skep_manager::Control;

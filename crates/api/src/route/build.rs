@@ -95,8 +95,7 @@ pub(crate) async fn cancel(Extension(buildkit): Extension<BuildKit>, query: Quer
 
 /// `POST /build/prune`
 pub(crate) async fn prune(State(backend): State<Backend>, query: Query) -> Reply {
-    let options = prune_options(&query, chrono::Utc::now())?;
-    let pruned = skep_engine::build::prune(&backend.engine, options).await?;
+    let pruned = backend.engine.build_prune(prune_options(&query, chrono::Utc::now())?).await?;
     let ids = crate::json::list_or_null(pruned.ids);
     crate::error::ok(&json!({ "CachesDeleted": ids, "SpaceReclaimed": pruned.bytes }))
 }

@@ -21,5 +21,7 @@ pub(crate) mod services;
 pub(crate) mod streams;
 pub(crate) mod swarm;
 pub(crate) mod swarm_backup;
+pub(crate) mod swarm_wide;
 pub(crate) mod system;
+pub(crate) mod volume_copies;
 pub(crate) mod volumes;

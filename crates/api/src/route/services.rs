@@ -7,6 +7,7 @@ use crate::json::container::without_effect;
 use crate::json::list_or_null;
 use crate::json::service::{Service, ServiceSpec, ServiceStatus};
 use crate::json::task::{FILTERS as TASK_FILTERS, Task, Wanted};
+use crate::pin::pin_image;
 use crate::request::{Json, Name, Query, registry_auth};
 use axum::extract::State;
 use axum::response::IntoResponse;
@@ -14,6 +15,7 @@ use http::{HeaderMap, StatusCode};
 use skep_engine::image::RegistryAuth;
 use skep_json::json;
 use skep_manager::Control;
+use skep_model::inventory::{ImagePin, held_name};
 use skep_model::service::{ClusterNetwork, PullAuth, Service as Model, ServiceMode, ServiceSpec as ModelSpec};
 use skep_model::stored::Unknown;
 use skep_model::task::Task as TaskModel;
@@ -73,6 +75,7 @@ pub(crate) async fn create(State(backend): State<Backend>, headers: HeaderMap, J
         spec.name = skep_engine::container::random_name();
     }
     spec.task.container.pull_auth = pull_auth(&headers).unwrap_or_default();
+    spec.task.container.image_pin = pin_image(&backend.engine, &control, &spec.task.container).await.after(None);
     let warnings = warnings(&spec, &control.networks());
     let id = control.create_service(spec).await?;
     let answer = if warnings.is_empty() { json!({ "ID": id }) } else { json!({ "ID": id, "Warnings": warnings }) };
@@ -93,6 +96,7 @@ fn warnings(spec: &ModelSpec, networks: &[Arc<ClusterNetwork>]) -> Vec<String> {
     if named.iter().any(|(name, _)| name == "host") && !spec.endpoint.ports.is_empty() {
         warnings.push("Published ports are discarded when using host network mode.".into());
     }
+    warnings.extend(skep_manager::labels_without_effect(&spec.labels));
     warnings
 }
 
@@ -114,15 +118,37 @@ pub(crate) async fn update(
         "previous" => true,
         other => return Err(Error::invalid(format!("unrecognized rollback option {other}")).into()),
     };
+    // Every answer names the runtime, and no client that builds a spec from a file does.
+    let is_anew = body.task_template.runtime.is_empty() || query.flag("resolveImage");
     let mut spec = body.into_model()?;
     spec.task.container.pull_auth = match pull_auth(&headers) {
         Some(auth) => auth,
         None => known_pull_auth(&*control.service(&name)?, query.get("registryAuthFrom"))?,
     };
+    if let (false, Ok(present)) = (rollback, control.service(&name)) {
+        spec.task.container.image_pin = pin_of_update(&backend, &control, &present.spec, &spec, is_anew).await;
+    }
     let warnings = if rollback { Vec::new() } else { warnings(&spec, &control.networks()) };
     // The version that the client saw guards what was read above as well.
     control.update_service(&name, query.object_version()?, spec, rollback).await?;
     ok(&json!({ "Warnings": list_or_null(warnings) }))
+}
+
+/// Looks for the image again when its name changes, when the tasks are replaced by force, and when a pinned service
+/// is deployed anew. Scaling and other edits of a spec that was read never roll out another image.
+async fn pin_of_update(
+    backend: &Backend,
+    control: &Control,
+    before: &ModelSpec,
+    spec: &ModelSpec,
+    is_anew: bool,
+) -> Option<ImagePin> {
+    let is_same = held_name(&before.task.container.image) == held_name(&spec.task.container.image);
+    let pin = before.task.container.image_pin.as_ref().filter(|_| is_same);
+    if is_same && before.task.force_update == spec.task.force_update && !(is_anew && pin.is_some()) {
+        return pin.cloned();
+    }
+    pin_image(&backend.engine, control, &spec.task.container).await.after(pin)
 }
 
 /// Without new credentials the service keeps those that it has, or had before.

@@ -10,6 +10,7 @@ use axum::response::{IntoResponse, Response};
 use http::header;
 use skep_engine::image::RegistryAuth;
 use skep_model::container::ContainerStatus;
+use skep_model::service::PullAuth;
 
 pub(crate) async fn ping(State(backend): State<Backend>) -> Response {
     let swarm = swarm_header(&backend.swarm.status());
@@ -111,6 +112,26 @@ pub(crate) async fn auth(State(backend): State<Backend>, Json(body): Json<AuthBo
         password: body.password.unwrap_or_default(),
         identity_token: body.identitytoken.unwrap_or_default(),
     };
-    backend.engine.images().login(&body.serveraddress.unwrap_or_default(), &auth).await?;
+    let server = body.serveraddress.unwrap_or_default();
+    backend.engine.images().login(&server, &auth).await?;
+    if let Ok(control) = backend.swarm.control() {
+        let RegistryAuth { username, password, identity_token } = auth;
+        let login = PullAuth { username, password, identity_token, ..PullAuth::default() };
+        // The login itself has worked, and a pull by hand must be possible without a leader.
+        match control.renew_login(registry_of(&server), &login).await {
+            Ok(services) if services.is_empty() => {}
+            Ok(services) => tracing::info!(?services, "services have the renewed login"),
+            Err(error) => tracing::warn!(%error, "services keep their former login"),
+        }
+    }
     ok(&skep_json::json!({ "IdentityToken": "", "Status": "Login Succeeded" }))
+}
+
+/// Returns a login's server as the names of its images have it.
+fn registry_of(server: &str) -> &str {
+    let place = server.split_once("://").map_or(server, |(_, place)| place);
+    match place.split('/').next().unwrap_or_default() {
+        "" | "index.docker.io" | "registry-1.docker.io" => "docker.io",
+        host => host,
+    }
 }

@@ -48,6 +48,9 @@ pub(crate) async fn list(client: &Client, flags: &Images) -> Outcome {
     if flags.tree {
         return Err(anyhow!("--tree is not supported: an image here is for one platform").into());
     }
+    if flags.swarm {
+        return super::image_swarm::list(client, flags).await;
+    }
     let mut given = flags.list.filter.clone();
     given.extend(flags.repository.iter().map(|name| format!("reference={name}")));
     let options = query(&[("all", if flags.all { "1" } else { "" }), ("filters", &filters(&given)?)]);

@@ -193,7 +193,11 @@ pub(crate) async fn volumes(client: &Client, verb: Volume) -> Outcome {
     match verb {
         Volume::Create(flags) => create_volume(client, &flags).await,
         Volume::Inspect(flags) => inspect_kind(client, &flags.names, &flags.format, &VOLUME).await,
-        Volume::Ls(flags) => list_volumes(client, &flags).await,
+        Volume::Ls(flags) if flags.swarm => super::volume_copies::list(client, &flags.list).await,
+        Volume::Ls(flags) => list_volumes(client, &flags.list).await,
+        Volume::Backup(flags) => super::volume_copies::backup(client, &flags).await,
+        Volume::Restore(flags) => super::volume_copies::restore(client, &flags).await,
+        Volume::Move(flags) => super::volume_copies::move_to(client, &flags).await,
         Volume::Prune(flags) => {
             super::system::prune_kind(
                 client,

@@ -44,6 +44,8 @@ pub(crate) async fn dispatch(client: &Client, verb: Service) -> Outcome {
             .await
         }
         Service::Rollback(flags) => rollback(client, &flags).await,
+        Service::Run(flags) => super::service_runs::run(client, &flags).await,
+        Service::Runs(flags) => super::service_runs::list(client, &flags).await,
         Service::Restart(flags) => service_scale::restart(client, &flags).await,
         Service::Scale(flags) => service_scale::scale(client, &flags).await,
         Service::Start(flags) => service_scale::start(client, &flags).await,
@@ -99,12 +101,20 @@ pub(crate) async fn pin(client: &Client, spec: &mut Value) -> Outcome {
                 spec["TaskTemplate"]["Placement"]["Platforms"] = platforms.into();
             }
         }
+        // The managers pin it by its content.
+        Err(Failure::Api(_)) if built_image(client, &image, "").await.is_some() => {}
         Err(Failure::Api(_)) => eprintln!(
             "image {image} could not be accessed on a registry to record\nits digest. Each node will access {image} independently,\npossibly leading to different nodes running different\nversions of the image.\n"
         ),
         Err(failure) => return Err(failure),
     }
     Ok(())
+}
+
+/// Returns the id of the nodes' own image that a tag means, for the service of that name if there is one.
+pub(crate) async fn built_image(client: &Client, image: &str, service: &str) -> Option<String> {
+    let answer = client.get(&format!("/skep/images/pin{}", query(&[("image", image), ("service", service)]))).await;
+    answer.ok()?["ImageID"].as_str().map(str::to_owned)
 }
 
 /// Returns an image's platforms, for the scheduler. Nodes name the many kinds of arm differently,
@@ -129,7 +139,9 @@ async fn update(client: &Client, flags: &Update) -> Outcome {
             pin(client, &mut spec).await?;
         }
         let rollback = if flags.rollback { "previous" } else { "" };
-        let path = format!("/services/{id}/update{}", query(&[("version", &version), ("rollback", rollback)]));
+        let resolve = if flags.image.is_some() && !flags.no_resolve_image { "1" } else { "" };
+        let options = query(&[("version", &version), ("rollback", rollback), ("resolveImage", resolve)]);
+        let path = format!("/services/{id}/update{options}");
         let headers = registry_auth(&spec, flags.with_registry_auth);
         warn(&client.value_with(Method::POST, &path, &headers, Payload::Json(spec)).await?);
         Ok(id)
@@ -177,7 +189,9 @@ fn row(service: &Value, whole: bool) -> Value {
     let count = |field: &str| status[field].as_u64().unwrap_or(0);
     let (desired, completed) = (count("DesiredTasks"), count("CompletedTasks"));
     let mut replicas = format!("{}/{desired}", count("RunningTasks"));
-    if let Some(total) = spec["Mode"]["ReplicatedJob"]["TotalCompletions"].as_u64() {
+    if let Some(schedule) = service["Skep"].get("Schedule") {
+        replicas.push_str(&schedule["Next"].as_str().map(|next| format!(" (next at {next})")).unwrap_or_default());
+    } else if let Some(total) = spec["Mode"]["ReplicatedJob"]["TotalCompletions"].as_u64() {
         replicas.push_str(&format!(" ({completed}/{total} completed)"));
     } else if mode == "global job" {
         replicas.push_str(&format!(" ({completed}/{} completed)", desired + completed));
@@ -187,9 +201,11 @@ fn row(service: &Value, whole: bool) -> Value {
     let image = text(&spec["TaskTemplate"]["ContainerSpec"]["Image"]);
     let image = image.split('@').next().unwrap_or_default();
     let id = text(&service["ID"]);
+    let mut published = super::service_own::shown_routes(spec);
+    published.extend(Some(ports(&service["Endpoint"]["Ports"])).filter(|ports| !ports.is_empty()));
     json!({
         "ID": if whole { id } else { human::short_id(&id) },
-        "Name": spec["Name"], "Mode": mode, "Replicas": replicas, "Image": image, "Ports": ports(&service["Endpoint"]["Ports"]),
+        "Name": spec["Name"], "Mode": mode, "Replicas": replicas, "Image": image, "Ports": published.join(", "),
     })
 }
 

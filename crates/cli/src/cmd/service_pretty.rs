@@ -30,6 +30,15 @@ fn pretty(service: &Value, networks: &[String]) -> String {
     let (spec, task) = (&service["Spec"], &service["Spec"]["TaskTemplate"]);
     let mut out = format!("\nID:\t\t{}\nName:\t\t{}\n", text(&service["ID"]), text(&spec["Name"]));
     lines(&mut out, "Labels:\n", &pairs(&spec["Labels"]));
+    let own = &service["Skep"];
+    for (title, value) in [
+        ("Image ID:", &own["ImageID"]),
+        ("Next Run:", &own["Schedule"]["Next"]),
+        ("Last Backup:", &own["Backup"]["SucceededAt"]),
+    ] {
+        out.extend(value.as_str().map(|value| format!("{title}\t{value}\n")));
+    }
+    lines(&mut out, "Troubles:\n", &pairs(&own["Troubles"]));
     how_many(&mut out, &spec["Mode"]);
     update_status(&mut out, &service["UpdateStatus"]);
     placement(&mut out, &task["Placement"]);

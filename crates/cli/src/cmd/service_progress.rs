@@ -51,6 +51,12 @@ pub(crate) async fn converge(client: &Client, id: &str, quiet: bool) -> Outcome 
     let mut told = String::new();
     loop {
         let (service, look) = read(client, id).await?;
+        if let Some(schedule) = service["Skep"].get("Schedule") {
+            if let Some(next) = schedule["Next"].as_str().filter(|_| !quiet) {
+                println!("next run at {next}");
+            }
+            return Ok(());
+        }
         if let Some(message) = &look.ended {
             return Err(anyhow!("service {}: {message}", text(&service["Spec"]["Name"])).into());
         }

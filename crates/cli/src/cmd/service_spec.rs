@@ -46,6 +46,13 @@ pub(crate) fn spec(flags: &Create) -> Result<Value> {
         spec["TaskTemplate"]["Resources"]["Reservations"]["GenericResources"] = reserved.into();
     }
     apply(&mut spec, &flags.common)?;
+    super::service_own::change_routes(&mut spec, &flags.publish, &[])?;
+    // Only jobs have a schedule, so it need not be said twice.
+    if let (true, Some(replicas)) =
+        (spec["Labels"]["skep.schedule"].is_string(), spec["Mode"]["Replicated"].get("Replicas"))
+    {
+        spec["Mode"] = json!({"ReplicatedJob": {"TotalCompletions": replicas, "MaxConcurrent": replicas}});
+    }
     if flags.mode.ends_with("-job") && !(spec["UpdateConfig"].is_null() && spec["RollbackConfig"].is_null()) {
         bail!("update and rollback configuration is not supported for jobs");
     }
@@ -137,7 +144,7 @@ pub(crate) fn network(text: &str) -> Result<Value> {
 
 pub(crate) fn ports(given: &[String]) -> Result<Vec<Value>> {
     let mut all = Vec::new();
-    for text in given {
+    for text in given.iter().filter(|text| !super::service_own::is_route(text)) {
         all.extend(parse::service_publish(text)?);
     }
     Ok(all)
@@ -145,6 +152,7 @@ pub(crate) fn ports(given: &[String]) -> Result<Vec<Value>> {
 
 /// Applies the flags that `create` and `update` share.
 pub(crate) fn apply(spec: &mut Value, flags: &Common) -> Result<()> {
+    super::service_own::apply(spec, &flags.own);
     if let Some(mode) = &flags.endpoint_mode {
         spec["EndpointSpec"]["Mode"] = mode.clone().into();
     }

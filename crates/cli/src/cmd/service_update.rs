@@ -27,6 +27,7 @@ pub(crate) async fn edit(client: &Client, spec: &mut Value, flags: &Update) -> O
         spec["Mode"]["ReplicatedJob"]["MaxConcurrent"] = limit.into();
     }
     change_map(&mut spec["Labels"], &flags.label_add, &flags.label_rm);
+    super::service_own::change_routes(spec, &flags.publish_add, &flags.publish_rm)?;
     if flags.force {
         replace_tasks(spec);
     }

@@ -286,8 +286,9 @@ async fn prune(client: &Client, flags: &SystemPrune) -> Outcome {
     let images =
         if flags.all { "all images without at least one container associated to them" } else { "all dangling images" };
     let volumes = if flags.volumes { "\n  - all anonymous volumes not used by at least one container" } else { "" };
+    let place = if flags.all_nodes { " on every node" } else { "" };
     let warning = format!(
-        "This will remove:\n  - all stopped containers\n  - all networks not used by at least one container{volumes}\n  - {images}\n  - unused build cache\n"
+        "This will remove{place}:\n  - all stopped containers\n  - all networks not used by at least one container{volumes}\n  - {images}\n  - unused build cache\n"
     );
     if !confirm(flags.force, &warning) {
         return Ok(());
@@ -306,14 +307,41 @@ async fn prune(client: &Client, flags: &SystemPrune) -> Outcome {
         let all = if flags.all { "1" } else { "" };
         kinds.push(("build", query(&[("all", all), ("filters", &filters(&ages)?)])));
     }
+    let (reclaimed, is_whole) = match flags.all_nodes {
+        true => prune_nodes(client, &kinds).await?,
+        false => (prune_at(client, "", &kinds).await?, true),
+    };
+    println!("Total reclaimed space: {}", size::decimal(reclaimed));
+    if is_whole { Ok(()) } else { Err(crate::Failure::Code(1)) }
+}
+
+/// Prunes each kind with its options below the path `place`; returns the bytes freed.
+async fn prune_at(client: &Client, place: &str, kinds: &[(&str, String)]) -> Outcome<f64> {
     let mut reclaimed = 0.0;
     for (kind, options) in kinds {
-        let answer = client.post(&format!("/{kind}/prune{options}"), Value::Null).await?;
+        let answer = client.post(&format!("{place}/{kind}/prune{options}"), Value::Null).await?;
         report(&answer);
         reclaimed += answer["SpaceReclaimed"].as_f64().unwrap_or(0.0);
     }
-    println!("Total reclaimed space: {}", size::decimal(reclaimed));
-    Ok(())
+    Ok(reclaimed)
+}
+
+/// Prunes one node after the other, also past one that fails; returns the bytes freed, and whether none did.
+async fn prune_nodes(client: &Client, kinds: &[(&str, String)]) -> Outcome<(f64, bool)> {
+    let mut nodes = client.get("/nodes").await?.as_array().cloned().unwrap_or_default();
+    nodes.sort_by_key(|node| text(&node["Description"]["Hostname"]));
+    let (mut reclaimed, mut is_whole) = (0.0, true);
+    for node in nodes {
+        println!("Node {}:", text(&node["Description"]["Hostname"]));
+        match prune_at(client, &format!("/skep/nodes/{}", text(&node["ID"])), kinds).await {
+            Ok(bytes) => reclaimed += bytes,
+            Err(failure) => {
+                eprintln!("{failure}");
+                is_whole = false;
+            }
+        }
+    }
+    Ok((reclaimed, is_whole))
 }
 
 #[cfg(test)]

@@ -196,6 +196,9 @@ pub(crate) struct Logout {
 
 #[derive(Args, Debug)]
 pub(crate) struct Images {
+    /// The images of all nodes that are up, and who has them
+    #[arg(long, conflicts_with_all = ["filter", "digests"])]
+    pub(crate) swarm: bool,
     /// Intermediate images too
     #[arg(short, long)]
     pub(crate) all: bool,

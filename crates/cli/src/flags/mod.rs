@@ -17,6 +17,7 @@ pub(crate) mod manifest;
 pub(crate) mod network;
 pub(crate) mod plugin;
 pub(crate) mod service;
+pub(crate) mod service_own;
 pub(crate) mod service_settings;
 pub(crate) mod service_update;
 pub(crate) mod stack;

@@ -157,20 +157,77 @@ pub(crate) struct Disconnect {
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum Volume {
+    /// Write a volume's content to a compressed tar
+    Backup(VolumeBackup),
     /// Create a volume
     Create(VolumeCreate),
     /// Show everything known of volumes
     Inspect(InspectFlags),
     /// List volumes
     #[command(visible_alias = "list")]
-    Ls(ListFlags),
+    Ls(VolumeList),
+    /// Move a volume, with the tasks that use it, to another node
+    Move(VolumeMove),
     /// Remove unused volumes
     Prune(PruneFlags),
+    /// Make a tar the content of a volume
+    Restore(VolumeRestore),
     /// Remove volumes
     #[command(visible_alias = "remove")]
     Rm(RemoveFlags),
     /// Change a volume of the cluster (not supported)
     Update(VolumeUpdate),
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct VolumeList {
+    #[command(flatten)]
+    pub(crate) list: ListFlags,
+    /// The named volumes on the disks of all nodes
+    #[arg(long, conflicts_with = "filter")]
+    pub(crate) swarm: bool,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct VolumeBackup {
+    /// Run this in a container that uses the volume first, instead of pausing those that do
+    #[arg(long, default_value = "")]
+    pub(crate) command: String,
+    /// Node that has it (default: this one, else the only one)
+    #[arg(long)]
+    pub(crate) node: Option<String>,
+    /// Name of the volume
+    pub(crate) volume: String,
+    /// File to write, or - for standard output
+    pub(crate) file: String,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct VolumeRestore {
+    /// Replace the content of a volume that is not empty
+    #[arg(short, long)]
+    pub(crate) force: bool,
+    /// Node that is to have it (default: the one that has it, else this one)
+    #[arg(long)]
+    pub(crate) node: Option<String>,
+    /// Name of the volume
+    pub(crate) volume: String,
+    /// Tar to read, compressed or not, or - for standard input
+    pub(crate) file: String,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct VolumeMove {
+    /// Do not wait for its end
+    #[arg(short, long)]
+    pub(crate) detach: bool,
+    /// Node that has it, if several do
+    #[arg(long)]
+    pub(crate) from: Option<String>,
+    /// Name of the volume
+    pub(crate) volume: String,
+    /// Node that is to have it
+    pub(crate) node: String,
 }
 
 #[derive(Args, Debug)]

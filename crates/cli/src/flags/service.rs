@@ -29,6 +29,10 @@ pub(crate) enum Service {
     Rm(Names),
     /// Undo the last update of a service
     Rollback(Rollback),
+    /// Run a job now
+    Run(Rollback),
+    /// List the last runs of a scheduled job
+    Runs(Runs),
     /// Change how many replicas services have (SERVICE=REPLICAS ...)
     Scale(Scale),
     /// Give stopped services the replicas they had
@@ -103,7 +107,7 @@ pub(crate) struct Create {
     /// Attach to a network (repeatable)
     #[arg(long)]
     pub(crate) network: Vec<String>,
-    /// Publish a port (published:target[/protocol] or published=..,target=..,mode=..)
+    /// Publish a port (published:target[/protocol], published=..,target=..,mode=.., or host[/path]:target/https)
     #[arg(short, long)]
     pub(crate) publish: Vec<String>,
     /// Mount (type=..,source=..,target=..)
@@ -204,6 +208,18 @@ pub(crate) struct Ps {
 pub(crate) struct Rollback {
     #[command(flatten)]
     pub(crate) convergence: Convergence,
+    /// Service by name or id
+    pub(crate) service: String,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct Runs {
+    /// "table", "json", or a Go template
+    #[arg(long, default_value = "")]
+    pub(crate) format: String,
+    /// Show the output of the run with this number instead
+    #[arg(long, value_name = "RUN")]
+    pub(crate) logs: Option<u64>,
     /// Service by name or id
     pub(crate) service: String,
 }

@@ -125,4 +125,6 @@ pub(crate) struct Common {
     pub(crate) oom_score_adj: Option<i32>,
     #[command(flatten)]
     pub(crate) health: HealthFlags,
+    #[command(flatten)]
+    pub(crate) own: super::service_own::OwnSettings,
 }

@@ -4,11 +4,7 @@ use clap::Error;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 
 /// Names of a flag, and what to say about it.
-const OF_CONTAINERS: [(&[&str], &str); 13] = [
-    (
-        &["--device", "--gpus"],
-        "services cannot have devices yet. Nodes can declare how many they have, and --generic-resource reserves some",
-    ),
+const OF_CONTAINERS: [(&[&str], &str); 10] = [
     (&["--volume", "-v"], "services take volumes as --mount type=volume,source=NAME,target=PATH"),
     (&["--tmpfs"], "services take it as --mount type=tmpfs,target=PATH"),
     (&["--restart"], "services take --restart-condition none, on-failure or any"),
@@ -16,11 +12,9 @@ const OF_CONTAINERS: [(&[&str], &str); 13] = [
     (&["--cpus"], "services take --limit-cpu, and --reserve-cpu for what a node must have free"),
     (&["--pids-limit"], "services take --limit-pids"),
     (&["--add-host"], "services take --host NAME:ADDRESS"),
-    (&["--privileged"], "services cannot be privileged. --cap-add gives them single rights"),
     (&["--link"], "services on one --network find each other by their names"),
     (&["--ip", "--ip6"], "the managers choose the addresses of tasks. Others find a service by its name"),
     (&["--rm", "-i", "--interactive"], "a service's tasks have no keyboard. 'skep run' starts a single container"),
-    (&["--security-opt"], "services cannot have security options yet"),
 ];
 
 /// Returns a better error than "unexpected argument", which guesses by spelling alone.
@@ -44,8 +38,6 @@ mod tests {
             let words = [&["skep", "-H", "tcp://service:1"], words].concat();
             Skep::read(words).unwrap_err().to_string()
         };
-        let device = refusal(&["service", "create", "--device", "/dev/fuse", "x"]);
-        assert!(device.contains("services cannot have devices yet"), "{device}");
         assert!(refusal(&["service", "update", "-v", "a:/b", "x"]).contains("--mount type=volume"));
         assert!(refusal(&["ps", "--device"]).contains("unexpected argument"));
     }

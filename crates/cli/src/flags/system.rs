@@ -42,6 +42,9 @@ pub(crate) struct Doctor {
 
 #[derive(Args, Debug)]
 pub(crate) struct SystemPrune {
+    /// On every node of the swarm
+    #[arg(long)]
+    pub(crate) all_nodes: bool,
     /// All unused images, not only those without a name
     #[arg(short, long)]
     pub(crate) all: bool,

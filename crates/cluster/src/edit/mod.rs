@@ -11,6 +11,9 @@ mod renew;
 mod secret;
 mod service;
 mod service_check;
+mod service_labels;
+mod upkeep;
+mod volumes;
 
 pub use attachments::set_attachments;
 pub use cluster::{Bootstrap, bootstrap, check_spec, update_cluster};
@@ -20,7 +23,9 @@ pub use network::{create_network, remove_network};
 pub use node::{admit_manager, demote_others, has_quorum, remove_node, update_node};
 pub use renew::{update_config, update_secret};
 pub use secret::{create_config, create_secret, remove_config, remove_secret};
-pub use service::{create_service, remove_service, update_service};
+pub use service::{create_service, remove_service, run_job, update_service};
+pub use upkeep::{note_service, put_own_secret, renew_login};
+pub use volumes::{advance_move, move_volume, node_volumes};
 
 use crate::store::Store;
 use skep_model::{Error, Result};

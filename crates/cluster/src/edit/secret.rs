@@ -35,6 +35,15 @@ pub fn remove_secret(store: &Store, id: &SecretId) -> Result<Vec<Write>> {
     let Some(secret) = store.secret(id.as_str()) else { return Err(not_found("secret", id.as_str())) };
     let uses = |spec: &TaskSpec| File::Secret.is_used(store, &spec.container, id.as_str());
     check_unused(store, "secret", &secret.spec.name, uses)?;
+    let names_it = |service: &&std::sync::Arc<skep_model::service::Service>| {
+        let given = &service.spec.labels;
+        let mut named = crate::labels::secrets(given).filter_map(|name| crate::labels::secret(store, given, name));
+        !service.pending_delete && named.any(|named| named.id == *id)
+    };
+    if let Some(service) = store.services().find(names_it) {
+        let (name, user) = (&secret.spec.name, &service.spec.name);
+        return Err(super::invalid(format!("secret '{name}' is in use by the following service: {user}")));
+    }
     if may_return(store, File::Secret, id.as_str()) {
         return Ok(vec![Write::put(Object::Secret(removed_secret(secret).into()))]);
     }

@@ -1,16 +1,18 @@
 //! Services: the user's wishes.
 
 use super::service_check::{check, check_change};
+use super::service_labels;
 use super::{check_wish, exists, invalid, precondition};
 use crate::command::{Object, Write};
 use crate::former::previous_spec;
 use crate::ids::IdSource;
-use crate::levels;
 use crate::store::Store;
+use crate::{labels, levels, runs};
 use skep_model::cluster::Meta;
 use skep_model::id::{NetworkId, ServiceId};
 use skep_model::network::Protocol;
 use skep_model::node::Node;
+use skep_model::schedule::{BackupStatus, Overlap};
 use skep_model::service::{
     EndpointSpec, JobStatus, PortConfig, PublishMode, Service, ServiceSpec, UpdateState, UpdateStatus,
 };
@@ -28,6 +30,7 @@ pub fn create_service(
     now: Timestamp,
     ids: &mut dyn IdSource,
 ) -> Result<(ServiceId, Vec<Write>)> {
+    let spec = service_labels::derive(store, spec, None)?;
     check(store, &spec)?;
     let spec = with_network_ids(store, spec)?;
     check_host_network(store, &spec)?;
@@ -41,7 +44,8 @@ pub fn create_service(
     let meta = Meta { version: 0, created_at: now, updated_at: now, unknown: Unknown::NONE };
     let job_status =
         spec.mode.is_job().then_some(JobStatus { iteration: 0, last_execution: now, unknown: Unknown::NONE });
-    let service = Service { id: id.clone(), meta, spec, job_status, ..Service::default() };
+    let mut service = Service { id: id.clone(), meta, spec, job_status, ..Service::default() };
+    follow_labels(store, &mut service, now)?;
     Ok((id, put_with_level(store, service)?))
 }
 
@@ -77,6 +81,7 @@ pub fn update_service(
             unknown: Unknown::NONE,
         });
     } else {
+        let spec = service_labels::derive(store, spec, Some(present))?;
         check(store, &spec)?;
         check_change(&before, &spec)?;
         service.spec = with_network_ids(store, spec)?;
@@ -91,12 +96,55 @@ pub fn update_service(
     if service.spec.task != before.task || before.mode.is_job() {
         service.restarts.clear();
     }
-    // Every update of a job runs it again, as in the reference.
-    if let Some(job) = &mut service.job_status {
+    follow_labels(store, &mut service, now)?;
+    if service.schedule.is_some() {
+        // `--force` is the stock client's only way to ask for a run now.
+        let is_forced = service.spec.task.force_update > before.task.force_update && !rollback;
+        if is_forced && labels::get(&service.spec.labels, labels::SCHEDULE).is_some() {
+            runs::fire(&mut service, now, now);
+        }
+    } else if let Some(job) = &mut service.job_status {
+        // Every update of a job runs it again, as in the reference.
         (job.iteration, job.last_execution) = (job.iteration + 1, now);
     }
     service.previous_spec = Some(Box::new(if rollback { before } else { previous_spec(store, present, before) }));
     put_with_level(store, service)
+}
+
+/// Runs a job now, beside its schedule if it has one.
+///
+/// # Errors
+/// It is no job, or its last run goes on and must not be overlapped.
+pub fn run_job(store: &Store, id: &ServiceId, now: Timestamp) -> Result<Vec<Write>> {
+    let mut service = (**find(store, id)?).clone();
+    let name = service.spec.name.clone();
+    if let Some(reason) = levels::too_new(&service) {
+        return Err(precondition(reason));
+    }
+    match (&service.schedule, &mut service.job_status) {
+        (_, None) => return Err(invalid(format!("service {name} is no job: skep service restart replaces its tasks"))),
+        (None, Some(job)) => {
+            (job.iteration, job.last_execution) = (job.iteration + 1, now);
+            service.restarts.clear();
+        }
+        (Some(schedule), Some(_)) => {
+            let has_room = schedule.overlap == Overlap::Replace
+                || (schedule.overlap == Overlap::Queue && !schedule.queued.is_set());
+            if let Some(run) = schedule.running().filter(|_| !has_room) {
+                return Err(precondition(format!("run {} of service {name} goes on: wait for its end", run.number)));
+            }
+            runs::fire(&mut service, now, now);
+        }
+    }
+    Ok(vec![Write::put(Object::Service(Arc::new(service)))])
+}
+
+fn follow_labels(store: &Store, service: &mut Service, now: Timestamp) -> Result<()> {
+    service_labels::check(store, service)?;
+    let has_backups = labels::backup(&service.spec.labels).is_ok_and(|plan| plan.is_some());
+    let first = || BackupStatus { tried_at: now, ..BackupStatus::default() };
+    service.backup = has_backups.then(|| service.backup.take().unwrap_or_else(first));
+    service_labels::set_schedule(service, now)
 }
 
 fn put_with_level(store: &Store, mut service: Service) -> Result<Vec<Write>> {

@@ -25,6 +25,7 @@ pub(super) fn causes(store: &Store, service: &Service, now: Timestamp) -> Vec<St
     let attempts: Vec<Vec<&Arc<Task>>> =
         all.values().map(|slot| failed_attempts(service, slot, now)).filter(|attempts| !attempts.is_empty()).collect();
     let mut lines = placement(store, service, &all);
+    lines.extend(service.troubles.iter().map(|(topic, reason)| format!("{topic}: {reason}")));
     lines.extend(images(store, service, &attempts));
     let others: Vec<String> = attempts.iter().filter_map(|attempts| ends(store, service, attempts, now)).collect();
     let more = others.len().saturating_sub(SLOTS_MAX);
@@ -45,7 +46,10 @@ fn placement(store: &Store, service: &Service, all: &BTreeMap<SlotKey, Slot>) ->
         None => waiting.take(SLOTS_MAX).for_each(|task| lines.extend(lacks(store, task))),
     }
     // A global service has no task for a node that does not suit, and so may have none.
-    if all.is_empty() && matches!(service.spec.mode, ServiceMode::Global | ServiceMode::GlobalJob) {
+    if all.is_empty()
+        && service.schedule.is_none()
+        && matches!(service.spec.mode, ServiceMode::Global | ServiceMode::GlobalJob)
+    {
         let spec = Arc::new(service.spec.task.clone());
         lines.extend(lacks(store, &Task { service_id: service.id.clone(), spec, ..Task::default() }));
     }

@@ -2,8 +2,10 @@
 //! matching the task's constraints or reservations.
 
 use super::draft::Draft;
+use super::homes;
 use super::slots::{SlotKey, Vacancy, after, age, fill, placement_allows, relieve, slot_key};
 use crate::store::Store;
+use crate::volumes;
 use skep_model::node::{Availability, Node, NodeState};
 use skep_model::service::{Service, ServiceMode, TaskResources, UpdateOrder};
 use skep_model::task::{AssignedResource, Task, TaskState};
@@ -22,6 +24,8 @@ enum Reason {
     Drained,
     Constraints,
     Resources,
+    Grants,
+    VolumesMove,
 }
 
 impl Reason {
@@ -32,6 +36,8 @@ impl Reason {
             Self::Drained => "node is drained",
             Self::Constraints => "assigned node no longer meets constraints",
             Self::Resources => "assigned node no longer has the reserved resources",
+            Self::Grants => "assigned node no longer allows the access to its host",
+            Self::VolumesMove => "its volumes move to another node",
         }
     }
 }
@@ -39,13 +45,15 @@ impl Reason {
 pub(super) fn run(draft: &mut Draft<'_>, nodes: &BTreeSet<String>) {
     // The empty id stands for tasks that have no node yet.
     for id in nodes.iter().filter(|id| !id.is_empty()) {
+        homes::undrain(draft, id);
         let tasks: Vec<Arc<Task>> = draft.store.tasks_of_node(id).cloned().collect();
         let node = draft.store.node(id).cloned();
         let overfull = node.as_deref().map(|node| overfull(node, &tasks)).unwrap_or_default();
         for task in tasks.iter().filter(|task| !task.status.state.is_terminal()) {
             let reason = node.as_deref().map_or(Some(Reason::Gone), |node| reason(&draft.store, node, task, &overfull));
             if let Some(reason) = reason.filter(|_| task.is_wanted())
-                && !(reason == Reason::Drained && stays_until_relieved(draft, task))
+                && !(reason == Reason::Drained
+                    && (homes::stays_for_copy(draft, task) || stays_until_relieved(draft, task)))
             {
                 displace(draft, task, reason);
             }
@@ -57,6 +65,12 @@ pub(super) fn run(draft: &mut Draft<'_>, nodes: &BTreeSet<String>) {
 fn reason(store: &Store, node: &Node, task: &Task, overfull: &BTreeSet<String>) -> Option<Reason> {
     if node.status.state == NodeState::Down {
         return Some(Reason::Down);
+    }
+    if volumes::is_leaving(task, node) {
+        return Some(Reason::VolumesMove);
+    }
+    if !task.spec.container.host_access.grants().is_subset(&node.description.grants) {
+        return Some(Reason::Grants);
     }
     if node.spec.availability == Availability::Drain {
         return Some(Reason::Drained);
@@ -173,7 +187,8 @@ fn stays_until_relieved(draft: &mut Draft<'_>, task: &Task) -> bool {
     let running = task.status.state == TaskState::Running;
     let key = slot_key(task);
     let goes_on = after(&service, &key, task, draft.now) == Vacancy::Fill;
-    if service.pending_delete || !running {
+    // A successor could not run elsewhere without the volumes.
+    if service.pending_delete || !running || !volumes::binding(&draft.store, task).is_empty() {
         return false;
     }
     let slot: Vec<Arc<Task>> =
@@ -196,7 +211,7 @@ fn stays_until_relieved(draft: &mut Draft<'_>, task: &Task) -> bool {
 /// The task is told to stop and, for a replica, its slot filled elsewhere at once.
 fn displace(draft: &mut Draft<'_>, task: &Task, reason: Reason) {
     draft.desire(task.id.as_str(), TaskState::Shutdown);
-    if matches!(reason, Reason::Constraints | Reason::Resources) {
+    if matches!(reason, Reason::Constraints | Reason::Resources | Reason::Grants) {
         draft.say_why(task.id.as_str(), reason.text());
     }
     draft.done(|| format!("task {} leaves node {}: {}", task.id, task.node_id, reason.text()));

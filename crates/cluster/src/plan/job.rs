@@ -5,7 +5,7 @@ use super::draft::Draft;
 use super::slots::{
     Slot, SlotKey, Vacancy, fill, is_leaving, iteration, node_is_eligible, slots, takes_new_tasks, vacancy, wanted,
 };
-use skep_model::node::Node;
+use skep_model::node::{Availability, Node};
 use skep_model::service::{Service, ServiceMode};
 use skep_model::task::{Task, TaskState};
 use std::collections::BTreeMap;
@@ -22,14 +22,23 @@ enum Standing {
     GivenUp,
 }
 
-pub(super) fn run(draft: &mut Draft<'_>, service: &Arc<Service>) {
+/// The state of the present iteration as a whole.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Progress {
+    /// Tasks run, or will.
+    pub(super) is_active: bool,
+    /// Every slot has ended well.
+    pub(super) is_complete: bool,
+}
+
+pub(super) fn run(draft: &mut Draft<'_>, service: &Arc<Service>) -> Progress {
     retire_earlier(draft, service);
     match service.spec.mode {
         ServiceMode::ReplicatedJob { max_concurrent, total_completions } => {
-            replicated(draft, service, max_concurrent, total_completions);
+            replicated(draft, service, max_concurrent, total_completions)
         }
         ServiceMode::GlobalJob => per_node(draft, service),
-        ServiceMode::Replicated { .. } | ServiceMode::Global => {}
+        ServiceMode::Replicated { .. } | ServiceMode::Global => Progress::default(),
     }
 }
 
@@ -43,11 +52,16 @@ fn retire_earlier(draft: &mut Draft<'_>, service: &Service) {
     }
 }
 
-fn replicated(draft: &mut Draft<'_>, service: &Service, max_concurrent: u64, total: u64) {
+fn replicated(draft: &mut Draft<'_>, service: &Service, max_concurrent: u64, total: u64) -> Progress {
     let slots = slots(&draft.store, service.id.as_str());
     let mut taken: BTreeMap<u64, Standing> = BTreeMap::new();
     for (key, slot) in &slots {
         let SlotKey::Number(number) = *key else { continue };
+        if number > total {
+            // A scheduled job was made smaller during its run.
+            wanted(slot).for_each(|task| draft.desire(task.id.as_str(), TaskState::Shutdown));
+            continue;
+        }
         match standing(draft, service, key, slot) {
             Standing::Vacant => {}
             standing => drop(taken.insert(number, standing)),
@@ -73,16 +87,23 @@ fn replicated(draft: &mut Draft<'_>, service: &Service, max_concurrent: u64, tot
         draft
             .waiting(|| format!("service {}: job: {given_up} tasks failed and are not tried again", service.spec.name));
     }
+    Progress { is_active: active > 0 || (left > 0 && max_concurrent > 0), is_complete: done >= total }
 }
 
 /// Once on every node that may run it.
-fn per_node(draft: &mut Draft<'_>, service: &Service) {
+fn per_node(draft: &mut Draft<'_>, service: &Service) -> Progress {
+    let (mut is_active, mut done, mut given_up) = (false, 0, 0);
     let slots = slots(&draft.store, service.id.as_str());
     let nodes: Vec<Arc<Node>> = draft.store.nodes().cloned().collect();
     for node in &nodes {
         let key = SlotKey::Node(node.id.0.clone());
         let slot = slots.get(&key).cloned().unwrap_or_default();
         let standing = standing(draft, service, &key, &slot);
+        done += usize::from(standing == Standing::Done);
+        given_up += usize::from(standing == Standing::GivenUp);
+        // A node that has not reported to a new leader yet will be ready or down soon.
+        let will_start = standing == Standing::Vacant && node.spec.availability == Availability::Active;
+        is_active |= node_is_eligible(service, node) && (standing == Standing::Active || will_start);
         if !node_is_eligible(service, node) {
             wanted(&slot).for_each(|task| draft.desire(task.id.as_str(), TaskState::Shutdown));
         } else if standing == Standing::Vacant && takes_new_tasks(node) {
@@ -92,6 +113,7 @@ fn per_node(draft: &mut Draft<'_>, service: &Service) {
     let gone = slots.iter().filter(|(key, _)| matches!(key, SlotKey::Node(id) if draft.store.node(id).is_none()));
     let tasks: Vec<Arc<Task>> = gone.flat_map(|(_, slot)| slot.iter().cloned()).collect();
     tasks.iter().for_each(|task| draft.desire(task.id.as_str(), TaskState::Remove));
+    Progress { is_active, is_complete: done > 0 && given_up == 0 }
 }
 
 fn standing(draft: &mut Draft<'_>, service: &Service, key: &SlotKey, slot: &Slot) -> Standing {

@@ -4,10 +4,12 @@
 
 mod allocate;
 mod causes;
+mod clock;
 mod constraint;
 mod draft;
 mod enforce;
 mod global;
+mod homes;
 mod job;
 mod overlay_keys;
 mod predefined;
@@ -28,6 +30,7 @@ pub(crate) use allocate::{
     note_last, overlapping, wanted_vni,
 };
 pub(crate) use constraint::parse as parse_constraints;
+pub(crate) use homes::{group as volume_group, refusal as move_refusal};
 pub(crate) use overlay_keys::encrypts;
 pub(crate) use predefined::{PREDEFINED, predefined_network};
 pub use rebalance::{Move, Rebalance, rebalance};
@@ -94,7 +97,7 @@ fn round(draft: &mut Draft<'_>, scope: &mut Scope) {
     for id in scope.services.clone() {
         match draft.store.service(&id).cloned().filter(|service| !service.pending_delete) {
             None => reap::withdraw(draft, &id),
-            Some(service) if !scope.rolled_back.contains(&id) => orchestrate(draft, scope, &service),
+            Some(service) if !scope.postponed.contains(&id) => orchestrate(draft, scope, &service),
             Some(_) => {}
         }
     }
@@ -122,6 +125,11 @@ fn orchestrate(draft: &mut Draft<'_>, scope: &mut Scope, service: &Arc<Service>)
         scope.calm.insert(service.id.0.clone());
         return;
     }
+    if service.schedule.as_ref().is_some_and(|schedule| clock::begin(draft, service, schedule)) {
+        scope.postponed.insert(service.id.0.clone());
+        return;
+    }
+    homes::record(draft, service);
     enforce::service(draft, service);
     if is_calm(draft, service) {
         scope.calm.insert(service.id.0.clone());
@@ -140,7 +148,10 @@ fn orchestrate(draft: &mut Draft<'_>, scope: &mut Scope, service: &Arc<Service>)
             }
         }
         ServiceMode::Global => global::run(draft, &service),
-        ServiceMode::ReplicatedJob { .. } | ServiceMode::GlobalJob => job::run(draft, &service),
+        ServiceMode::ReplicatedJob { .. } | ServiceMode::GlobalJob => match &service.schedule {
+            Some(schedule) => clock::run(draft, &service, schedule),
+            None => _ = job::run(draft, &service),
+        },
     }
     if !service.spec.mode.is_job() {
         update::run(draft, &service);
@@ -148,7 +159,7 @@ fn orchestrate(draft: &mut Draft<'_>, scope: &mut Scope, service: &Arc<Service>)
     let after = draft.store.service(service.id.as_str());
     if after.is_some_and(|after| after.spec != service.spec) {
         // Only the store knows the new spec's version: the next plan goes on.
-        scope.rolled_back.insert(service.id.0.clone());
+        scope.postponed.insert(service.id.0.clone());
         return;
     }
     restart::release(draft, &service);
@@ -164,6 +175,10 @@ fn is_calm(draft: &Draft<'_>, service: &Service) -> bool {
 mod attempt_tests;
 #[cfg(test)]
 mod causes_tests;
+#[cfg(test)]
+mod clock_tests;
+#[cfg(test)]
+mod homes_tests;
 #[cfg(test)]
 mod job_tests;
 #[cfg(test)]

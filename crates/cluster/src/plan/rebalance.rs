@@ -135,7 +135,9 @@ impl Share {
         let Some(sample) = tasks.iter().find(|task| task.status.state == TaskState::Running) else { return Ok(None) };
         let filters = Filters::of(store, sample);
         let mut movable: BTreeMap<usize, Vec<Arc<Task>>> = BTreeMap::new();
-        for task in tasks.iter().filter(|task| is_movable(service, task)) {
+        for task in
+            tasks.iter().filter(|task| is_movable(service, task) && crate::volumes::binding(store, task).is_empty())
+        {
             if let Some(at) = loads.position(task.node_id.as_str()) {
                 movable.entry(at).or_default().push(Arc::clone(task));
             }

@@ -17,8 +17,8 @@ pub(super) struct Scope {
     pub(super) balancers: BTreeSet<String>,
     /// Services that need nothing in this round.
     pub(super) calm: BTreeSet<String>,
-    /// Services whose spec this plan has put back; they wait for the next plan.
-    pub(super) rolled_back: BTreeSet<String>,
+    /// Services whose spec this plan has put back, or whose run it has begun; they wait for the next plan.
+    pub(super) postponed: BTreeSet<String>,
 }
 
 impl Scope {
@@ -95,5 +95,6 @@ impl Scope {
 fn may_stay(store: &Store, task: &Task) -> bool {
     let reserves = reserves(&task.spec.resources);
     let Some(node) = store.node(task.node_id.as_str()) else { return false };
-    !reserves && node_keeps_tasks(node) && placement_allows(store, task, node)
+    let is_granted = task.spec.container.host_access.grants().is_subset(&node.description.grants);
+    !reserves && is_granted && node.moves.is_empty() && node_keeps_tasks(node) && placement_allows(store, task, node)
 }

@@ -274,6 +274,7 @@ pub(crate) fn node_keeps_tasks(node: &Node) -> bool {
 pub(crate) fn node_is_eligible(service: &Service, node: &Node) -> bool {
     let placement = &service.spec.task.placement;
     node_keeps_tasks(node)
+        && service.spec.task.container.host_access.grants().is_subset(&node.description.grants)
         && constraint::matches(placement, node)
         && constraint::platform_matches(&placement.platforms, node)
 }

@@ -59,7 +59,9 @@ fn same_wish(old: &Object, new: &Object) -> bool {
         (Object::Node(old), Object::Node(new)) => old.spec == new.spec,
         // An update that changes nothing is one too: it runs a job again, and can be rolled back.
         (Object::Service(old), Object::Service(new)) => {
-            let runs = |service: &Service| service.job_status.as_ref().map(|job| job.iteration);
+            let by_user = |service: &Service| service.schedule.is_none();
+            let runs =
+                |service: &Service| service.job_status.as_ref().filter(|_| by_user(service)).map(|job| job.iteration);
             runs(old) == runs(new) && old.spec == new.spec && old.previous_spec == new.previous_spec
         }
         _ => false,

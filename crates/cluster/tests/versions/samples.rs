@@ -14,12 +14,13 @@ pub(crate) type Samples = BTreeMap<String, Vec<Value>>;
 macro_rules! with_types {
     ($make:ident) => {{
         use skep_cluster::store::{Applied, Rejection};
+        use skep_model::{https::*, inventory::*};
         use skep_model::netstate::{change::ClusterNetChange, *};
         use skep_model::{cluster::*, container::*, network::*, node::*, secret::*, service::*, shim::*, task::*, volume::*};
         $make!(
             Cluster Node Service Task ClusterNetwork Secret Config ContainerInfo VolumeInfo NetworkInfo;
             ClusterNetState ClusterNetChange LocalNetState NetdStatus AttachmentWish GrantedAttachments Applied Rejection
-            ShimConfig Started ExitRecord
+            ShimConfig Started ExitRecord Inventory ImageWish ImageSource ProxyTable ProxyStatus
         )
     }};
 }

@@ -5,6 +5,7 @@ mod files;
 mod local;
 mod mounts;
 mod networks;
+mod own;
 mod service;
 
 use crate::error::Result;

@@ -18,6 +18,7 @@ pub(super) fn convert(project: &Project, key: &str, namespace: &Namespace<'_>) -
     let plan = node.get("deploy");
 
     let mut labels = namespace.labels(plan.and_then(|plan| plan.get("labels")));
+    labels.extend(super::own::labels(node)?);
     labels.insert(IMAGE_LABEL.into(), image.clone().into());
 
     let health = node.get("healthcheck").map(health_check).transpose()?;
@@ -179,7 +180,7 @@ fn capabilities(add: Vec<String>, drop: Vec<String>) -> (Vec<String>, Vec<String
 /// By published port, as the reference sorts them.
 fn ports(node: &Node) -> Result<Vec<Json>> {
     let mut ports = Vec::new();
-    for port in node.get("ports").map_or(&[][..], Node::items) {
+    for port in node.get("ports").map_or(&[][..], Node::items).iter().filter(|port| !super::own::is_route(port)) {
         let Some(target) = port.get("target") else {
             return Err(port.wrong("a port needs a target"));
         };

@@ -4,10 +4,11 @@ use super::cache;
 use super::cache_mounts::{CacheMounts, CacheRecord};
 use crate::build::StepContainers;
 use crate::image::ImageStore;
-use crate::image_usage::Images;
+use crate::image_usage::{Images, sparing};
 use crate::shared::Shared;
 use crate::tasks::Tasks;
 use skep_model::{Error, Result, Timestamp};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// Directory below the data root.
@@ -83,16 +84,12 @@ impl Builds {
     }
 }
 
-/// Removes what no build uses now.
-///
-/// # Errors
-/// A cache could not be removed; those before it are gone.
-pub async fn prune(builds: &(dyn AsRef<Builds> + Sync), options: PruneOptions) -> Result<Pruned> {
-    let builds = builds.as_ref().clone();
+/// Removes what no build uses now, but for the `needed` images.
+pub(crate) async fn prune(builds: Builds, options: PruneOptions, needed: BTreeSet<String>) -> Result<Pruned> {
     tokio::task::spawn_blocking(move || {
         let mut pruned = prune_caches(&builds.caches, &options)?;
         if options.all && options.id.is_none() && options.unused_since.is_none() {
-            let steps = prune_steps(&builds)?;
+            let steps = prune_steps(&builds, &needed)?;
             pruned.ids.extend(steps.ids);
             pruned.bytes += steps.bytes;
         }
@@ -134,7 +131,7 @@ fn chosen<'a>(records: &'a [CacheRecord], options: &PruneOptions) -> Vec<&'a Cac
 }
 
 /// Forgets all results of steps; images that have no name and no user go.
-fn prune_steps(builds: &Builds) -> Result<Pruned> {
+fn prune_steps(builds: &Builds, needed: &BTreeSet<String>) -> Result<Pruned> {
     let images = builds.images();
     let known = cache::forget(images.root()).map_err(Error::from)?;
     let before = images.layer_bytes();
@@ -146,7 +143,7 @@ fn prune_steps(builds: &Builds) -> Result<Pruned> {
         if image.repo_tags.is_empty()
             && image.repo_digests.is_empty()
             && !is_used
-            && builds.images.remove(&image.id, false).is_ok()
+            && builds.images.remove_with(|images, in_use| images.remove(&id, false, &sparing(needed, in_use))).is_ok()
         {
             pruned.ids.push(id);
         }

@@ -39,6 +39,7 @@ pub use crate::image::archive_stream::ArchiveStream;
 pub(crate) use archive::Archives;
 pub use archive::{Change, ChangeKind, PathStat, PutOptions};
 pub(crate) use attach::Stdio;
+pub use cdi::devices as cdi_devices;
 #[cfg(fuzzing)]
 pub(crate) use cdi::fuzz as fuzz_devices;
 pub(crate) use exec::Execs;

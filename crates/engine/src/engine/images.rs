@@ -1,9 +1,23 @@
 //! Verbs on images that involve containers or events.
 
 use super::Engine;
+use crate::build::{self, PruneOptions, Pruned};
 use crate::image::{ImageStore, InUse, NewImage, Removed};
+use crate::image_usage::sparing;
+use crate::mutex::lock;
 use crate::own_thread;
+use async_trait::async_trait;
+use skep_model::image::ImageInfo;
 use skep_model::{Error, Result};
+use std::collections::BTreeSet;
+use std::sync::Weak;
+
+/// Knows of uses of images beyond this machine's containers.
+#[async_trait]
+pub trait ImageGuard: Send + Sync {
+    /// Returns the ids of those of `images` that a prune must leave.
+    async fn needed(&self, images: &[ImageInfo]) -> BTreeSet<String>;
+}
 
 impl Engine {
     pub async fn image_remove(&self, name: &str, force: bool) -> Result<Vec<Removed>> {
@@ -18,8 +32,43 @@ impl Engine {
     }
 
     /// Removes many images as one change; those that something stands against stay.
-    pub async fn image_prune(&self, names: Vec<String>) -> Result<Vec<Removed>> {
-        self.image_change(move |images, in_use| images.prune(&names, in_use)).await
+    pub async fn image_prune(&self, mut names: Vec<String>) -> Result<Vec<Removed>> {
+        let needed = self.images_needed(&self.with_untagged_parents(&names)).await;
+        names.retain(|name| !self.images().resolve(name).is_ok_and(|image| needed.contains(&image.id)));
+        self.image_change(move |images, in_use| images.prune(&names, &sparing(&needed, in_use))).await
+    }
+
+    /// Removes the caches that no build uses now.
+    ///
+    /// # Errors
+    /// A cache could not be removed; those before it are gone.
+    pub async fn build_prune(&self, options: PruneOptions) -> Result<Pruned> {
+        let mut unnamed = self.images().list();
+        unnamed.retain(|image| options.all && image.repo_tags.is_empty());
+        build::prune(self.builds().clone(), options, self.images_needed(&unnamed).await).await
+    }
+
+    /// Returns the ids of those of `images` that a prune must leave; the guard takes the others for gone.
+    async fn images_needed(&self, images: &[ImageInfo]) -> BTreeSet<String> {
+        let guard = lock(&self.guard).as_ref().and_then(Weak::upgrade);
+        match guard {
+            Some(guard) if !images.is_empty() => guard.needed(images).await,
+            _ => BTreeSet::new(),
+        }
+    }
+
+    /// Has every prune ask `guard`, for as long as that lives.
+    pub fn guard_images(&self, guard: Weak<dyn ImageGuard>) {
+        *lock(&self.guard) = Some(guard);
+    }
+
+    /// Lists the images that go when these are pruned.
+    fn with_untagged_parents(&self, names: &[String]) -> Vec<ImageInfo> {
+        let find = |name: &str| self.images().resolve(name).ok();
+        let parent = |image: &ImageInfo| find(&image.parent).filter(|parent| parent.repo_tags.is_empty());
+        let mut seen = BTreeSet::new();
+        let all = names.iter().flat_map(|name| std::iter::successors(find(name), parent));
+        all.filter(|image| seen.insert(image.id.clone())).collect()
     }
 
     async fn image_change(

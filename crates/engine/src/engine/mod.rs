@@ -8,6 +8,7 @@ mod images;
 mod networks;
 mod open;
 mod plugins;
+mod volume_copies;
 mod volumes;
 
 use crate::build::Builds;
@@ -24,8 +25,9 @@ use crate::shared::Shared;
 use crate::sys::kernel::Kernel;
 use crate::volume::Volumes;
 use futures_util::future::BoxFuture;
+pub use images::ImageGuard;
 use skep_model::Result;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, Weak};
 
 /// Everything of this machine. Cheap to clone; all clones are one engine.
 #[derive(Clone)]
@@ -44,6 +46,7 @@ pub struct Engine {
     shipper: Arc<Shipper>,
     plugins: Arc<PluginManager>,
     builds: Arc<Builds>,
+    guard: Arc<Mutex<Option<Weak<dyn ImageGuard>>>>,
 }
 
 impl Engine {

@@ -73,6 +73,7 @@ impl Engine {
             shipper,
             plugins,
             builds,
+            guard: Arc::default(),
         })
     }
 
@@ -87,6 +88,7 @@ impl Engine {
                 tracing::error!(%error, "not all containers can be listed: nothing that seems unused is removed");
             }
         }
+        self.end_copies().await;
         self.shipper.ship_remains();
         self.networks.sync(&self.registry.infos()).await?;
         let plugins_answer = CancellationToken::new();

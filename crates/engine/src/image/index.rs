@@ -44,6 +44,9 @@ pub(crate) struct ImageRecord {
     /// The image a build step or commit started from.
     pub(crate) parent: Option<Digest>,
     pub(crate) last_tag_time: Timestamp,
+    /// Blobs that prove to another node that a registry's digest means this image.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) manifests: BTreeSet<Digest>,
 }
 
 /// An image, ready to be asked about.
@@ -159,10 +162,11 @@ impl Index {
         unused.iter().filter_map(|id| self.layers.remove(id)).collect()
     }
 
-    /// Every blob something refers to: configs and compressed layers.
+    /// Every blob something refers to: configs, manifests and compressed layers.
     pub(crate) fn used_blobs(&self) -> BTreeSet<Digest> {
         let layers = self.layers.values().filter_map(|layer| layer.blob.as_ref()).map(|blob| blob.digest.clone());
-        self.images.keys().cloned().chain(layers).collect()
+        let manifests = self.images.values().flat_map(|image| &image.record.manifests);
+        self.images.keys().chain(manifests).cloned().chain(layers).collect()
     }
 
     // --- images ---
@@ -222,6 +226,12 @@ impl Index {
         }
         let image = Image { id: id.clone(), record, config, chain, names: Vec::new(), is_unreadable: false };
         self.images.insert(id.clone(), Arc::new(image));
+    }
+
+    pub(crate) fn add_manifests(&mut self, id: &Digest, digests: Vec<Digest>) {
+        if let Some(image) = self.images.get_mut(id) {
+            Arc::make_mut(image).record.manifests.extend(digests);
+        }
     }
 
     pub(crate) fn remove_image(&mut self, id: &Digest) {

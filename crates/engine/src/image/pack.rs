@@ -9,6 +9,7 @@
 //! and what they write is cut at the length it was announced with.
 
 use super::error::{ImageError, ImageResult};
+use super::pack_io::{Breakable, Exactly};
 use super::tree::{self, Node};
 use super::whiteout;
 use crate::sys::mounts::is_mount;
@@ -44,6 +45,8 @@ const KERNEL_FILESYSTEMS: [u32; 10] = [
     0xcafe_4a11,
 ];
 
+type LeavesOut = Box<dyn FnMut(&Path, &Stat) -> bool>;
+
 /// The kind of directory being packed.
 pub(crate) enum Content {
     /// Its marks of overlayfs, deleted names and opaque directories, become `.wh.` names.
@@ -52,6 +55,11 @@ pub(crate) enum Content {
         without: BTreeSet<PathBuf>,
     },
     Container(Files),
+    /// Packed with all attributes and exact times; a file that cannot be read is an error.
+    Volume {
+        /// Is asked about each regular file of one name, before it is read.
+        leaves_out: LeavesOut,
+    },
 }
 
 /// Files of a container.
@@ -101,6 +109,21 @@ pub(crate) fn pack_trees<'a, W: Write>(trees: impl Iterator<Item = (&'a OwnedFd,
     packer.finish()
 }
 
+/// Writes a volume: its own directory as `./`, and all below it.
+pub(crate) fn pack_volume<W: Write>(
+    directory: &Path,
+    leaves_out: impl FnMut(&Path, &Stat) -> bool + 'static,
+    out: W,
+) -> ImageResult<W> {
+    let root = tree::open_root(directory)?;
+    let (name, parent) = (OsStr::new("."), root.as_fd());
+    let stat = rustix::fs::fstat(&root).map_err(|e| ImageError::file("reading", directory)(e.into()))?;
+    let mut packer = Packer::new(Content::Volume { leaves_out: Box::new(leaves_out) }, out);
+    packer.directory(&Node { path: Path::new(name), parent, name, stat })?;
+    packer.all_below(parent)?;
+    packer.finish()
+}
+
 /// Writes one file of a container that is no directory.
 pub(crate) fn pack_file<W: Write>(parent: &OwnedFd, base: &OsStr, files: Files, out: W) -> ImageResult<W> {
     let stat = rustix::fs::statat(parent, base, AtFlags::SYMLINK_NOFOLLOW);
@@ -129,7 +152,7 @@ impl<W: Write> Packer<W> {
     }
 
     fn all_below(&mut self, root: BorrowedFd<'_>) -> ImageResult<()> {
-        let reasons = if self.is_live() { &tree::UNREACHABLE[..] } else { &[] };
+        let reasons = if self.is_container() { &tree::UNREACHABLE[..] } else { &[] };
         let packer = std::cell::RefCell::new(&mut *self);
         let walked = tree::walk_past(
             root,
@@ -148,7 +171,7 @@ impl<W: Write> Packer<W> {
             Content::Layer { .. } if is_opaque(directory) => {
                 self.mark(&path.join(whiteout::OPAQUE_NAME)).map(|()| true)
             }
-            Content::Layer { .. } => Ok(true),
+            Content::Layer { .. } | Content::Volume { .. } => Ok(true),
             Content::Container(_) if path.as_os_str().is_empty() => Ok(!is_kernel_filesystem(directory)),
             Content::Container(files) => {
                 let is_covered = files.without_mounts && is_mount(directory, Path::new("")).unwrap_or(false);
@@ -191,7 +214,7 @@ impl<W: Write> Packer<W> {
     /// A node's name in the archive.
     fn name_of(&self, node: &Node<'_>) -> PathBuf {
         match &self.content {
-            Content::Layer { .. } => node.path.to_owned(),
+            Content::Layer { .. } | Content::Volume { .. } => node.path.to_owned(),
             Content::Container(files) if node.path.as_os_str().is_empty() => files.name.clone(),
             Content::Container(files) => files.name.join(node.path),
         }
@@ -199,7 +222,13 @@ impl<W: Write> Packer<W> {
 
     /// See [`time_of`]. The same layer must become the same bytes in every version.
     fn time(&self, node: &Node<'_>) -> Vec<(String, Vec<u8>)> {
-        if matches!(self.content, Content::Layer { .. }) { Vec::new() } else { time_of(&node.stat) }
+        match (&self.content, node.stat.st_mtime, node.stat.st_mtime_nsec) {
+            (Content::Layer { .. }, ..) => Vec::new(),
+            (Content::Volume { .. }, seconds @ 0.., nanos) => {
+                vec![("mtime".into(), format!("{seconds}.{nanos:09}").into())]
+            }
+            _ => time_of(&node.stat),
+        }
     }
 
     /// A name that means deletion. Only the name counts: owner and time of the mark differ
@@ -234,6 +263,12 @@ impl<W: Write> Packer<W> {
 
     fn file(&mut self, node: &Node<'_>) -> ImageResult<()> {
         let name = self.name_of(node);
+        if let Content::Volume { leaves_out } = &mut self.content
+            && node.stat.st_nlink == 1
+            && leaves_out(node.path, &node.stat)
+        {
+            return Ok(());
+        }
         if let Content::Container(Files { without_mounts: true, .. }) = &self.content
             && is_mount(node.parent, Path::new(node.name)).unwrap_or(false)
         {
@@ -263,6 +298,10 @@ impl<W: Write> Packer<W> {
 
     /// Whether others may work in it meanwhile.
     fn is_live(&self) -> bool {
+        !matches!(self.content, Content::Layer { .. })
+    }
+
+    fn is_container(&self) -> bool {
         matches!(self.content, Content::Container(_))
     }
 
@@ -273,7 +312,7 @@ impl<W: Write> Packer<W> {
         match rustix::fs::openat(node.parent, node.name, flags, Mode::empty()) {
             Ok(fd) => Ok(Some(fd)),
             Err(Errno::NOENT) => Ok(None),
-            Err(error) if self.is_live() => {
+            Err(error) if self.is_container() => {
                 tracing::warn!(path = %self.name_of(node).display(), %error, "left out of an archive");
                 Ok(None)
             }
@@ -284,7 +323,7 @@ impl<W: Write> Packer<W> {
     /// Portable attributes, sorted by name.
     fn xattrs(&self, node: &Node<'_>, fd: &OwnedFd) -> ImageResult<Vec<(String, Vec<u8>)>> {
         let mut buffer = vec![0_u8; XATTR_BYTES_MAX];
-        if self.is_live() {
+        if self.is_container() {
             // The one that is part of a program. Who unpacks may not set others.
             let mut records = self.time(node);
             if let Ok(length) = rustix::fs::fgetxattr(fd, CAPABILITY_XATTR, &mut buffer[..]) {
@@ -294,20 +333,20 @@ impl<W: Write> Packer<W> {
         }
         let length = match rustix::fs::flistxattr(fd, &mut buffer[..]) {
             Ok(length) => length,
-            Err(Errno::NOTSUP) => return Ok(Vec::new()),
+            Err(Errno::NOTSUP) => return Ok(self.time(node)),
             Err(e) => return Err(failed(node, e)),
         };
         let mut names: Vec<Vec<u8>> = buffer[..length].split(|byte| *byte == 0).map(<[u8]>::to_vec).collect();
         names.sort_unstable();
-        let mut xattrs = Vec::new();
+        let mut xattrs = self.time(node);
         for name in names {
-            if is_partial(&name) {
+            if !self.is_live() && is_partial(&name) {
                 return Err(failed(
                     node,
                     "overlayfs keeps a part of it in the layers below (redirect_dir or metacopy)",
                 ));
             }
-            if !whiteout::is_portable_xattr(&name) {
+            if !(whiteout::is_portable_xattr(&name) || (self.is_live() && whiteout::is_overlay_xattr(&name))) {
                 continue;
             }
             // A tar cannot hold a key that is not text, nor one with the character that ends it.
@@ -426,44 +465,6 @@ fn header(stat: &Stat, kind: EntryType) -> Header {
     header.set_mtime(u64::try_from(stat.st_mtime).unwrap_or(0));
     header.set_size(0);
     header
-}
-
-/// A file's content, as long as the header said.
-struct Exactly {
-    file: File,
-    left: u64,
-    /// Then zeros take the place of what is gone.
-    may_shrink: bool,
-}
-
-impl Read for Exactly {
-    fn read(&mut self, buffer: &mut [u8]) -> std::io::Result<usize> {
-        let mut count = (&mut self.file).take(self.left).read(buffer)?;
-        if count == 0 && self.left > 0 && !buffer.is_empty() {
-            if !self.may_shrink {
-                return Err(std::io::Error::other("it became shorter while being read"));
-            }
-            count = (&mut std::io::repeat(0)).take(self.left).read(buffer)?;
-        }
-        self.left -= count as u64;
-        Ok(count)
-    }
-}
-
-/// Takes nothing more once it is broken.
-struct Breakable<W> {
-    inner: W,
-    is_broken: bool,
-}
-
-impl<W: Write> Write for Breakable<W> {
-    fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
-        if self.is_broken { Err(std::io::ErrorKind::BrokenPipe.into()) } else { self.inner.write(bytes) }
-    }
-
-    fn flush(&mut self) -> std::io::Result<()> {
-        self.inner.flush()
-    }
 }
 
 #[cfg(test)]

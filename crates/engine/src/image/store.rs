@@ -177,7 +177,7 @@ impl Store {
         self.sync()?;
         self.change(|index| {
             check_layers(index, Some(&*config))?;
-            index.add_image(&id, config, ImageRecord { parent, last_tag_time: Timestamp::NEVER });
+            index.add_image(&id, config, ImageRecord { parent, ..ImageRecord::default() });
             for name in names {
                 index.set_reference(name, &id, now);
             }
@@ -206,12 +206,33 @@ impl Store {
             check_layers(index, configs.last().map(|config| &**config))?;
             let mut parent = parent;
             for (config, id) in configs.into_iter().zip(&ids) {
-                let record = ImageRecord { parent: parent.replace(id.clone()), last_tag_time: Timestamp::NEVER };
+                let record = ImageRecord { parent: parent.replace(id.clone()), ..ImageRecord::default() };
                 index.add_image(id, config, record);
             }
             Ok::<_, ImageError>(())
         })?;
         Ok(ids)
+    }
+
+    /// Stores the manifests that an image came by, in one change with `name`, which names it. Blocking.
+    pub(crate) fn keep_manifests(
+        self: &Arc<Self>,
+        id: &Digest,
+        manifests: &[Vec<u8>],
+        name: impl FnOnce(&mut Index),
+    ) -> ImageResult<()> {
+        let digests: Vec<Digest> = manifests.iter().map(|body| Digest::of(body)).collect();
+        let _pins: Vec<Pin> = digests.iter().map(|digest| self.pin(digest)).collect();
+        // Their names need not be durable: without them the image is only harder to pass on.
+        manifests.iter().zip(&digests).try_for_each(|(body, digest)| self.put_blob_unlinked(body, digest))?;
+        self.change(|index| {
+            if index.whole_image(id).is_none() {
+                return Err(ImageError::Archive("the image was removed while it was pulled".into()));
+            }
+            index.add_manifests(id, digests);
+            name(index);
+            Ok(())
+        })
     }
 
     /// A blob whose content is durable, but not yet its name.

@@ -50,7 +50,16 @@ pub(crate) fn unpack(stream: impl Read, root: &Path) -> ImageResult<Unpacked> {
 
 /// [`unpack`] while a recorder keeps what the tar has besides the content of files.
 pub(crate) fn unpack_recorded(stream: impl Read, root: &Path, recorder: Option<&Recorder>) -> ImageResult<Unpacked> {
-    let mut unpacker = Unpacker::new(root, recorder)?;
+    unpack_with(Unpacker::new(root, recorder)?, stream)
+}
+
+/// Unpacks a volume: no name means a whiteout, and only the disk limits its size.
+pub(crate) fn unpack_volume(stream: impl Read, root: &Path) -> ImageResult<Unpacked> {
+    unpack_with(Unpacker { is_volume: true, ..Unpacker::new(root, None)? }, stream)
+}
+
+fn unpack_with(mut unpacker: Unpacker<'_>, stream: impl Read) -> ImageResult<Unpacked> {
+    let recorder = unpacker.recorder;
     let (stream, meter) = Metered::new(Recorded { inner: stream, recorder });
     let mut archive = tar::Archive::new(stream);
     meter.expect_metadata();
@@ -85,6 +94,7 @@ struct Unpacker<'a> {
     done: Unpacked,
     bytes: u64,
     sparse_bytes: u64,
+    is_volume: bool,
     buffer: Vec<u8>,
 }
 
@@ -98,6 +108,7 @@ impl<'a> Unpacker<'a> {
             done: Unpacked::default(),
             bytes: 0,
             sparse_bytes: 0,
+            is_volume: false,
             buffer: vec![0; COPY_BUFFER_BYTES],
         })
     }
@@ -115,14 +126,19 @@ impl<'a> Unpacker<'a> {
         let named = sparse.as_ref().and_then(|sparse| sparse.name.clone());
         let path = clean_name(&named.unwrap_or_else(|| entry.path_bytes().into_owned()))?;
         let name = display(&path);
-        let attributes =
+        let mut attributes =
             attributes(entry.header(), extended).map_err(|source| ImageError::Entry { name: name.clone(), source })?;
+        if self.is_volume {
+            let xattrs = extended.iter().filter_map(|(key, value)| Some((key.strip_prefix(b"SCHILY.xattr.")?, value)));
+            let marks = xattrs.filter(|(name, _)| whiteout::is_overlay_xattr(name));
+            attributes.xattrs.extend(marks.map(|(name, value)| (OsStr::from_bytes(name).to_owned(), value.clone())));
+        }
         let Some(base) = path.file_name() else {
             return self.root_attributes(kind, &attributes).map_err(|source| ImageError::Entry { name, source });
         };
         let directory = path.parent().unwrap_or_else(|| Path::new(""));
         self.open_parent(directory).map_err(|source| ImageError::Entry { name: name.clone(), source })?;
-        match whiteout::mark(base) {
+        match whiteout::mark(base).filter(|_| !self.is_volume) {
             Some(Mark::Opaque) => self.make_opaque(),
             Some(Mark::Metadata) => Ok(()),
             Some(Mark::Illegal) => return Err(ImageError::BadEntry { name, why: "not a legal whiteout" }),
@@ -262,7 +278,7 @@ impl<'a> Unpacker<'a> {
         }
         let fd = open_nofollow(parent, base)?;
         apply(fd.as_fd(), attributes)?;
-        if room == Room::Whiteout {
+        if room == Room::Whiteout && !self.is_volume {
             set_opaque(fd.as_fd())?;
         }
         self.directories.push((path.to_owned(), attributes.modified, attributes.default_access.clone()));
@@ -280,7 +296,7 @@ impl<'a> Unpacker<'a> {
         let size = mapped.as_ref().map_or_else(|| entry.size(), |mapped| mapped.size);
         let sparse = mapped.is_some() || entry.header().entry_type() == EntryType::GNUSparse;
         self.bytes = self.bytes.saturating_add(size);
-        if self.bytes > LAYER_BYTES_MAX {
+        if self.bytes > LAYER_BYTES_MAX && !self.is_volume {
             return Err(io::Error::other(format!("the layer is larger than {LAYER_BYTES_MAX} bytes")));
         }
         self.sparse_bytes = self.sparse_bytes.saturating_add(if sparse { size } else { 0 });

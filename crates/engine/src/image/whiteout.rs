@@ -56,6 +56,11 @@ pub(crate) fn is_portable_xattr(name: &[u8]) -> bool {
     known && !starts(OVERLAY_XATTR_PREFIX) && !name.contains(&0)
 }
 
+/// Whether an attribute is one of overlayfs's marks. In a volume, as of an engine in a container, they are data.
+pub(crate) fn is_overlay_xattr(name: &[u8]) -> bool {
+    name.starts_with(OVERLAY_XATTR_PREFIX) && !name.contains(&0)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

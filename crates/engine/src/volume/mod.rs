@@ -1,6 +1,7 @@
 //! Named storage. Each volume has a record at `<data root>/volumes/<name>`, and the driver `local`
 //! keeps the content beside it, in `_data`, unless its options name another file system.
 
+pub(crate) mod archive;
 pub(crate) mod copy;
 pub(crate) mod driver;
 mod filesystem;
@@ -38,6 +39,7 @@ pub(crate) struct Volumes {
     search_path: SearchPath,
     events: Arc<Events>,
     tasks: Arc<Tasks>,
+    pub(crate) copies: archive::Copies,
 }
 
 impl Volumes {
@@ -49,6 +51,7 @@ impl Volumes {
             search_path: SearchPath::new(&config.exec_root),
             events: shared.events.clone(),
             tasks: shared.tasks.clone(),
+            copies: archive::Copies::new(config.data_root.join(DIRECTORY)),
         })
     }
 

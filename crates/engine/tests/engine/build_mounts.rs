@@ -1,7 +1,7 @@
 //! `RUN --mount`, stages side by side, cache sources and pruning, with a shell borrowed from this machine.
 
 use crate::build_lab::{Lab, context, input, options};
-use skep_engine::build::{BuildEvent, BuildOptions, Given, PruneOptions, Style, build, prune};
+use skep_engine::build::{BuildEvent, BuildOptions, Given, PruneOptions, Style, build};
 use skep_engine::progress::Progress;
 use std::process::{Command, Stdio};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -22,7 +22,7 @@ async fn a_cache_mount_is_kept_between_builds_and_daemons_and_is_in_no_image() {
     assert!(!lab.exists(&id, "var"), "a mount point is no change");
     let caches = lab.engine.builds().list().await.unwrap();
     assert_eq!((caches.len(), caches[0].uses, caches[0].in_use), (1, 2, false));
-    let pruned = prune(&lab.engine, PruneOptions::default()).await.unwrap();
+    let pruned = lab.engine.build_prune(PruneOptions::default()).await.unwrap();
     assert_eq!(pruned.ids, [caches[0].id.clone()]);
     assert!(pruned.bytes > 0 && lab.engine.builds().list().await.unwrap().is_empty());
     lab.assert_clean();
@@ -206,7 +206,7 @@ async fn pruning_all_forgets_steps_and_spares_what_has_a_name() {
         "FROM shell AS one\nRUN echo 1 > /one\nFROM shell\nCOPY --from=one /one /copied\nRUN echo 2 > /two\n";
     let (id, _) = lab.build(&[("Dockerfile", dockerfile)], options("kept")).await.unwrap();
     let before = lab.engine.images().list().len();
-    let pruned = prune(&lab.engine, PruneOptions { all: true, ..PruneOptions::default() }).await.unwrap();
+    let pruned = lab.engine.build_prune(PruneOptions { all: true, ..PruneOptions::default() }).await.unwrap();
     assert!(!pruned.ids.is_empty() && pruned.bytes > 0, "{pruned:?}");
     assert!(lab.engine.images().list().len() < before);
     assert_eq!(lab.engine.images().resolve("kept").unwrap().id, id);

@@ -10,8 +10,9 @@ mod orchestrate;
 mod raft_view;
 mod reach;
 mod swarm;
+mod upkeep;
 
-use crate::dispatch::Tunnels;
+use crate::dispatch::Inventories;
 use crate::external_ca::ExternalSigner;
 use crate::lock::Settled;
 use crate::raft::{Member, Replicator, edit};
@@ -33,6 +34,10 @@ use tokio::sync::watch;
 pub use changes::{Changed, ObjectChanges};
 pub use orchestrate::{Move, Moves, TaskReason, Why};
 pub use skep_cluster::command::Kind as ObjectKind;
+pub use skep_cluster::labels::{
+    BackupPlan, backup as backup_plan, follow_period, without_effect as labels_without_effect,
+};
+pub use skep_cluster::{https::routes, volumes};
 pub use swarm::{JoinTokens, RotateFlags};
 
 /// Handle to the manager on this node. Cheap to clone.
@@ -43,7 +48,7 @@ pub struct Control {
     /// How this manager is reached.
     own: Member,
     locks: watch::Receiver<Settled>,
-    tunnels: Tunnels,
+    inventories: Inventories,
     external: ExternalSigner,
 }
 
@@ -52,10 +57,10 @@ impl Control {
         replicator: Replicator,
         own: Member,
         locks: watch::Receiver<Settled>,
-        tunnels: Tunnels,
+        inventories: Inventories,
         external: ExternalSigner,
     ) -> Self {
-        Self { replicator, node_id: own.node_id.clone(), own, locks, tunnels, external }
+        Self { replicator, node_id: own.node_id.clone(), own, locks, inventories, external }
     }
 
     /// The store version, changed with every applied command: a reader that polls waits on this.

@@ -27,7 +27,7 @@ impl Control {
     /// # Errors
     /// `Unavailable`, with the reason, when the node cannot be reached now.
     pub async fn reach(&self, node: &NodeId) -> Result<DuplexStream> {
-        self.tunnels.reach(node).await.map_err(|error| {
+        self.inventories.tunnels().reach(node).await.map_err(|error| {
             let store = self.store();
             let known = store.node(node.as_str());
             let hostname = known.map_or(node.as_str(), |node| node.description.hostname.as_str());

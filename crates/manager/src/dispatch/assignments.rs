@@ -166,6 +166,12 @@ fn difference(
     };
     update(&before.configs, &after.configs, PartialEq::eq, config_item, &mut changes);
     changes.extend(network.map(|item| AssignmentChange { action: Action::Update.into(), item: Some(item) }));
+    if before.proxy != after.proxy {
+        changes.push(AssignmentChange {
+            action: Action::Update.into(),
+            item: Some(Item::ProxyTable(encode(&after.proxy))),
+        });
+    }
     update(&before.tasks, &after.tasks, same_task, |task| Item::Task(encode(task)), &mut changes);
     remove(&before.tasks, &after.tasks, |task| Item::Task(encode(task)), &mut changes);
     // The receiver reads only the id of what goes; the data of a secret does not travel again.
@@ -247,6 +253,7 @@ mod tests {
                 Item::SecretContent(content) => format!("{sign}name of secret {}", content.id),
                 Item::ConfigContent(content) => format!("{sign}name of config {}", content.id),
                 Item::NetworkState(_) => format!("{sign}network"),
+                Item::ProxyTable(_) => format!("{sign}proxy"),
                 Item::NetworkChange(_) => format!("{sign}change of network"),
             }
         };

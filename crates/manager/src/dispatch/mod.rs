@@ -4,6 +4,8 @@
 mod assignments;
 mod contents;
 mod heartbeat;
+mod holdings;
+mod inventories;
 mod routes;
 mod session;
 mod sessions;
@@ -41,6 +43,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tonic::{Request, Response, Status, Streaming};
 
+pub(crate) use inventories::Inventories;
 pub(crate) use tunnels::Tunnels;
 
 /// Messages of a stream that wait for a slow agent; more are merged, not queued.

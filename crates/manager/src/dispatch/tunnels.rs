@@ -92,7 +92,7 @@ impl Tunnels {
         loop {
             let leader = leadership.borrow_and_update().clone();
             let reached = match &leader {
-                Leadership::Us => return self.ask(node).await,
+                Leadership::Us => return self.ask(node, TunnelRequest::default()).await,
                 Leadership::Other(leader) => self.ask_leader(leader, node).await,
                 Leadership::Nobody { .. } => Err(Error::unavailable("the swarm does not have a leader at present")),
             };
@@ -108,8 +108,8 @@ impl Tunnels {
         }
     }
 
-    /// On the leader: has the node open a tunnel.
-    async fn ask(&self, node: &NodeId) -> Result<DuplexStream> {
+    /// On the leader: has the node open a tunnel for `purpose`, which gets its id here.
+    pub(super) async fn ask(&self, node: &NodeId, purpose: TunnelRequest) -> Result<DuplexStream> {
         let slot = self.slot(node)?;
         let tunnel_id = hex::encode(rand::random::<[u8; 16]>());
         let (opened, answer) = oneshot::channel();
@@ -117,7 +117,7 @@ impl Tunnels {
         self.shared.state().awaited.insert(tunnel_id.clone(), Awaited { node: node.clone(), opened });
         // Also when the caller goes away meanwhile.
         let _forget = Forget { shared: &self.shared, tunnel_id: &tunnel_id };
-        let request = TunnelRequest { tunnel_id: tunnel_id.clone() };
+        let request = TunnelRequest { tunnel_id: tunnel_id.clone(), ..purpose };
         requests.try_send(Ok(request)).map_err(|_| away())?;
         match tokio::time::timeout(OPEN_MAX, answer).await {
             Ok(Ok(tunnel)) => Ok(self.carried(tunnel.incoming, tunnel.outgoing, Ok, Some(slot))),
@@ -181,7 +181,7 @@ impl Tunnels {
         mut incoming: Streaming<TunnelPiece>,
     ) -> Result<ReceiverStream<Result<TunnelPiece, Status>>, Status> {
         let node = NodeId::from(first_target(&mut incoming).await?.as_str());
-        let towards_node = self.ask(&node).await.map_err(crate::grpc_status::status_of)?;
+        let towards_node = self.ask(&node, TunnelRequest::default()).await.map_err(crate::grpc_status::status_of)?;
         let (outgoing, pieces) = mpsc::channel(PIECES_QUEUED_MAX);
         self.carry(towards_node, incoming, outgoing, Ok, None);
         Ok(ReceiverStream::new(pieces))

@@ -68,7 +68,7 @@ fn refusals_help_on(host: &mut Host) -> Result<()> {
     refused(&["network", "rm", "back"], &["network back is in use by service web", "skep service update"])?;
     let node = host.ok(&["node", "ls", "--format", "{{.Hostname}}"])?;
     refused(&["node", "update", "--availability", "drian", &node], &["use active, pause or drain"])?;
-    refused(&["service", "create", "--device", "/dev/fuse", "busybox"], &["services cannot have devices yet"])?;
+    refused(&["service", "create", "--cpus", "1", "busybox"], &["services take --limit-cpu"])?;
     refused(&["swarm", "backup", "file"], &["needs a passphrase", "--passphrase-file FILE"])?;
     let refusal = host.refused(&["stack", "deploy", "-c", "nofile.yml", "x"])?;
     ensure!(refusal.to_lowercase().matches("no such file").count() == 1, "{refusal}");

@@ -11,6 +11,7 @@ mod clocks;
 mod course;
 mod distant;
 mod dual_stack;
+mod everyday;
 mod failover;
 mod firewalls;
 mod identity;
@@ -49,6 +50,11 @@ const LONG: &[&str] = &[
     "course_8_services_stacks_secrets",
     "first_release_upgraded_leader_first",
     "first_release_upgraded_leader_last",
+    "everyday_images_through_faults",
+    "everyday_https_through_faults",
+    "everyday_volumes_through_faults",
+    "everyday_backups_in_a_bucket",
+    "everyday_upkeep_through_faults",
     "a_storm_leaves_no_difference",
     "twenty_services_of_ten_tasks",
     "managers_100_ms_apart_keep_and_replace_their_leader",
@@ -75,6 +81,7 @@ fn main() {
         storm::SCENARIOS,
         versions::SCENARIOS,
         upgrade::SCENARIOS,
+        everyday::SCENARIOS,
         failover::SCENARIOS,
         identity::SCENARIOS,
         churn::SCENARIOS,

@@ -14,6 +14,12 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         every_client: false,
     },
     Scenario {
+        name: "the_manual_of_the_everyday_swarm",
+        options: || Options::for_test(4).hosts(&["one", "two", "three", "mirror"]),
+        run: |lab| on_servers(lab, |servers| everyday(lab, servers)),
+        every_client: false,
+    },
+    Scenario {
         name: "the_manual_sets_ranges",
         options: || Options::for_test(2).hosts(&["one", "mirror"]),
         run: |lab| {
@@ -27,7 +33,23 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
 ];
 
 const PAGES: [&str; 6] = ["first-server", "more-servers", "stacks", "networks", "troubleshooting", "day-2"];
+const EVERYDAY_PAGES: [&str; 6] = ["images", "https", "volumes", "jobs", "host-access", "upkeep"];
 const TOKEN: &str = "SWMTKN-1-";
+
+/// Goes from an empty swarm of three through all that needs no add-on.
+fn everyday(lab: &Lab, servers: &[Machine]) -> Result<()> {
+    for server in servers {
+        // No test asks a public authority.
+        server.write("/etc/default/skep", "SKEP_OPTS=--acme-directory=https://localhost:1/directory\n")?;
+        server.shell("dpkg -i skep_*.deb")?;
+    }
+    servers[0].shell("skep swarm init --advertise-addr eth0")?;
+    let token = servers[0].shell("skep swarm join-token --quiet worker")?;
+    for server in &servers[1..] {
+        server.shell(&format!("skep swarm join --token {} {}", token.trim(), lab.node(1).address()))?;
+    }
+    EVERYDAY_PAGES.iter().try_for_each(|page| follow(lab, servers, page))
+}
 
 fn follow(lab: &Lab, servers: &[Machine], page: &str) -> Result<()> {
     let mut token = String::new();

@@ -61,6 +61,7 @@ fn upgrade(lab: &Lab, leader_first: bool) -> Result<()> {
     ensure!(processes(lab)? == before, "containers were restarted: {before:?}");
     same_state(lab, &[1, 2, 3])?;
     lab.nodes().iter().try_for_each(adopted)?;
+    crate::everyday::after_an_upgrade(lab)?;
     uses_the_new_level(lab, &old)
 }
 

@@ -23,6 +23,9 @@ const REQUEST_PER_MILLE: u32 = 120;
 const SERVICES_MAX: usize = 6;
 /// Worlds with containers that belong to no task.
 const CONTAINERS_PER_MILLE: u32 = 300;
+/// Worlds whose jobs run by the clock.
+const SCHEDULES_PER_MILLE: u32 = 300;
+const SCHEDULE_LABELS: [&str; 2] = ["skep.schedule", "skep.schedule-overlap"];
 const ANSWER_TIMEOUT_MS: u64 = 6_000;
 const ATTEMPTS_MAX: u32 = 6;
 
@@ -39,6 +42,8 @@ pub struct Load {
     dice: Dice,
     /// Dice for users who run containers of their own on the swarm's networks; in some worlds nobody does.
     containers: Option<Dice>,
+    /// Dice for users who give their jobs a schedule; in most worlds nobody does.
+    schedules: Option<Dice>,
     requests: Vec<Request>,
     /// Commands a user was told are done.
     pub acked: BTreeSet<String>,
@@ -49,9 +54,11 @@ pub struct Load {
 impl Load {
     pub fn new(seed: u64) -> Self {
         let mut containers = Dice::new(seed, "containers");
+        let mut schedules = Dice::new(seed, "schedules");
         Self {
             dice: Dice::new(seed, "load"),
             containers: containers.chance(CONTAINERS_PER_MILLE).then_some(containers),
+            schedules: schedules.chance(SCHEDULES_PER_MILLE).then_some(schedules),
             requests: Vec::new(),
             acked: BTreeSet::new(),
             healed: false,
@@ -111,16 +118,18 @@ impl Load {
         }
     }
 
-    /// Bad images are replaced by good ones, so that everything can come to rest.
+    /// Replaces bad images by good ones and ends schedules, so that everything can come to rest.
     fn repair(&mut self, world: &mut World, leader: usize) {
         if self.requests.iter().any(|request| request.open) {
             return;
         }
         let store = world.managers[leader].store.clone();
-        let bad = |service: &&Arc<Service>| !service.pending_delete && is_bad(&service.spec);
+        let bad =
+            |service: &&Arc<Service>| !service.pending_delete && (is_bad(&service.spec) || service.schedule.is_some());
         if let Some(service) = store.services().find(bad) {
             let mut spec = service.spec.clone();
             spec.task.container.image = "good".into();
+            spec.labels.clear();
             let now = world.clock(leader);
             let update = |spec| edit::update_service(&store, &service.id, service.meta.version, spec, false, now);
             // A port that two users asked for at once is given up.
@@ -172,7 +181,10 @@ impl Load {
             return;
         }
         self.names += 1;
-        let spec = self.any_service(store);
+        let mut spec = self.any_service(store);
+        if let Some(dice) = &mut self.schedules {
+            add_schedule(dice, &mut spec);
+        }
         let now = world.clock(leader);
         let created = edit::create_service(store, spec, now, &mut world.ids).map(|(_, writes)| writes);
         self.submit(world, leader, "creates a service", created);
@@ -395,6 +407,18 @@ fn any_update(dice: &mut Dice) -> UpdateConfig {
     }
 }
 
+/// Makes half of all services jobs, and gives every job a schedule.
+fn add_schedule(dice: &mut Dice, spec: &mut ServiceSpec) {
+    if dice.chance(500) {
+        (spec.mode, spec.update) = (ServiceMode::ReplicatedJob { max_concurrent: 1, total_completions: 1 }, None);
+    }
+    if spec.mode.is_job() {
+        let values =
+            [format!("*/{} * * * * *", dice.between(1, 12)), ["skip", "queue", "replace"][dice.below(3)].into()];
+        spec.labels.extend(SCHEDULE_LABELS.map(str::to_owned).into_iter().zip(values));
+    }
+}
+
 fn scale(dice: &mut Dice, spec: &mut ServiceSpec) {
     match &mut spec.mode {
         ServiceMode::Replicated { replicas } => *replicas = dice.between(0, 7),
@@ -404,7 +428,8 @@ fn scale(dice: &mut Dice, spec: &mut ServiceSpec) {
 }
 
 fn change_image(dice: &mut Dice, spec: &mut ServiceSpec) {
-    if dice.chance(200) {
+    // That would start a run by hand, which the checks could not tell from one by the clock.
+    if dice.chance(200) && spec.labels.is_empty() {
         spec.task.force_update += 1;
     } else {
         spec.task.container.image = any_image(dice);

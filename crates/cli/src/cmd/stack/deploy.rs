@@ -130,7 +130,10 @@ async fn services(client: &Client, flags: &Deploy, name: &str, stack: &Stack) ->
         }
         if let Some(old) = old {
             let same = same::specs(&old["Spec"], &same::with_network_ids(&spec, &networks));
-            if same && !is_sent_anyway(old, auth.is_some()) {
+            if same
+                && !is_sent_anyway(old, auth.is_some())
+                && super::resolve::rebuilt_image(client, flags, old, &spec).await.is_none()
+            {
                 println!("Service {} (id: {}) is up to date", wanted.name, text(&old["ID"]));
                 continue;
             }

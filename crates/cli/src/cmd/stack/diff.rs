@@ -47,7 +47,13 @@ pub(super) async fn show(client: &Client, flags: &Deploy, name: &str, stack: &St
             continue;
         };
         let comparable = |spec: &Value| same::comparable(&same::with_network_ids(spec, &names));
-        let lines = difference::fields(&comparable(&old["Spec"]), &comparable(&spec));
+        let mut lines = difference::fields(&comparable(&old["Spec"]), &comparable(&spec));
+        if let Some(built) = resolve::rebuilt_image(client, flags, old, &spec).await {
+            lines.extend([
+                Line::Gone(format!("ImageID: {}", text(&old["Skep"]["ImageID"]))),
+                Line::Come(format!("ImageID: {built}")),
+            ]);
+        }
         if !lines.is_empty() {
             print(format!("Service {} would be updated", wanted.name), lines);
         } else if let Some(reason) = stopped_update(old) {

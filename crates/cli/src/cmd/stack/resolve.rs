@@ -56,6 +56,13 @@ async fn resolve_image(
     }
 }
 
+/// Returns the id of the image that a pinned service would get in place of its own, because its tag was built anew.
+pub(super) async fn rebuilt_image(client: &Client, flags: &Deploy, old: &Value, spec: &Value) -> Option<String> {
+    let present = old["Skep"]["ImageID"].as_str().filter(|_| flags.resolve_image == "always")?;
+    let image = text(&spec["TaskTemplate"]["ContainerSpec"]["Image"]);
+    service::built_image(client, &image, &text(&old["ID"])).await.filter(|built| built != present)
+}
+
 /// Puts ids beside the names of secrets or configs.
 async fn fill_ids(client: &Client, spec: &mut Value, field: &str, kind: &str, to_come: &[&FileObject]) -> Outcome {
     let (name_field, id_field) = (format!("{kind}Name"), format!("{kind}ID"));

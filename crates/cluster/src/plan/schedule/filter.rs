@@ -14,6 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 pub(super) enum Failed {
     Ready,
     Version,
+    Grant,
     Resources,
     Plugin,
     Constraints,
@@ -32,6 +33,7 @@ pub(crate) struct Filters {
     pub(super) platforms: Vec<skep_model::node::Platform>,
     pub(super) max_replicas: u32,
     pub(super) level: Level,
+    pub(super) grants: BTreeSet<String>,
 }
 
 impl Filters {
@@ -41,6 +43,7 @@ impl Filters {
         Self {
             reservation: Reservation::of(task),
             level: store.service(task.service_id.as_str()).map_or(Level::FIRST, |service| service.level),
+            grants: spec.container.host_access.grants(),
             plugins: plugins(store, task),
             constraints: constraint::parse(&spec.placement.constraints).ok(),
             platforms: spec.placement.platforms.clone(),
@@ -51,9 +54,10 @@ impl Filters {
     /// The first filter that refuses the node; `of_service` of its tasks are there already.
     pub(super) fn failing(&self, load: &NodeLoad, of_service: u32) -> Option<Failed> {
         let node: &Node = &load.node;
-        let rules: [(bool, Failed); 8] = [
+        let rules: [(bool, Failed); 9] = [
             (is_ready(node), Failed::Ready),
             (self.has_level(node), Failed::Version),
+            (self.grants.is_subset(&node.description.grants), Failed::Grant),
             (self.has_resources(load), Failed::Resources),
             (self.has_plugins(node), Failed::Plugin),
             (self.matches(node), Failed::Constraints),
@@ -68,6 +72,7 @@ impl Filters {
     pub(crate) fn suits(&self, node: &Node) -> bool {
         is_ready(node)
             && self.has_level(node)
+            && self.grants.is_subset(&node.description.grants)
             && self.has_plugins(node)
             && self.matches(node)
             && constraint::platform_matches(&self.platforms, node)
@@ -144,11 +149,12 @@ pub(super) fn explain(failed: &[Failed]) -> String {
     format!("no suitable node ({})", parts.join("; "))
 }
 
-fn text(filter: Failed, count: usize) -> String {
+pub(super) fn text(filter: Failed, count: usize) -> String {
     let nodes = if count == 1 { "1 node".to_owned() } else { format!("{count} nodes") };
     match filter {
         Failed::Ready => format!("{nodes} not available for new tasks"),
         Failed::Version => format!("skep is too old on {nodes}"),
+        Failed::Grant => format!("access to the host is not allowed on {nodes}"),
         Failed::Resources => format!("insufficient resources on {nodes}"),
         Failed::Plugin => format!("missing plugin on {nodes}"),
         Failed::Constraints => format!("scheduling constraints not satisfied on {nodes}"),

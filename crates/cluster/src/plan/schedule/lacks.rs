@@ -38,7 +38,9 @@ pub(crate) fn lacks(store: &Store, task: &Task) -> Vec<String> {
     let ports: Vec<String> =
         filters.reservation.host_ports.iter().map(|(protocol, port)| format!("{port}/{}", protocol.as_str())).collect();
     let plugins: Vec<String> = filters.plugins.iter().map(|(kind, name)| format!("{kind} {name}")).collect();
+    let grants: Vec<&str> = filters.grants.iter().map(String::as_str).collect();
     for (kind, text) in [
+        (Failed::Grant, format!("its allow-services setting or its hardware lacks one of {}", grants.join(", "))),
         (Failed::Version, format!("the service needs skep {}", filters.level)),
         (Failed::Plugin, format!("a plugin of these is missing: {}", plugins.join(", "))),
         (Failed::Platform, format!("the image is for {}", platforms.join(", "))),

@@ -1,6 +1,7 @@
 //! PENDING tasks get a node, or the reason why none suits.
 
 mod filter;
+mod home;
 mod lacks;
 mod load;
 mod tree;
@@ -10,8 +11,11 @@ pub(crate) use lacks::{lacks, name, names};
 pub(crate) use load::{FAILURES_WINDOW, Loads, NodeLoad};
 
 use super::draft::Draft;
+use super::slots::is_leaving;
 use super::waiting::{Waiter, Waiters};
+use crate::volumes;
 use filter::explain;
+use skep_model::service::Service;
 use skep_model::task::{AssignedResource, Task, TaskState};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -39,9 +43,41 @@ pub(super) fn run(draft: &mut Draft<'_>, waiters: Waiters) {
     for task in preassigned {
         confirm(draft, &mut loads, &task);
     }
-    for (service, tasks) in alike {
+    for (service, mut tasks) in alike {
+        if let Some(bound) = draft.store.service(&service).filter(|service| volumes::binds(service)).cloned() {
+            tasks.retain(|task| !place_at_home(draft, &mut loads, &bound, &task.id));
+        }
         place(draft, &mut loads, &service, &tasks);
     }
+}
+
+/// Assigns a task to the node that has its volumes, or lets it wait for that node. Returns whether there is one.
+fn place_at_home(draft: &mut Draft<'_>, loads: &mut Loads, service: &Service, id: &str) -> bool {
+    let Some(task) = draft.store.task(id).cloned() else { return false };
+    let Some(node) = home::home(&draft.store, service, &task) else { return false };
+    let Some(at) = loads.position(node.id.as_str()) else { return false };
+    let filters = Filters::of(&draft.store, &task);
+    // The task that it replaces in an update counts against no limit: there is no other node to wait on.
+    let others =
+        |other: &&Arc<Task>| other.service_id == task.service_id && other.slot != task.slot && other.is_wanted();
+    let of_service = draft.store.tasks_of_node(node.id.as_str()).filter(others).count();
+    // A node that comes back still runs the task that it had, and two must not write at once. In an update the
+    // new task is held for the same reason, and may fetch its image meanwhile.
+    let is_held = task.replaces.is_some() && task.desired_state < TaskState::Running;
+    let is_former = |old: &Arc<Task>| (&old.service_id, old.slot) == (&task.service_id, task.slot) && is_leaving(old);
+    let would_overlap = !is_held && draft.store.tasks_of_node(node.id.as_str()).any(is_former);
+    let load = &mut loads.0[at];
+    match filters.failing(load, u32::try_from(of_service).unwrap_or(u32::MAX)) {
+        None if !would_overlap && !volumes::is_leaving(&task, &node) => {
+            let resources = load.take(&filters.reservation);
+            assign(draft, id, load, resources, "scheduler assigned task to the node of its volumes");
+        }
+        failed => {
+            let unfit = failed.map_or_else(|| "the former task has not stopped yet".into(), |why| filter::text(why, 1));
+            refuse(draft, id, &home::explain(&draft.store, &task, &node, &unfit));
+        }
+    }
+    true
 }
 
 /// A global service's task, or one that is moved, runs on its node or nowhere.

@@ -103,6 +103,15 @@ pub(crate) fn edits(host: &HostConfig, folders: &[PathBuf]) -> Result<Edits> {
     })
 }
 
+/// Lists the full names of all devices that the default folders describe, and those of the GPUs, each once.
+pub fn devices() -> (Vec<String>, Vec<String>) {
+    let kinds = load(&FOLDERS.map(PathBuf::from));
+    let all = kinds.iter().flat_map(|kind| kind.devices.iter().map(|device| format!("{}={}", kind.kind, device.name)));
+    let first = |count| DeviceRequest { count, capabilities: vec![vec!["gpu".into()]], ..DeviceRequest::default() };
+    let gpus = (1..).map_while(|count| names(&kinds, &first(count)).ok()).last();
+    (all.collect(), gpus.unwrap_or_default())
+}
+
 fn choose(kinds: &[Kind], requests: &[DeviceRequest], mut named: Vec<String>) -> Result<Edits> {
     for request in requests {
         named.extend(names(kinds, request)?);

@@ -43,7 +43,7 @@ impl Containers {
         if !spec.name.is_empty() {
             validate::object_name("container", spec.name.trim_start_matches('/'))?;
         }
-        let wanted = &spec.config.image;
+        let wanted = spec.image_id.as_ref().unwrap_or(&spec.config.image);
         let image = self.images.resolve(wanted).map_err(|error| with_tag(error, wanted))?;
         // Clients take "not found" for a missing image and fetch it.
         Box::pin(self.create_from(id, image, spec)).await.map_err(|error| match error.kind {
@@ -58,7 +58,8 @@ impl Containers {
         image: ImageInfo,
         spec: ContainerSpec,
     ) -> Result<(ContainerId, Vec<String>)> {
-        let ContainerSpec { name, config, mut host, networks, plugin, without_image_volumes, files } = spec;
+        let ContainerSpec { name, config, mut host, networks, plugin, without_image_volumes, files, image_id: _ } =
+            spec;
         // Most are started as soon as they are there.
         shim::expect_start();
         let own_volumes = without_image_volumes.then(|| config.volumes.clone());

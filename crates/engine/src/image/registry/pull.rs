@@ -72,12 +72,13 @@ impl Pull<'_> {
         let status = format!("Pulling from {}", self.reference.repository);
         tell(self.progress, Some(&word), &status, 0, 0).await?;
         let top = found.digest.clone();
-        let manifest = self.image_manifest(&client, found).await?;
+        let mut bodies = vec![found.body.clone()];
+        let manifest = self.image_manifest(&client, found, &mut bodies).await?;
         let id = manifest.config.digest.clone();
         if self.store.index().whole_image(&id).is_none() {
             self.content(&client, &manifest).await?;
         }
-        let is_news = !self.is_named || self.give_names(&id, &top).await?;
+        let is_news = !self.is_named || self.give_names(&id, &top, bodies).await?;
         let name = self.reference.familiar();
         let status = match is_news {
             true => format!("Status: Downloaded newer image for {name}"),
@@ -88,8 +89,8 @@ impl Pull<'_> {
         Ok(id)
     }
 
-    /// The manifest of one image: the one of our platform if there are several.
-    async fn image_manifest(&self, client: &Client, found: Found) -> Attempt<Manifest> {
+    /// The manifest of one image: the one of our platform if there are several, which then joins `bodies`.
+    async fn image_manifest(&self, client: &Client, found: Found, bodies: &mut Vec<Vec<u8>>) -> Attempt<Manifest> {
         let list = match manifest::parse(&found.body)? {
             Document::Image(manifest) => return checked(manifest),
             Document::List(list) => list,
@@ -106,6 +107,7 @@ impl Pull<'_> {
             )))
         })?;
         let found = client.manifest(&chosen.digest.to_string()).await?;
+        bodies.push(found.body.clone());
         match manifest::parse(&found.body)? {
             Document::Image(manifest) => checked(manifest),
             Document::List(_) => Err(ImageError::Archive("manifest list inside a manifest list".into()).into()),
@@ -211,7 +213,7 @@ impl Pull<'_> {
     }
 
     /// Points tag and digest at the image; says whether that changed anything.
-    async fn give_names(&self, id: &Digest, top: &Digest) -> Attempt<bool> {
+    async fn give_names(&self, id: &Digest, top: &Digest, manifests: Vec<Vec<u8>>) -> Attempt<bool> {
         let mut names = vec![Reference {
             registry: self.reference.registry.clone(),
             repository: self.reference.repository.clone(),
@@ -227,12 +229,8 @@ impl Pull<'_> {
         }
         let (store, id, now) = (Arc::clone(self.store), id.clone(), self.now);
         blocking(move || {
-            store.change(|index| {
-                if index.whole_image(&id).is_none() {
-                    return Err(ImageError::Archive("the image was removed while it was pulled".into()));
-                }
-                names.into_iter().for_each(|name| index.set_reference(name, &id, now));
-                Ok(())
+            store.keep_manifests(&id, &manifests, |index| {
+                names.into_iter().for_each(|name| index.set_reference(name, &id, now))
             })
         })
         .await?;

@@ -9,7 +9,7 @@ use skep_cluster::store::Store;
 use skep_model::Timestamp;
 use skep_model::service::{Service, ServiceMode};
 use skep_model::task::{Task, TaskState};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// Service, iteration, slot or node.
@@ -18,6 +18,8 @@ type JobSlot = (String, u64, String);
 #[derive(Default)]
 pub(super) struct Jobs {
     done: BTreeSet<JobSlot>,
+    /// The largest numbers that each iteration has had: a scheduled job may be changed during a run.
+    limits: BTreeMap<(String, Option<u64>), (u64, u64)>,
     seen: u64,
 }
 
@@ -63,6 +65,9 @@ impl Jobs {
             .filter_map(|task| job_slot(task))
             .collect();
         if let ServiceMode::ReplicatedJob { max_concurrent, total_completions } = service.spec.mode {
+            let limits = self.limits.entry((service.id.0.clone(), iteration)).or_default();
+            *limits = (limits.0.max(max_concurrent), limits.1.max(total_completions));
+            let (max_concurrent, total_completions) = *limits;
             // What is still held does not run yet.
             let let_go = |task: &&&Arc<Task>| task.is_wanted() && task.desired_state == TaskState::Complete;
             let active = tasks.iter().filter(let_go).count() as u64;

@@ -5,6 +5,7 @@ mod acceptable;
 mod acked;
 mod addresses;
 mod agreement;
+mod clock;
 pub mod converge;
 mod forward;
 mod generation;
@@ -53,6 +54,7 @@ pub fn all() -> Vec<Box<dyn Check>> {
         Box::new(pace::Pace),
         Box::new(placement::Placement),
         Box::new(jobs::Jobs::default()),
+        Box::new(clock::Clock::default()),
         Box::new(relief::Relief),
         Box::new(release::Release),
         Box::new(addresses::Addresses),

@@ -1,0 +1,157 @@
+//! Brings the images of a task to this node: from another node if one has them, else from their registry.
+
+use crate::sharing::{Fetched, Sharing};
+use skep_engine::Engine;
+use skep_engine::image::RegistryAuth;
+use skep_model::image::Reference;
+use skep_model::inventory::ImagePin;
+use skep_model::service::PullAuth;
+use skep_model::task::Task;
+use skep_model::{Error, Result};
+use skep_recurring::RecurringEach;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use tokio::sync::mpsc;
+use tokio_util::sync::CancellationToken;
+
+/// How long a registry may take to say whether a tag has moved. After that the image that
+/// is here is used.
+const REGISTRY_ANSWER_MAX: Duration = Duration::from_secs(3);
+const PULL_PROGRESS_QUEUE: usize = 64;
+
+pub(crate) struct Images {
+    engine: Engine,
+    /// `None` outside of a swarm.
+    pub(crate) sharing: Option<Arc<Sharing>>,
+    /// By image: its tasks are made again and again.
+    pulls: RecurringEach<String>,
+}
+
+fn given_up() -> Error {
+    Error::unavailable("the pull was given up")
+}
+
+impl Images {
+    pub(crate) fn new(engine: Engine) -> Self {
+        Self { engine, sharing: None, pulls: RecurringEach::default() }
+    }
+
+    /// Returns the id of the pinned image, or of an equal one, if that is here.
+    pub(crate) fn find(&self, pin: &ImagePin) -> Option<String> {
+        let images = self.engine.images();
+        let equal = || images.inventory().into_iter().find(|held| held.content == pin.content).map(|held| held.id);
+        images.resolve(&pin.id).ok().map(|image| image.id).or_else(equal)
+    }
+
+    /// As [`Images::ensure`], for the image that the task runs. A pinned one is never stood in for by another of
+    /// its name.
+    pub(crate) async fn ensure_own(&self, task: &Task, cancel: &CancellationToken) -> Result<Option<Error>> {
+        let container = &task.spec.container;
+        let (Some(pin), Some(sharing)) = (&container.image_pin, &self.sharing) else {
+            return self.ensure(task, &container.image, cancel).await;
+        };
+        let is_here = || self.find(pin).is_some();
+        let fetch = Box::pin(sharing.fetch(task, &container.image, Some(pin), false, &is_here));
+        match cancel.run_until_cancelled(fetch).await.ok_or_else(given_up)? {
+            Fetched::Here => Ok(None),
+            Fetched::OldLeader => self.ensure(task, &container.image, cancel).await,
+            Fetched::Pull(_) => Err(Error::internal("the leader has a pinned image pulled")),
+            Fetched::Failed(error) => {
+                let name = Reference::parse(&container.image)?.with_default_tag().familiar();
+                Err(error.context(format!("No such image: {name} ({})", pin.id.get(7..19).unwrap_or(&pin.id))))
+            }
+        }
+    }
+
+    /// An image named by its digest is as good here as anywhere. A tag may have moved, so its registry is asked; but
+    /// a registry that does not answer keeps no task from running when any node has an image of that name, and
+    /// images that were made here are used as they are.
+    ///
+    /// Answers why a pull failed: the reason to give when it turns out that no image is here.
+    pub(crate) async fn ensure(&self, task: &Task, image: &str, cancel: &CancellationToken) -> Result<Option<Error>> {
+        let reference = Reference::parse(image)?.with_default_tag();
+        let brought = cancel.run_until_cancelled(Box::pin(self.bring(task, image, reference))).await;
+        let failed = brought.unwrap_or_else(|| Err(given_up())).err();
+        if let Some(error) = &failed
+            && self.pulls.failed(&image.to_owned(), error, Instant::now()).is_some()
+        {
+            tracing::warn!(image, %error, "pulling the image of a task failed");
+        }
+        Ok(failed)
+    }
+
+    async fn bring(&self, task: &Task, image: &str, mut reference: Reference) -> Result<()> {
+        let (images, auth) = (self.engine.images(), pull_auth(task, image));
+        let local = images.resolve(image).ok();
+        let is_tag = reference.digest.is_none();
+        if let Some(local) = &local {
+            let is_copy = !local.last_tag_time.is_set() && !local.repo_tags.is_empty();
+            if !is_tag || (local.repo_digests.is_empty() && !is_copy) {
+                return Ok(());
+            }
+        }
+        if is_tag {
+            let asked = tokio::time::timeout(REGISTRY_ANSWER_MAX, images.remote_digest(image, auth.clone())).await;
+            reference.digest = asked.ok().and_then(Result::ok).map(|remote| remote.digest);
+        }
+        let is_current =
+            |digest: &String| local.iter().flat_map(|local| &local.repo_digests).any(|known| known.ends_with(digest));
+        if local.is_some() && reference.digest.as_ref().is_none_or(is_current) {
+            return Ok(());
+        }
+        let Some(sharing) = &self.sharing else { return self.pull(image, auth).await };
+        let exact = reference.familiar();
+        let is_here = || images.resolve(&exact).is_ok();
+        if reference.digest.is_none() {
+            // Its registry may only be slow; then it knows better than any node what the tag means.
+            let Err(error) = self.pull(image, auth).await else { return Ok(()) };
+            return match sharing.fetch(task, &exact, None, false, &is_here).await {
+                Fetched::Here => Ok(()),
+                _ => Err(error),
+            };
+        }
+        match sharing.fetch(task, &exact, None, true, &is_here).await {
+            Fetched::Here if is_tag => {
+                let (images, exact, tag) = (images.clone(), exact.clone(), image.to_owned());
+                let tagged = tokio::task::spawn_blocking(move || images.tag(&exact, &tag)).await;
+                tagged.map_err(|error| Error::internal(error.to_string()))?
+            }
+            Fetched::Here => Ok(()),
+            Fetched::Pull(_turn) => {
+                self.pull(image, auth).await?;
+                // Before the turn ends, or the next node would pull too.
+                sharing.report_now().await;
+                Ok(())
+            }
+            Fetched::OldLeader | Fetched::Failed(_) => self.pull(image, auth).await,
+        }
+    }
+
+    async fn pull(&self, image: &str, auth: Option<RegistryAuth>) -> Result<()> {
+        let (sender, mut progress) = mpsc::channel(PULL_PROGRESS_QUEUE);
+        let drain = async move { while progress.recv().await.is_some() {} };
+        tokio::join!(self.engine.images().pull(image, None, auth, sender), drain).0.map(drop)
+    }
+}
+
+/// Returns the task's credentials, unless `image` is in another registry than the one that they were given for.
+fn pull_auth(task: &Task, image: &str) -> Option<RegistryAuth> {
+    let container = &task.spec.container;
+    let PullAuth { username, password, identity_token, .. } = container.pull_auth.clone();
+    let registry = |image| Reference::parse(image).ok().map(|reference| reference.registry);
+    let given = !container.pull_auth.is_empty() && registry(image) == registry(&container.image);
+    given.then_some(RegistryAuth { username, password, identity_token })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn credentials_go_to_their_own_registry_only() {
+        let mut task = Task::default();
+        let container = &mut Arc::make_mut(&mut task.spec).container;
+        (container.image, container.pull_auth.password) = ("a.example/web".into(), "p".into());
+        assert!(pull_auth(&task, "a.example/tools").is_some() && pull_auth(&task, "b.example/tools").is_none());
+    }
+}

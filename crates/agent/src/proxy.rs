@@ -1,0 +1,204 @@
+//! Keeps this node's HTTPS proxy as the managers' table says: runs one while there are routes, takes up the one
+//! that an earlier daemon left, and replaces one of another version without closing the ports.
+
+use skep_engine::Engine;
+use skep_engine::network::GATEWAY_NETWORK;
+use skep_model::container::ContainerInfo;
+use skep_model::https::{ProxyStatus, ProxyTable};
+use skep_model::id::TaskId;
+use skep_proxy::{READY, control};
+use skep_recurring::{Backoff, Recurring};
+use std::fs::{DirBuilder, File};
+use std::io;
+use std::net::{IpAddr, Ipv4Addr};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt};
+use std::path::PathBuf;
+use std::process::Stdio;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use tokio::io::{AsyncBufReadExt, BufReader};
+use tokio::net::UnixStream;
+use tokio::sync::watch;
+use tokio::time::timeout;
+
+const START_MAX: Duration = Duration::from_secs(30);
+/// A proxy that takes no table within this time hangs.
+const ORDER_MAX: Duration = Duration::from_secs(10);
+const RESTART_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
+
+/// How to start the proxy.
+#[derive(Debug, Clone)]
+pub struct ProxyCommand {
+    pub program: PathBuf,
+    /// Holds its socket, and its log where there is no journal.
+    pub directory: PathBuf,
+    /// Options of its log.
+    pub options: Vec<String>,
+}
+
+pub(crate) struct ProxyKeeper {
+    engine: Engine,
+    command: ProxyCommand,
+    /// `None` until a manager has spoken: a proxy that runs goes on with the table that it has.
+    wanted: watch::Sender<Option<Arc<ProxyTable>>>,
+    /// `None` while it is not known.
+    status: watch::Sender<Option<ProxyStatus>>,
+}
+
+impl ProxyKeeper {
+    pub(crate) fn new(engine: Engine, command: ProxyCommand) -> Self {
+        Self { engine, command, wanted: watch::Sender::default(), status: watch::Sender::default() }
+    }
+
+    pub(crate) fn want(&self, table: &Arc<ProxyTable>) {
+        self.wanted.send_if_modified(|wanted| wanted.replace(table.clone()).as_ref() != Some(table));
+    }
+
+    /// Waits until the proxy has no request for a task, and takes none; at most for `limit`.
+    pub(crate) async fn drain(&self, task: &TaskId, limit: Duration) {
+        let mut status = self.status.subscribe();
+        let is_unused = status.wait_for(|status| status.as_ref().is_some_and(|status| !status.in_use.contains(task)));
+        drop(timeout(limit, is_unused).await);
+    }
+
+    /// Ends the proxy, if one runs.
+    pub(crate) async fn retire(&self) {
+        if let Ok(proxy) = self.connect().await {
+            retire(proxy).await;
+        }
+    }
+
+    pub(crate) async fn run(&self) {
+        let (mut backoff, troubles) = (RESTART_BACKOFF, Recurring::default());
+        loop {
+            let began = Instant::now();
+            let kept = self.keep().await;
+            self.status.send_replace(Some(ProxyStatus::default()));
+            if let Err(error) = kept {
+                if troubles.failed(&error, Instant::now()).is_some() {
+                    tracing::error!(%error, "this node's HTTPS proxy does not run; starting it again");
+                }
+                if began.elapsed() > START_MAX {
+                    backoff.reset();
+                }
+                tokio::time::sleep(backoff.next_delay()).await;
+            }
+        }
+    }
+
+    /// Keeps one proxy until it dies or is retired.
+    async fn keep(&self) -> io::Result<()> {
+        let mut wanted = self.wanted.subscribe();
+        let (proxy, former) = match self.connect().await {
+            Ok(proxy) if is_this_program(&proxy) => (proxy, None),
+            former => {
+                self.status.send_replace(Some(ProxyStatus::default()));
+                let has_sites =
+                    |table: &Option<Arc<ProxyTable>>| table.as_ref().is_some_and(|table| !table.sites.is_empty());
+                let is_due = |table: &Option<_>| has_sites(table) || (table.is_some() && former.is_ok());
+                let is_needed = has_sites(&*wanted.wait_for(is_due).await.map_err(io::Error::other)?);
+                match former {
+                    Ok(former) if !is_needed => {
+                        retire(former).await;
+                        return Ok(());
+                    }
+                    former => (self.start(former.is_ok()).await?, former.ok()),
+                }
+            }
+        };
+        let (mut reports, mut orders) = proxy.into_split();
+        let ordering = async {
+            let mut former = former;
+            loop {
+                let table = wanted.borrow_and_update().clone();
+                if let Some(table) = table {
+                    timeout(ORDER_MAX, control::write(&mut orders, &self.with_addresses(&table))).await??;
+                    if let Some(former) = former.take() {
+                        retire(former).await;
+                    }
+                    if table.sites.is_empty() {
+                        // It ends when its requests have; a new one must not be taken for it.
+                        return std::fs::remove_file(self.socket());
+                    }
+                }
+                wanted.changed().await.map_err(io::Error::other)?;
+            }
+        };
+        let listening = async {
+            loop {
+                self.status.send_replace(Some(control::read(&mut reports).await?));
+            }
+        };
+        tokio::select! {
+            biased;
+            ended = ordering => ended,
+            ended = listening => ended,
+        }
+    }
+
+    fn socket(&self) -> PathBuf {
+        self.command.directory.join("proxy.sock")
+    }
+
+    async fn connect(&self) -> io::Result<UnixStream> {
+        UnixStream::connect(self.socket()).await
+    }
+
+    async fn start(&self, replaces: bool) -> io::Result<UnixStream> {
+        DirBuilder::new().recursive(true).mode(0o700).create(&self.command.directory)?;
+        let mut command = tokio::process::Command::new(&self.command.program);
+        command
+            .arg("proxy")
+            .args(&self.command.options)
+            .arg("--socket")
+            .arg(self.socket())
+            .args(replaces.then_some("--replace"));
+        // The daemon's variables may hold the password of an HTTP proxy.
+        command.env_clear().stdin(Stdio::null()).stdout(Stdio::piped()).process_group(0);
+        match std::env::var_os("JOURNAL_STREAM") {
+            Some(journal) => command.env("JOURNAL_STREAM", journal),
+            None => command.stderr(File::create(self.command.directory.join("proxy.log"))?),
+        };
+        // tokio reaps a child that is dropped.
+        let output = command.spawn()?.stdout.take().ok_or_else(|| io::Error::other("it has no output"))?;
+        match timeout(START_MAX, BufReader::new(output).lines().next_line()).await?? {
+            Some(said) if said == READY => self.connect().await,
+            said => Err(io::Error::other(said.unwrap_or_else(|| "it ended at its start".into()))),
+        }
+    }
+
+    /// Fills in the addresses of this node's containers.
+    fn with_addresses(&self, table: &ProxyTable) -> ProxyTable {
+        let mut table = table.clone();
+        for task in table.sites.iter_mut().flat_map(|site| &mut site.tasks) {
+            if let Some(container) = &task.container {
+                task.address = self.engine.inspect(container.as_str()).ok().and_then(|info| address(&info));
+            }
+        }
+        table
+    }
+}
+
+/// Returns the address at which the node itself reaches a task's container.
+fn address(info: &ContainerInfo) -> Option<IpAddr> {
+    if info.host.network_mode == "host" {
+        return Some(Ipv4Addr::LOCALHOST.into());
+    }
+    info.endpoints.get(GATEWAY_NETWORK).or_else(|| info.endpoints.values().next())?.ip_address
+}
+
+async fn retire(mut proxy: UnixStream) {
+    // One that takes no order is dead or hangs, and nothing more can be asked of it.
+    drop(timeout(ORDER_MAX, control::write(&mut proxy, &ProxyTable::default())).await);
+}
+
+/// The file itself counts, not its name: an upgrade replaces the file.
+fn is_this_program(proxy: &UnixStream) -> bool {
+    let file =
+        |process: &str| std::fs::metadata(format!("/proc/{process}/exe")).ok().map(|file| (file.dev(), file.ino()));
+    proxy
+        .peer_cred()
+        .ok()
+        .and_then(|peer| file(&peer.pid()?.to_string()))
+        .is_some_and(|theirs| Some(theirs) == file("self"))
+}

@@ -1,0 +1,151 @@
+//! Fetches an image from the nodes that the leader names, one after the other.
+
+use super::{Sharing, in_time};
+use skep_engine::image::Offered;
+use skep_model::inventory::{ImagePin, ImageSource, ImageWish, held_name};
+use skep_model::task::Task;
+use skep_model::{Error, Result};
+use skep_proto::codec::{decode, encode};
+use skep_proto::dispatcher::TunnelPiece;
+use skep_proto::tunnel::{PIECES_QUEUED_MAX, buffer, carry};
+use std::sync::{Arc, PoisonError, Weak};
+use std::time::Duration;
+use tokio::sync::{Mutex, OwnedMutexGuard, mpsc};
+use tokio::time::Instant;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Code, Status, Streaming};
+
+/// Senders that one attempt tries. If so many fail, the cause is probably here, such as a full disk.
+const SENDERS_MAX: usize = 5;
+/// Time that a change of leader may take.
+const LEADER_WAIT_MAX: Duration = Duration::from_secs(20);
+const ASK_AGAIN_PAUSE: Duration = Duration::from_millis(250);
+
+/// An open call of `Fetch`.
+pub(crate) struct Call {
+    incoming: Streaming<TunnelPiece>,
+    outgoing: mpsc::Sender<TunnelPiece>,
+}
+
+pub(crate) enum Fetched {
+    Here,
+    /// It is this node's turn to pull the image; other nodes and this node's other tasks wait while this lives.
+    Pull(Box<(Call, OwnedMutexGuard<()>)>),
+    /// The leader is of a version that shares no images.
+    OldLeader,
+    Failed(Error),
+}
+
+impl Sharing {
+    /// Gets the image `name` of a task, unless it `is_here` once this node's other tasks are done with it.
+    pub(crate) async fn fetch(
+        &self,
+        task: &Task,
+        name: &str,
+        pin: Option<&ImagePin>,
+        may_pull: bool,
+        is_here: &(dyn Fn() -> bool + Sync),
+    ) -> Fetched {
+        if is_here() {
+            return Fetched::Here;
+        }
+        let turn = self
+            .lock_of(pin.map_or_else(|| held_name(name).unwrap_or_default(), |pin| pin.id.clone()))
+            .lock_owned()
+            .await;
+        let mut wish = ImageWish { task: task.id.clone(), image: name.to_owned(), may_pull, ..ImageWish::default() };
+        let mut failure = None;
+        let outcome = loop {
+            if is_here() {
+                break Fetched::Here;
+            }
+            let (source, call) = match self.ask_patiently(&wish).await {
+                Ok((source, call)) if source.node.is_empty() => return Fetched::Pull(Box::new((call, turn))),
+                Ok(answer) => answer,
+                Err(status) if status.code() == Code::Unimplemented => break Fetched::OldLeader,
+                Err(status) if status.code() == Code::Unavailable => {
+                    break Fetched::Failed(Error::unavailable(status.message()));
+                }
+                Err(status) => {
+                    break Fetched::Failed(failure.clone().unwrap_or_else(|| Error::not_found(status.message())));
+                }
+            };
+            let Err(error) = self.receive(&source, name, call).await else { break Fetched::Here };
+            tracing::warn!(image = name, node = %source.node, %error, "an image did not come from a node");
+            let error = Error::internal(format!("from {}: {}", source.address, error.message));
+            wish.failed.insert(source.node);
+            if wish.failed.len() == SENDERS_MAX {
+                break Fetched::Failed(error);
+            }
+            failure = Some(error);
+        };
+        if !wish.failed.is_empty()
+            && let Err(error) = self.engine.images().collect().await
+        {
+            tracing::warn!(%error, "leftovers of a transfer stay until the next start");
+        }
+        outcome
+    }
+
+    fn lock_of(&self, image: String) -> Arc<Mutex<()>> {
+        let mut fetches = self.fetches.lock().unwrap_or_else(PoisonError::into_inner);
+        fetches.retain(|_, lock| lock.strong_count() > 0);
+        let lock = fetches.get(&image).and_then(Weak::upgrade).unwrap_or_default();
+        fetches.insert(image, Arc::downgrade(&lock));
+        lock
+    }
+
+    /// Asks for a source; through a change of leader, if need be.
+    async fn ask_patiently(&self, wish: &ImageWish) -> Result<(ImageSource, Call), Status> {
+        let mut give_up = None;
+        loop {
+            match self.ask(wish).await {
+                Err(status)
+                    if !matches!(status.code(), Code::Unimplemented | Code::NotFound | Code::PermissionDenied) =>
+                {
+                    if Instant::now() >= *give_up.get_or_insert_with(|| Instant::now() + LEADER_WAIT_MAX) {
+                        return Err(Status::unavailable(status.message()));
+                    }
+                    tokio::time::sleep(ASK_AGAIN_PAUSE).await;
+                }
+                answer => return answer,
+            }
+        }
+    }
+
+    async fn ask(&self, wish: &ImageWish) -> Result<(ImageSource, Call), Status> {
+        let (outgoing, pieces) = mpsc::channel(PIECES_QUEUED_MAX);
+        // The queue is empty.
+        let _ = outgoing.try_send(TunnelPiece { data: encode(wish), ..TunnelPiece::default() });
+        let opened = async { self.connect(&self.session()?.1).await?.fetch(ReceiverStream::new(pieces)).await };
+        let mut incoming = in_time(opened).await?.into_inner();
+        // Without a limit: the answer comes when it is this node's turn, and keepalives find a dead leader.
+        let first = incoming.message().await?.ok_or_else(|| Status::unavailable("the leader has stopped"))?;
+        Ok((decode(&first.data)?, Call { incoming, outgoing }))
+    }
+
+    async fn receive(&self, source: &ImageSource, name: &str, Call { incoming, outgoing }: Call) -> Result<()> {
+        let (mut tunnel, far_end) = buffer();
+        let offered = Offered { id: source.image_id.clone(), name: name.to_owned(), is_trusted: source.is_manager };
+        let received = async {
+            let direct = self.door.accept_offer(source, &mut tunnel).await?;
+            let way = if direct.is_some() { "directly" } else { "through the leader" };
+            match direct {
+                Some(direct) => self.engine.images().receive(offered, direct).await?,
+                None => self.engine.images().receive(offered, tunnel).await?,
+            }
+            tracing::info!(image = name, node = %source.node, "an image came from another node {way}");
+            self.report_now().await;
+            Ok(())
+        };
+        let carried = async {
+            // A direct transfer outlives the leader; one in the tunnel fails by itself.
+            drop(carry(far_end, incoming, outgoing, |piece| piece).await);
+            std::future::pending().await
+        };
+        tokio::select! {
+            received = Box::pin(received) => received,
+            never = Box::pin(carried) => never,
+        }
+    }
+}

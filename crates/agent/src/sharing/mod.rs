@@ -1,0 +1,179 @@
+//! Shares this node's images with the swarm: reports them and the volumes to the leader, asks it before a prune,
+//! sends images to other nodes and fetches theirs.
+
+mod door;
+mod fetch;
+
+use crate::swarm_view::SwarmView;
+use async_trait::async_trait;
+use door::Door;
+pub(crate) use fetch::Fetched;
+use skep_engine::{Engine, ImageGuard};
+use skep_identity::Identity;
+use skep_model::id::NodeId;
+use skep_model::image::ImageInfo;
+use skep_model::inventory::Inventory;
+use skep_proto::codec::{decode, encode};
+use skep_proto::dispatcher::Encoded;
+use skep_proto::dispatcher::inventories_client::InventoriesClient;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::sync::{Arc, Mutex, OnceLock, Weak};
+use std::time::Duration;
+use tokio::io::DuplexStream;
+use tokio::sync::broadcast::error::RecvError;
+use tokio::sync::watch;
+use tokio::time::timeout;
+use tonic::transport::Channel;
+use tonic::{Code, Status};
+
+/// Time for one call to the leader, with its connection.
+const CALL_MAX: Duration = Duration::from_secs(10);
+/// Pause between two looks at the inventory without an event, which not every change has.
+const LOOK_PERIOD: Duration = Duration::from_secs(20);
+/// Pause after a report that failed.
+const RETRY_PAUSE: Duration = Duration::from_secs(2);
+/// Images in a report, those with names first; a message has 4 MiB at most.
+const IMAGES_MAX: usize = 5_000;
+
+pub(crate) struct Sharing {
+    engine: Engine,
+    identity: Identity,
+    door: Door,
+    view: OnceLock<watch::Receiver<SwarmView>>,
+    /// The last report that the leader took whole, with the number of the session. Held during a report, so that
+    /// an older one cannot overtake it.
+    reported: tokio::sync::Mutex<Option<(u64, Inventory)>>,
+    /// One lock for each image that is being fetched: many tasks wait for one transfer.
+    fetches: Mutex<BTreeMap<String, Weak<tokio::sync::Mutex<()>>>>,
+}
+
+impl Sharing {
+    /// Guards the engine's images for as long as the result lives.
+    pub(crate) fn start(engine: Engine, identity: Identity, address: IpAddr) -> Arc<Self> {
+        let door = Door::new(identity.clone(), address);
+        let sharing = Arc::new(Self {
+            engine,
+            identity,
+            door,
+            view: OnceLock::new(),
+            reported: Default::default(),
+            fetches: Mutex::default(),
+        });
+        sharing.engine.guard_images(Arc::<Self>::downgrade(&sharing));
+        sharing
+    }
+
+    /// Reports with each session, and whenever images or volumes change.
+    pub(crate) async fn keep_reporting(&self, view: watch::Receiver<SwarmView>) {
+        let mut view = self.view.get_or_init(|| view).clone();
+        let (_, mut events) = self.engine.events().subscribe(None);
+        loop {
+            let (session, is_connected) = (view.borrow().sessions, view.borrow().connected);
+            let pause = match self.report().await {
+                Err(status) if is_connected && status.code() != Code::Unimplemented => {
+                    tracing::debug!(%status, "the leader did not take the list of images and volumes");
+                    RETRY_PAUSE
+                }
+                _ => LOOK_PERIOD,
+            };
+            let changed = async {
+                loop {
+                    match events.recv().await {
+                        Ok(event) if event.kind == "image" => return,
+                        Ok(event)
+                            if event.kind == "volume" && matches!(event.action.as_str(), "create" | "destroy") =>
+                        {
+                            return;
+                        }
+                        Ok(_) => {}
+                        Err(RecvError::Lagged(_)) => return,
+                        Err(RecvError::Closed) => std::future::pending().await,
+                    }
+                }
+            };
+            tokio::select! {
+                () = changed => events = events.resubscribe(),
+                () = tokio::time::sleep(pause) => {}
+                Ok(_) = view.wait_for(|view| view.connected && (view.sessions != session || !is_connected)) => {}
+            }
+        }
+    }
+
+    /// Reports a change at once. After a failure the loop does.
+    pub(crate) async fn report_now(&self) {
+        drop(self.report().await);
+    }
+
+    async fn report(&self) -> Result<(), Status> {
+        let mut reported = self.reported.lock().await;
+        let (session, leader) = self.session()?;
+        let mut images = self.engine.images().inventory();
+        images.sort_by_key(|held| held.names.is_empty());
+        images.truncate(IMAGES_MAX);
+        let named =
+            self.engine.volume_list().into_iter().filter(|volume| !volume.anonymous && volume.is_on_this_disk());
+        let present = (session, Inventory { images, volumes: named.map(|volume| volume.name).collect() });
+        if reported.as_ref() == Some(&present) {
+            return Ok(());
+        }
+        *reported = None;
+        let call = async { self.connect(&leader).await?.report(Encoded { value: encode(&present.1) }).await };
+        let is_whole: bool = decode(&in_time(call).await?.into_inner().value)?;
+        *reported = is_whole.then_some(present);
+        Ok(())
+    }
+
+    /// Returns the number of the present session, and its leader's address.
+    fn session(&self) -> Result<(u64, String), Status> {
+        let view = self.view.get().map(|view| view.borrow()).filter(|view| view.connected);
+        view.map(|view| (view.sessions, view.leader.clone()))
+            .ok_or_else(|| Status::unavailable("there is no session with a manager"))
+    }
+
+    /// Opens a connection beside the session's, whose heartbeats must not wait behind an image.
+    async fn connect(&self, leader: &str) -> Result<InventoriesClient<Channel>, Status> {
+        let channel = self.identity.connect(leader).await.map_err(|error| Status::unavailable(error.to_string()))?;
+        Ok(InventoriesClient::new(channel))
+    }
+
+    /// Sends an image to the node at the other end of `tunnel`: directly if that node can connect, else through it.
+    pub(crate) async fn send(&self, id: &str, receiver: NodeId, tunnel: DuplexStream) {
+        let sent = match self.door.offer(&receiver, tunnel).await {
+            // The tunnel stays open meanwhile: by it the leader counts this node as busy.
+            Ok((Some(direct), _tunnel)) => self.engine.images().send(id, direct).await,
+            Ok((None, tunnel)) => self.engine.images().send(id, tunnel).await,
+            Err(error) => Err(error.into()),
+        };
+        if let Err(error) = sent {
+            tracing::warn!(image = id, node = %receiver, %error, "sending an image failed");
+        }
+    }
+}
+
+async fn in_time<T>(call: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
+    timeout(CALL_MAX, Box::pin(call)).await.map_err(|_| Status::unavailable("the leader does not answer"))?
+}
+
+#[async_trait]
+impl ImageGuard for Sharing {
+    async fn needed(&self, images: &[ImageInfo]) -> BTreeSet<String> {
+        let ids: BTreeSet<&str> = images.iter().map(|image| image.id.as_str()).collect();
+        let asked = async {
+            self.report().await?;
+            let answer = self.connect(&self.session()?.1).await?.release(Encoded { value: encode(&ids) }).await?;
+            Ok(decode(&answer.into_inner().value)?)
+        };
+        match in_time(asked).await {
+            Ok(needed) => needed,
+            Err(status) if status.code() == Code::Unimplemented => BTreeSet::new(),
+            Err(status) => {
+                tracing::warn!(
+                    reason = status.message(),
+                    "the leader cannot be asked: the prune leaves images that are in no registry"
+                );
+                images.iter().filter(|image| image.repo_digests.is_empty()).map(|image| image.id.clone()).collect()
+            }
+        }
+    }
+}

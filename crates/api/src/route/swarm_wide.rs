@@ -1,0 +1,107 @@
+//! Our own additions on a manager: images and volumes of all nodes, and the way to one node.
+
+use crate::backend::Backend;
+use crate::error::{Reply, no_content, ok};
+use crate::pin::{Pinned, pin_image};
+use crate::reach::forward;
+use crate::request::{Name, Query};
+use axum::extract::{Path, Request, State};
+use serde_json::Value;
+use skep_json::json;
+use skep_manager::{Control, volumes};
+use skep_model::Error;
+use skep_model::id::NodeId;
+use skep_model::level::Level;
+use skep_model::node::Node;
+use skep_model::service::TaskContainer;
+use std::collections::BTreeSet;
+
+fn hostname(control: &Control, node: &NodeId) -> String {
+    control.node(node.as_str()).map_or_else(|_| node.to_string(), |node| node.description.hostname.clone())
+}
+
+/// Lists each copy of an image, with the services whose present or previous spec names it.
+pub(crate) async fn images(State(backend): State<Backend>) -> Reply {
+    let control = backend.swarm.control()?;
+    let (services, mut copies) = (control.services(), Vec::new());
+    for (node, images) in Box::pin(control.holdings("")).await? {
+        for held in images {
+            let means = |container: &TaskContainer| held.is_meant(&container.image, container.image_pin.as_ref());
+            let users = services.iter().filter_map(|service| match &service.previous_spec {
+                _ if means(&service.spec.task.container) => Some(service.spec.name.clone()),
+                Some(previous) if means(&previous.task.container) => Some(format!("{} (previous)", service.spec.name)),
+                _ => None,
+            });
+            let users: Vec<String> = users.collect();
+            copies.push(json!({"Id": held.id, "Names": held.names, "Size": held.size, "Node": hostname(&control, &node), "Services": users}));
+        }
+    }
+    ok(&copies)
+}
+
+/// Says which image a service of `image` would be pinned to; with `service`, in the place of that one's.
+pub(crate) async fn pin(State(backend): State<Backend>, query: Query) -> Reply {
+    let control = backend.swarm.control()?;
+    let container = TaskContainer { image: query.get("image").to_owned(), ..TaskContainer::default() };
+    let before = query.nonempty("service").and_then(|name| control.service(name).ok());
+    let before = before.as_ref().and_then(|service| service.spec.task.container.image_pin.as_ref());
+    let pinned: Pinned = pin_image(&backend.engine, &control, &container).await;
+    ok(&json!({"ImageID": pinned.after(before).map(|pin| pin.id)}))
+}
+
+pub(crate) async fn run_job(State(backend): State<Backend>, Name(name): Name) -> Reply {
+    backend.swarm.control()?.run_job(&name).await?;
+    no_content()
+}
+
+/// Lists the named volumes on the nodes' disks, also of nodes that are down.
+pub(crate) async fn volumes(State(backend): State<Backend>) -> Reply {
+    let control = backend.swarm.control()?;
+    ok(&control.nodes().iter().flat_map(|node| volumes_of(&control, node)).collect::<Vec<_>>())
+}
+
+fn volumes_of(control: &Control, node: &Node) -> Vec<Value> {
+    let tasks = control.tasks_of_node(&node.id);
+    let uses: Vec<_> = tasks.iter().map(|task| (task, volumes::of_task_on(task, node))).collect();
+    let entry = |name: &String| {
+        let users: BTreeSet<&str> =
+            uses.iter().filter(|(_, used)| used.contains(name)).map(|(task, _)| task.service_name.as_str()).collect();
+        let moving = node.moves.iter().find(|moving| moving.volumes.contains(name)).map(|moving| {
+            json!({"ID": moving.id, "To": hostname(control, &moving.to), "Phase": moving.phase, "Error": moving.error})
+        });
+        json!({
+            "Name": name, "NodeID": node.id, "Node": node.description.hostname, "NodeState": node.status.state,
+            "Services": users, "Move": moving,
+        })
+    };
+    node.volumes.iter().map(entry).collect()
+}
+
+pub(crate) async fn move_volume(State(backend): State<Backend>, Name(name): Name, query: Query) -> Reply {
+    let control = backend.swarm.control()?;
+    let (from, to) = (control.node(query.get("from"))?, control.node(query.get("to"))?);
+    let moving = control.move_volume(&name, &from.id, &to.id).await?;
+    ok(&json!({"ID": moving.id, "Volumes": moving.volumes}))
+}
+
+/// Lets a node answer the rest of the path; it serves only what `TaskService` lists.
+pub(crate) async fn on_node(
+    State(backend): State<Backend>,
+    Path((node, _)): Path<(String, String)>,
+    mut request: Request,
+) -> Reply {
+    let control = backend.swarm.control()?;
+    let node = control.node(&node)?;
+    if node.level() < Some(Level::INVENTORIES) {
+        let name = &node.description.hostname;
+        return Err(Error::not_implemented(format!(
+            "node {name} needs skep {} for this: upgrade it",
+            Level::INVENTORIES
+        ))
+        .into());
+    }
+    let path = request.uri().path_and_query().map_or("", |path| path.as_str());
+    let rest = format!("/{}", path.splitn(5, '/').last().unwrap_or_default());
+    *request.uri_mut() = rest.parse().map_err(|_| Error::invalid("malformed request path"))?;
+    forward(&control, &node.id, request).await
+}

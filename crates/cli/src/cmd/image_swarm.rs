@@ -1,0 +1,56 @@
+//! `image ls --swarm`: which nodes have which image.
+
+use crate::cell::text;
+use crate::flags::image::Images;
+use crate::format::Listing;
+use crate::{Client, Outcome, human, raw};
+use serde_json::Value;
+use skep_json::json;
+use skep_units::size;
+use std::collections::{BTreeMap, BTreeSet};
+
+pub(super) async fn list(client: &Client, flags: &Images) -> Outcome {
+    let copies = client.get("/skep/images").await?;
+    let mut images: BTreeMap<String, Vec<&Value>> = BTreeMap::new();
+    for copy in copies.as_array().into_iter().flatten() {
+        images.entry(text(&copy["Id"])).or_default().push(copy);
+    }
+    let mut rows: Vec<Value> = images.iter().flat_map(|(id, copies)| rows(id, copies, flags)).collect();
+    rows.sort_by_key(|row| (row["Repository"] == "<none>", text(&row["Repository"]), text(&row["Tag"])));
+    let columns = [
+        ("Repository", "REPOSITORY"),
+        ("Tag", "TAG"),
+        ("ID", "IMAGE ID"),
+        ("Size", "SIZE"),
+        ("Nodes", "NODES"),
+        ("Services", "SERVICES"),
+    ];
+    Listing { columns: &columns, rows, id: "ID", formats: raw::NONE }.print(&flags.list.format, flags.list.quiet)
+}
+
+/// Makes a row for each tag that the image has on any node. Without one it is shown if a service names it.
+fn rows(id: &str, copies: &[&Value], flags: &Images) -> Vec<Value> {
+    let all = |field: &str| -> BTreeSet<String> {
+        let values = copies
+            .iter()
+            .flat_map(|copy| copy[field].as_array().map_or_else(|| std::slice::from_ref(&copy[field]), Vec::as_slice));
+        values.map(text).collect()
+    };
+    let (names, services) = (all("Names"), all("Services"));
+    let mut tags: Vec<(&str, &str)> =
+        names.iter().filter(|name| !name.contains('@')).filter_map(|name| name.rsplit_once(':')).collect();
+    if tags.is_empty() && (flags.all || !names.is_empty() || !services.is_empty()) {
+        tags.push((names.first().and_then(|name| name.split('@').next()).unwrap_or("<none>"), "<none>"));
+    }
+    tags.retain(|(name, tag)| {
+        flags.repository.as_ref().is_none_or(|wanted| wanted == name || *wanted == format!("{name}:{tag}"))
+    });
+    let joined = |set: &BTreeSet<String>| set.iter().map(String::as_str).collect::<Vec<_>>().join(", ");
+    let row = |(repository, tag): (&str, &str)| {
+        json!({
+            "Repository": repository, "Tag": tag, "ID": if flags.list.no_trunc { id.to_owned() } else { human::short_id(id) },
+            "Size": size::decimal(copies[0]["Size"].as_f64().unwrap_or(0.0)), "Nodes": joined(&all("Node")), "Services": joined(&services),
+        })
+    };
+    tags.into_iter().map(row).collect()
+}

@@ -1,0 +1,131 @@
+//! Checks a service's `skep.*` labels against the swarm, and derives the fields that they stand for.
+
+use super::invalid;
+use crate::store::Store;
+use crate::timetable::Timetable;
+use crate::{https, labels, levels};
+use skep_model::host_access::GPU_RESOURCE;
+use skep_model::https::{HTTP_PORT, HTTPS_PORT, Route, SECRET_LABEL};
+use skep_model::level::Level;
+use skep_model::network::Protocol;
+use skep_model::schedule::{SENT_AS_SERVICE, Schedule};
+use skep_model::service::{RestartCondition, Service, ServiceMode, ServiceSpec};
+use skep_model::{Result, Timestamp};
+use std::collections::BTreeSet;
+
+/// Completes a client's spec; `present` is the service that it changes.
+pub(super) fn derive(store: &Store, mut spec: ServiceSpec, present: Option<&Service>) -> Result<ServiceSpec> {
+    labels::check(&spec.labels).map_err(invalid)?;
+    let access = labels::host_access(&spec.labels).map_err(invalid)?;
+    let reserved = &mut spec.task.resources.reserve_generic;
+    reserved.remove(GPU_RESOURCE);
+    reserved.extend((access.gpus > 0).then(|| (GPU_RESOURCE.to_owned(), access.gpus)));
+    spec.task.container.host_access = access;
+
+    let is_scheduled = labels::get(&spec.labels, labels::SCHEDULE).is_some();
+    if is_cronjob(store, &spec, present) {
+        if let ServiceMode::Replicated { .. } = spec.mode {
+            let replicas = labels::cronjob(&spec.labels).1;
+            spec.mode = ServiceMode::ReplicatedJob { max_concurrent: replicas, total_completions: replicas };
+        }
+        (spec.update, spec.rollback) = (None, None);
+        spec.left_out.insert(SENT_AS_SERVICE.to_owned());
+    } else if !is_scheduled {
+        return Ok(spec);
+    } else if !spec.mode.is_job() {
+        let label = labels::SCHEDULE;
+        return Err(invalid(format!(
+            "label {label}: only jobs have a schedule: use the mode replicated-job or global-job"
+        )));
+    }
+    // The default would repeat a failing run for ever, in the way of all later ones.
+    if spec.left_out.contains("RestartPolicy") {
+        spec.task.restart.condition = RestartCondition::None;
+    }
+    Ok(spec)
+}
+
+/// Whether a service runs by swarm-cronjob's labels. That is decided once, when it is created: an older service is
+/// left to that helper, which may still run, and whose updates start nothing in a newer one.
+fn is_cronjob(store: &Store, spec: &ServiceSpec, present: Option<&Service>) -> bool {
+    if let Some(present) = present {
+        return present.spec.left_out.contains(SENT_AS_SERVICE);
+    }
+    let (schedule, _) = labels::cronjob(&spec.labels);
+    spec.mode == ServiceMode::Replicated { replicas: 0 }
+        && Timetable::parse(&schedule.pattern, &schedule.zone).is_ok()
+        && levels::of_swarm(store) >= Level::INVENTORIES
+}
+
+/// Makes a service's schedule what its labels say, keeping its runs.
+pub(super) fn set_schedule(service: &mut Service, now: Timestamp) -> Result<()> {
+    let spec = &service.spec;
+    let of_cronjob = || spec.left_out.contains(SENT_AS_SERVICE).then(|| labels::cronjob(&spec.labels).0);
+    let wanted = labels::schedule(&spec.labels).map_err(invalid)?.or_else(of_cronjob);
+    let (Some(wanted), before) = (wanted, service.schedule.take().unwrap_or_default()) else { return Ok(()) };
+    let wrong = |reason: String| invalid(format!("schedule of service {}: {reason}", spec.name));
+    let next = if (&wanted.pattern, &wanted.zone) == (&before.pattern, &before.zone) {
+        before.next
+    } else if wanted.pattern.is_empty() {
+        Timestamp::NEVER
+    } else {
+        // This manager's clock may be behind the leader's that began the last run.
+        let from = before.runs.last().map_or(now, |last| last.due.max(now));
+        let next = Timetable::parse(&wanted.pattern, &wanted.zone).map_err(wrong)?.after(from);
+        next.ok_or_else(|| wrong(format!("{:?} names no time that will come", wanted.pattern)))?
+    };
+    service.schedule = Some(Schedule { next, queued: before.queued, runs: before.runs, ..wanted });
+    Ok(())
+}
+
+/// Checks that the secrets of a service's labels exist, and that its routes and the proxy's ports are free.
+pub(super) fn check(store: &Store, service: &Service) -> Result<()> {
+    let given = &service.spec.labels;
+    if let Some(name) = labels::secrets(given).find(|name| labels::secret(store, given, name).is_none()) {
+        return Err(invalid(format!("secret not found: {name}")));
+    }
+    let routes = Route::of_labels(given).map_err(invalid)?;
+    let own = labels::get(given, SECRET_LABEL).filter(|_| !routes.is_empty());
+    if let Some(secret) = own.and_then(|name| labels::secret(store, given, name)) {
+        let pem = String::from_utf8_lossy(&secret.spec.data);
+        if !(pem.contains("BEGIN CERTIFICATE") && pem.contains("PRIVATE KEY")) {
+            let name = &secret.spec.name;
+            return Err(invalid(format!(
+                "secret {name} must hold the certificate chain and its key, both in PEM form"
+            )));
+        }
+    }
+    let mut places = BTreeSet::new();
+    if let Some(Route { host, path, .. }) = routes.iter().find(|route| !places.insert((&route.host, &route.path))) {
+        return Err(invalid(format!("HTTPS route {host}{path} is given more than once")));
+    }
+    if routes.is_empty() && proxy_port(service).is_none() {
+        return Ok(());
+    }
+    let others =
+        || store.services().filter(|other| other.id != service.id && !other.pending_delete).map(|other| &**other);
+    for other in others() {
+        if let Some(Route { host, path, .. }) =
+            https::routes(other).iter().find(|route| places.contains(&(&route.host, &route.path)))
+        {
+            return Err(invalid(format!(
+                "HTTPS route {host}{path} is already in use by service '{}'",
+                other.spec.name
+            )));
+        }
+    }
+    let routed = if routes.is_empty() { others().find(|other| https::has_routes(other)) } else { Some(service) };
+    match (routed, others().chain([service]).find_map(|service| Some((service, proxy_port(service)?)))) {
+        (Some(routed), Some((publishing, port))) => Err(invalid(format!(
+            "service '{}' publishes port {port}, which every node needs for the HTTPS routes of service '{}': \
+             publish another port, or route both by host name",
+            publishing.spec.name, routed.spec.name
+        ))),
+        _ => Ok(()),
+    }
+}
+
+fn proxy_port(service: &Service) -> Option<u16> {
+    let tcp = service.spec.endpoint.ports.iter().filter(|port| port.protocol == Protocol::Tcp);
+    tcp.map(|port| port.published_port).find(|port| [HTTP_PORT, HTTPS_PORT].contains(port))
+}

@@ -1,0 +1,47 @@
+//! Changes by the leader's upkeep. None is an update: no task is replaced, and the previous spec stays.
+
+use crate::command::{Object, Write};
+use crate::ids::IdSource;
+use crate::levels;
+use crate::store::Store;
+use skep_model::id::ServiceId;
+use skep_model::image::Reference;
+use skep_model::secret::{Secret, SecretSpec};
+use skep_model::service::{PullAuth, Service};
+use std::sync::Arc;
+
+/// Lets `note` change the status fields of a service, if it is still there.
+pub fn note_service(store: &Store, id: &ServiceId, note: impl FnOnce(&mut Service)) -> Vec<Write> {
+    let Some(present) = store.service(id.as_str()) else { return Vec::new() };
+    let mut service = Service::clone(present);
+    note(&mut service);
+    if service == **present { Vec::new() } else { vec![Write::put(Object::Service(Arc::new(service)))] }
+}
+
+/// Gives a user's new credentials to the services that have that user's for that registry. Returns their names.
+pub fn renew_login(store: &Store, registry: &str, login: &PullAuth) -> (Vec<String>, Vec<Write>) {
+    let (mut names, mut writes) = (Vec::new(), Vec::new());
+    for present in store.services().filter(|service| !service.pending_delete && levels::too_new(service).is_none()) {
+        let (mut service, mut is_changed) = (Service::clone(present), false);
+        for spec in [Some(&mut service.spec), service.previous_spec.as_deref_mut()].into_iter().flatten() {
+            let container = &mut spec.task.container;
+            let is_there = Reference::parse(&container.image).is_ok_and(|image| image.registry == registry);
+            let known = &mut container.pull_auth;
+            if is_there && !known.username.is_empty() && known.username == login.username && !known.is_same(login) {
+                (*known, is_changed) = (login.clone(), true);
+            }
+        }
+        if is_changed {
+            names.push(service.spec.name.clone());
+            writes.push(Write::put(Object::Service(Arc::new(service))));
+        }
+    }
+    (names, writes)
+}
+
+/// Creates or replaces a secret that the managers keep for themselves.
+pub fn put_own_secret(store: &Store, spec: SecretSpec, ids: &mut dyn IdSource) -> Vec<Write> {
+    let new = || Secret { id: ids.swarm_id().into(), ..Secret::default() };
+    let secret = store.secret_by_name(&spec.name).map_or_else(new, |present| Secret::clone(present));
+    vec![Write::put(Object::Secret(Arc::new(Secret { spec, ..secret })))]
+}

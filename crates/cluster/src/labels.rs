@@ -1,0 +1,248 @@
+//! Reads the `skep.*` labels of services. They are labels because stock clients have no fields for them, and keep
+//! labels through `service update`. An empty value is the same as no label.
+
+use crate::timetable::Timetable;
+use skep_model::container::DeviceMapping;
+use skep_model::host_access::HostAccess;
+use skep_model::https::{ROUTES_LABEL, SECRET_LABEL};
+use skep_model::schedule::{Overlap, Schedule};
+use skep_model::stored::Unknown;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+type Labels = BTreeMap<String, String>;
+
+pub(crate) const SCHEDULE: &str = "skep.schedule";
+const ZONE: &str = "skep.schedule-zone";
+const MISSED: &str = "skep.schedule-missed";
+const OVERLAP: &str = "skep.schedule-overlap";
+const BODY_MAX: &str = "skep.https-max-body";
+const TIMEOUT: &str = "skep.https-timeout";
+const PRIVILEGED: &str = "skep.privileged";
+const DEVICES: &str = "skep.devices";
+const GPUS: &str = "skep.gpus";
+const SHM_SIZE: &str = "skep.shm-size";
+const IPC: &str = "skep.ipc";
+const PID: &str = "skep.pid";
+const SECURITY_OPT: &str = "skep.security-opt";
+const FOLLOW_TAG: &str = "skep.follow-tag";
+const VOLUMES: &str = "skep.volumes";
+const BACKUP: &str = "skep.backup";
+const BACKUP_TO: &str = "skep.backup-to";
+const BACKUP_KEEP: &str = "skep.backup-keep";
+const BACKUP_COMMAND: &str = "skep.backup-command";
+const BACKUP_SECRET: &str = "skep.backup-secret";
+/// swarm-cronjob's labels begin so.
+const CRONJOB: &str = "swarm.cronjob.";
+
+/// Labels that need level 0.3, each with those that only qualify it.
+const GROUPS: [(&str, &[&str]); 11] = [
+    (SCHEDULE, &[MISSED, OVERLAP]),
+    (ROUTES_LABEL, &[SECRET_LABEL, BODY_MAX, TIMEOUT]),
+    (BACKUP, &[BACKUP_TO, BACKUP_KEEP, BACKUP_COMMAND, BACKUP_SECRET]),
+    (PRIVILEGED, &[]),
+    (DEVICES, &[]),
+    (GPUS, &[]),
+    (SHM_SIZE, &[]),
+    (IPC, &[]),
+    (PID, &[]),
+    (SECURITY_OPT, &[]),
+    (FOLLOW_TAG, &[]),
+];
+
+const TIMEOUT_DEFAULT: Duration = Duration::from_secs(60);
+const BACKUPS_KEPT_DEFAULT: usize = 7;
+const FOLLOW_PERIOD_MIN: Duration = Duration::from_secs(1);
+
+pub(crate) fn get<'a>(labels: &'a Labels, key: &str) -> Option<&'a str> {
+    labels.get(key).map(|value| value.trim()).filter(|value| !value.is_empty())
+}
+
+/// Reads a label with `parse`; `expected` describes the values that it takes.
+fn read<T>(labels: &Labels, key: &str, expected: &str, parse: impl Fn(&str) -> Option<T>) -> Result<Option<T>, String> {
+    let wrong = |value: &str| format!("label {key}: {value:?} is not {expected}");
+    get(labels, key).map(|value| parse(value).ok_or_else(|| wrong(value))).transpose()
+}
+
+fn one_of<T: Copy>(labels: &Labels, key: &str, choices: &[(&str, T)]) -> Result<Option<T>, String> {
+    let words: Vec<&str> = choices.iter().map(|(word, _)| *word).collect();
+    let find = |value: &str| choices.iter().find(|(word, _)| word.eq_ignore_ascii_case(value)).map(|(_, it)| *it);
+    read(labels, key, &words.join(" or "), find)
+}
+
+fn bytes(labels: &Labels, key: &str) -> Result<u64, String> {
+    let parse = |value: &str| skep_units::size::parse(value).and_then(|bytes| u64::try_from(bytes).ok());
+    Ok(read(labels, key, "a size such as 256m", parse)?.unwrap_or(0))
+}
+
+fn list<'a>(labels: &'a Labels, key: &str) -> impl Iterator<Item = &'a str> {
+    get(labels, key).into_iter().flat_map(|value| value.split(',')).map(str::trim).filter(|part| !part.is_empty())
+}
+
+/// Returns the first label that needs level 0.3.
+pub(crate) fn first_used(labels: &Labels) -> Option<&'static str> {
+    GROUPS.into_iter().map(|(key, _)| key).find(|key| get(labels, key).is_some())
+}
+
+/// Checks the labels that nothing is derived from when a service is stored.
+///
+/// # Errors
+/// The first that is malformed.
+pub(crate) fn check(labels: &Labels) -> Result<(), String> {
+    https_limits(labels)?;
+    follow_period(labels)?;
+    backup(labels)?;
+    stays_with_volumes(labels).map(drop)
+}
+
+/// Lists the labels that have no effect without another one.
+pub fn without_effect(labels: &Labels) -> Vec<String> {
+    let unused = GROUPS.into_iter().filter(|(key, _)| get(labels, key).is_none());
+    let pairs = unused.flat_map(|(key, others)| others.iter().map(move |other| (key, *other)));
+    let given = pairs.filter(|(_, other)| get(labels, other).is_some());
+    given.map(|(key, other)| format!("label {other} has no effect without {key}")).collect()
+}
+
+pub(crate) fn host_access(labels: &Labels) -> Result<HostAccess, String> {
+    let count = |value: &str| if value == "all" { Some(-1) } else { value.parse().ok().filter(|count| *count >= 0) };
+    let mode = |key, choices: &[&'static str]| {
+        let choices: Vec<_> = choices.iter().map(|word| (*word, *word)).collect();
+        one_of(labels, key, &choices).map(|mode| mode.unwrap_or_default().to_owned())
+    };
+    Ok(HostAccess {
+        privileged: one_of(labels, PRIVILEGED, &[("true", true), ("false", false)])?.unwrap_or(false),
+        devices: list(labels, DEVICES).map(device).collect::<Result<_, _>>()?,
+        gpus: read(labels, GPUS, "a number or all", count)?.unwrap_or(0),
+        shm_size: bytes(labels, SHM_SIZE)?,
+        ipc_mode: mode(IPC, &["host", "private", "shareable", "none"])?,
+        pid_mode: mode(PID, &["host"])?,
+        security_opt: list(labels, SECURITY_OPT).map(security_option).collect::<Result<_, _>>()?,
+        unknown: Unknown::NONE,
+    })
+}
+
+/// Reads `HOST[:CONTAINER][:rwm]`, or a CDI name.
+fn device(text: &str) -> Result<DeviceMapping, String> {
+    let is_access = |word: &str| !word.is_empty() && word.chars().all(|letter| "rwm".contains(letter));
+    let is_cdi = !text.starts_with('/') && text.split_once('=').is_some_and(|(kind, _)| kind.contains('/'));
+    let (host, inside, access) = match text.split(':').collect::<Vec<_>>()[..] {
+        _ if is_cdi => (text, text, "rwm"),
+        [host] => (host, host, "rwm"),
+        [host, access] if is_access(access) => (host, host, access),
+        [host, inside] => (host, inside, "rwm"),
+        [host, inside, access] => (host, inside, access),
+        _ => ("", "", ""),
+    };
+    let is_path = host.starts_with('/') && inside.starts_with('/') && is_access(access);
+    if !is_cdi && !is_path {
+        return Err(format!("label {DEVICES}: {text:?} is not /dev/NAME[:/dev/INSIDE][:rwm] or vendor.com/class=NAME"));
+    }
+    let (path_on_host, path_in_container) = (host.to_owned(), inside.to_owned());
+    Ok(DeviceMapping { path_on_host, path_in_container, cgroup_permissions: access.to_owned(), unknown: Unknown::NONE })
+}
+
+fn security_option(text: &str) -> Result<String, String> {
+    match text.split_once(['=', ':']).unwrap_or((text, "true")) {
+        ("no-new-privileges", "true") => Ok("no-new-privileges".to_owned()),
+        (key @ ("apparmor" | "label"), value) if value != "true" => Ok(format!("{key}={value}")),
+        ("seccomp", "unconfined") => Ok("seccomp=unconfined".to_owned()),
+        _ => Err(format!(
+            "label {SECURITY_OPT}: {text:?} is not no-new-privileges, seccomp=unconfined, apparmor=PROFILE or label=PART"
+        )),
+    }
+}
+
+/// Returns the settings of a job's schedule, without times and runs.
+pub(crate) fn schedule(labels: &Labels) -> Result<Option<Schedule>, String> {
+    let Some(pattern) = get(labels, SCHEDULE) else { return Ok(None) };
+    let overlaps = [("skip", Overlap::Skip), ("queue", Overlap::Queue), ("replace", Overlap::Replace)];
+    Ok(Some(Schedule {
+        pattern: pattern.to_owned(),
+        zone: get(labels, ZONE).unwrap_or_default().to_owned(),
+        skips_missed: one_of(labels, MISSED, &[("run", false), ("skip", true)])?.unwrap_or(false),
+        overlap: one_of(labels, OVERLAP, &overlaps)?.unwrap_or_default(),
+        ..Schedule::default()
+    }))
+}
+
+/// Returns the schedule and the replicas of a run that swarm-cronjob's labels ask for. The pattern is empty unless
+/// they enable it.
+pub(crate) fn cronjob(labels: &Labels) -> (Schedule, u64) {
+    let value = |key: &str| get(labels, &format!("{CRONJOB}{key}"));
+    // Go's spellings.
+    let is_on = |key: &str| matches!(value(key), Some("1" | "t" | "T" | "true" | "True" | "TRUE"));
+    let schedule = Schedule {
+        pattern: value("schedule").filter(|_| is_on("enable")).unwrap_or_default().to_owned(),
+        zone: get(labels, ZONE).unwrap_or_default().to_owned(),
+        skips_missed: true,
+        overlap: if is_on("skip-running") { Overlap::Skip } else { Overlap::Replace },
+        ..Schedule::default()
+    };
+    (schedule, value("replicas").and_then(|count| count.parse().ok()).filter(|count| *count > 0).unwrap_or(1))
+}
+
+/// Returns the bytes of a request's body, 0 for any number, and the time that an answer may take to begin.
+pub(crate) fn https_limits(labels: &Labels) -> Result<(u64, Duration), String> {
+    let span = |value: &str| skep_units::duration::parse(value).filter(|span| !span.is_zero());
+    Ok((bytes(labels, BODY_MAX)?, read(labels, TIMEOUT, "a time such as 90s", span)?.unwrap_or(TIMEOUT_DEFAULT)))
+}
+
+/// Returns how often the image's tag is looked up.
+///
+/// # Errors
+/// The label is malformed.
+pub fn follow_period(labels: &Labels) -> Result<Option<Duration>, String> {
+    let span = |value: &str| skep_units::duration::parse(value).filter(|span| *span >= FOLLOW_PERIOD_MIN);
+    read(labels, FOLLOW_TAG, "a time such as 5m", span)
+}
+
+pub(crate) fn stays_with_volumes(labels: &Labels) -> Result<bool, String> {
+    Ok(one_of(labels, VOLUMES, &[("stay", true), ("anywhere", false)])?.unwrap_or(true))
+}
+
+/// A service's backups by the clock.
+#[derive(Debug, Clone)]
+pub struct BackupPlan {
+    pub timetable: Timetable,
+    /// A folder on the volume's node, or the URL of a bucket.
+    pub to: String,
+    /// Backups kept of each volume and node.
+    pub keep: usize,
+    /// Runs inside first; empty pauses the containers instead.
+    pub command: String,
+    /// Name of the secret with the bucket's keys.
+    pub secret: String,
+}
+
+/// # Errors
+/// A label is malformed or missing.
+pub fn backup(labels: &Labels) -> Result<Option<BackupPlan>, String> {
+    let Some(pattern) = get(labels, BACKUP) else { return Ok(None) };
+    let text = |key: &str| get(labels, key).unwrap_or_default().to_owned();
+    let timetable = Timetable::parse(pattern, &text(ZONE)).map_err(|reason| format!("label {BACKUP}: {reason}"))?;
+    let (to, secret) = (text(BACKUP_TO), text(BACKUP_SECRET));
+    let is_url = to.starts_with("https://") || to.starts_with("http://");
+    // The value is not repeated: it may hold a password.
+    if !to.starts_with('/') && (!is_url || to.contains('@')) {
+        return Err(format!("label {BACKUP_TO}: give a folder such as /mnt/backups, or https://HOST/BUCKET[/FOLDER]"));
+    }
+    if is_url && secret.is_empty() {
+        return Err(format!("label {BACKUP_SECRET}: name the secret with the keys of the bucket"));
+    }
+    let keep = read(labels, BACKUP_KEEP, "a number above 0", |value| value.parse().ok().filter(|count| *count > 0))?;
+    let keep = keep.unwrap_or(BACKUPS_KEPT_DEFAULT);
+    Ok(Some(BackupPlan { timetable, to, keep, command: text(BACKUP_COMMAND), secret }))
+}
+
+/// Lists the secrets that labels name, as they are written there.
+pub(crate) fn secrets(labels: &Labels) -> impl Iterator<Item = &str> {
+    let used = [(ROUTES_LABEL, SECRET_LABEL), (BACKUP, BACKUP_SECRET)].into_iter();
+    used.filter_map(|(feature, key)| get(labels, feature).and_then(|_| get(labels, key)))
+}
+
+/// Finds a secret that a label names. In a stack the name may be the one in the compose file.
+pub fn secret<'a>(store: &'a crate::Store, labels: &Labels, name: &str) -> Option<&'a skep_model::secret::Secret> {
+    let scoped =
+        get(labels, "com.docker.stack.namespace").and_then(|stack| store.secret_by_name(&format!("{stack}_{name}")));
+    scoped.or_else(|| store.secret_by_name(name)).map(|secret| &**secret)
+}

@@ -1,0 +1,84 @@
+//! Jobs by the clock: begins the runs that are due, and records how they end.
+
+use super::draft::Draft;
+use super::job;
+use super::slots::{age, iteration};
+use crate::runs::{fire, not_started, record};
+use crate::timetable::Timetable;
+use skep_model::Timestamp;
+use skep_model::schedule::{RunResult, Schedule};
+use skep_model::service::Service;
+use skep_model::task::{Task, TaskState};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// A time that is found later than this was missed; a change of leader is over sooner.
+const LATE_MAX: Duration = Duration::from_secs(60);
+/// A run so far ahead was begun by a leader whose clock was wrong.
+const AHEAD_MAX: Duration = Duration::from_secs(24 * 3600);
+
+/// Plans the tasks of the run that goes on, if one does.
+pub(super) fn run(draft: &mut Draft<'_>, service: &Arc<Service>, schedule: &Schedule) {
+    if schedule.running().is_some() {
+        let progress = job::run(draft, service);
+        if !progress.is_active {
+            end(draft, service, progress.is_complete);
+        }
+    }
+}
+
+/// Deals with the time that has come, if one has. Returns whether that began a run: its tasks must wait for the
+/// next plan. Made in this one, they could be stored while the write that counts the time as done is overtaken,
+/// and the time would run twice.
+pub(super) fn begin(draft: &mut Draft<'_>, service: &Service, schedule: &Schedule) -> bool {
+    let (now, id) = (draft.now, service.id.as_str());
+    let timetable = || Timetable::parse(&schedule.pattern, &schedule.zone).ok();
+    let after = |at: Timestamp| timetable().and_then(|timetable| timetable.after(at)).unwrap_or(Timestamp::NEVER);
+    if schedule.queued.is_set() && schedule.running().is_none() {
+        draft.edit_service(id, |service| {
+            service.schedule.iter_mut().for_each(|schedule| schedule.queued = Timestamp::NEVER);
+            fire(service, schedule.queued, now);
+        });
+    } else if schedule.next.is_set() && schedule.next <= now {
+        let recent = after(Timestamp(now.0 - LATE_MAX.as_nanos() as i64)).max(schedule.next);
+        let is_missed = now.since(schedule.next) > LATE_MAX && !(schedule.next < recent && recent <= now);
+        draft.edit_service(id, |service| {
+            let Some(changed) = &mut service.schedule else { return };
+            changed.next = after(now);
+            match (is_missed, changed.skips_missed) {
+                (true, true) => record(changed, not_started(schedule.next, RunResult::Missed)),
+                (true, false) => fire(service, schedule.next, now),
+                (false, _) => fire(service, recent.min(now), now),
+            }
+        });
+    } else if schedule.runs.last().is_some_and(|last| last.due.since(now) > AHEAD_MAX) {
+        draft.edit_service(id, |service| service.schedule.iter_mut().for_each(|schedule| schedule.next = after(now)));
+    }
+    let Some(changed) = draft.store.service(id).cloned() else { return false };
+    if let Some(next) = changed.schedule.as_ref().map(|schedule| schedule.next).filter(|next| next.is_set()) {
+        draft.wake(next);
+        draft.waiting(|| format!("service {}: the next run is at {}", service.spec.name, next.to_rfc3339()));
+    }
+    iteration(&changed) != iteration(service)
+}
+
+fn end(draft: &mut Draft<'_>, service: &Service, is_complete: bool) {
+    let tasks = draft.store.tasks_of_service(service.id.as_str());
+    let tasks = tasks.filter(|task| task.job_iteration == iteration(service));
+    let explains = |task: &Task| (task.status.state == TaskState::Complete) == is_complete;
+    let last = tasks.max_by(|a, b| (explains(a), age(a)).cmp(&(explains(b), age(b)))).cloned();
+    let now = draft.now;
+    draft.edit_service(service.id.as_str(), |service| {
+        let mut runs = service.schedule.iter_mut().flat_map(|schedule| &mut schedule.runs);
+        let Some(run) = runs.find(|run| run.result == RunResult::Running) else { return };
+        (run.ended_at, run.result) = (now, if is_complete { RunResult::Complete } else { RunResult::Failed });
+        let Some(task) = last else {
+            run.error = if is_complete { String::new() } else { "no node suits".into() };
+            return;
+        };
+        let has_ended = task.status.state.is_terminal();
+        run.exit_code = task.status.container.as_ref().filter(|_| has_ended).map(|container| container.exit_code);
+        run.error = if has_ended { task.status.err.clone() } else { "the task had to leave its node".into() };
+        (run.task, run.node) = (task.id.clone(), task.node_id.clone());
+    });
+}

@@ -1,0 +1,67 @@
+//! A service's key `x-skep`, and its HTTPS ports, as the `skep.*` labels that they stand for.
+
+use super::list;
+use crate::error::Result;
+use crate::tree::Node;
+use serde_json::{Map, Value as Json};
+
+/// Each is the label `skep.KEY`; the managers check the values.
+const KEYS: [&str; 23] = [
+    "backup",
+    "backup-command",
+    "backup-keep",
+    "backup-secret",
+    "backup-to",
+    "devices",
+    "follow-tag",
+    "gpus",
+    "https",
+    "https-max-body",
+    "https-secret",
+    "https-timeout",
+    "ipc",
+    "pid",
+    "privileged",
+    "schedule",
+    "schedule-missed",
+    "schedule-overlap",
+    "schedule-zone",
+    "security-opt",
+    "session-affinity",
+    "shm-size",
+    "volumes",
+];
+const ROUTES_LABEL: &str = "skep.https";
+
+pub(super) fn is_route(port: &Node) -> bool {
+    port.text_of("protocol") == "https"
+}
+
+/// # Errors
+/// A key that is not known, or a value that is neither a scalar nor a list of them.
+pub(super) fn labels(service: &Node) -> Result<Map<String, Json>> {
+    let mut labels = Map::new();
+    let given = service.get("x-skep").filter(|own| !own.is_null());
+    if let Some(own) = given.filter(|own| own.map().is_none()) {
+        return Err(own.wrong("x-skep must be a mapping"));
+    }
+    for (key, value) in given.into_iter().flat_map(Node::entries) {
+        // Compose's own keys have underscores.
+        let name = key.replace('_', "-");
+        if !KEYS.contains(&name.as_str()) {
+            return Err(value.wrong(&format!("x-skep has no key \"{key}\": it has {}", KEYS.join(", "))));
+        }
+        if value.map().is_some() || !value.items().iter().all(Node::is_scalar) {
+            return Err(value.wrong(&format!("x-skep: {key} must be a value, or a list of values")));
+        }
+        labels.insert(format!("skep.{name}"), value.as_text().unwrap_or_else(|| list(Some(value)).join(",")).into());
+    }
+    let ports = service.get("ports").map_or(&[][..], Node::items).iter().filter(|port| is_route(port));
+    let mut routes: Vec<String> =
+        ports.map(|port| format!("{}:{}", port.text_of("host_ip"), port.text_of("target"))).collect();
+    if !routes.is_empty() {
+        routes.extend(labels.get(ROUTES_LABEL).and_then(Json::as_str).map(str::to_owned));
+        labels.insert(ROUTES_LABEL.into(), routes.join(",").into());
+    }
+    Ok(labels)
+}

@@ -1,0 +1,70 @@
+//! Frames between two nodes: four bytes of length in network order, then as many bytes. A stream of unknown
+//! length is a series of frames that ends with an empty one.
+
+use std::io::{self, Read, Write};
+
+pub(crate) fn write(out: &mut impl Write, bytes: &[u8]) -> io::Result<()> {
+    let length = u32::try_from(bytes.len()).map_err(io::Error::other)?;
+    out.write_all(&length.to_be_bytes())?;
+    out.write_all(bytes)
+}
+
+pub(crate) fn read(from: &mut impl Read, bytes_max: u64) -> io::Result<Vec<u8>> {
+    let length = u64::from(read_number(from)?);
+    if length > bytes_max {
+        return Err(io::Error::other(format!("a frame has more than {bytes_max} bytes")));
+    }
+    let mut bytes = vec![0; length as usize];
+    from.read_exact(&mut bytes)?;
+    Ok(bytes)
+}
+
+pub(crate) fn read_number(from: &mut impl Read) -> io::Result<u32> {
+    let mut number = [0; 4];
+    from.read_exact(&mut number)?;
+    Ok(u32::from_be_bytes(number))
+}
+
+/// Writes each piece as a frame; the caller writes the empty one.
+pub(crate) struct Writer<W>(pub(crate) W);
+
+impl<W: Write> Write for Writer<W> {
+    fn write(&mut self, data: &[u8]) -> io::Result<usize> {
+        if !data.is_empty() {
+            write(&mut self.0, data)?;
+        }
+        Ok(data.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.0.flush()
+    }
+}
+
+/// Reads frames up to the empty one. A stream that ends before it is an error.
+pub(crate) struct Reader<R> {
+    from: R,
+    /// Bytes left of the present frame; `None` after the empty one.
+    left: Option<u32>,
+}
+
+impl<R> Reader<R> {
+    pub(crate) fn new(from: R) -> Self {
+        Self { from, left: Some(0) }
+    }
+}
+
+impl<R: Read> Read for Reader<R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        if self.left == Some(0) {
+            self.left = Some(read_number(&mut self.from)?).filter(|length| *length > 0);
+        }
+        let Some(left) = self.left.filter(|_| !buffer.is_empty()) else { return Ok(0) };
+        let count = (&mut self.from).take(left.into()).read(buffer)?;
+        if count == 0 {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+        self.left = Some(left - count as u32);
+        Ok(count)
+    }
+}

@@ -1,0 +1,42 @@
+//! The reader and the writer that keep a tar well-formed while files change, or after a failure.
+
+use std::fs::File;
+use std::io::{Read, Write};
+
+/// A file's content, as long as the header said.
+pub(super) struct Exactly {
+    pub(super) file: File,
+    pub(super) left: u64,
+    /// Then zeros take the place of what is gone.
+    pub(super) may_shrink: bool,
+}
+
+impl Read for Exactly {
+    fn read(&mut self, buffer: &mut [u8]) -> std::io::Result<usize> {
+        let mut count = (&mut self.file).take(self.left).read(buffer)?;
+        if count == 0 && self.left > 0 && !buffer.is_empty() {
+            if !self.may_shrink {
+                return Err(std::io::Error::other("it became shorter while being read"));
+            }
+            count = (&mut std::io::repeat(0)).take(self.left).read(buffer)?;
+        }
+        self.left -= count as u64;
+        Ok(count)
+    }
+}
+
+/// Takes nothing more once it is broken.
+pub(super) struct Breakable<W> {
+    pub(super) inner: W,
+    pub(super) is_broken: bool,
+}
+
+impl<W: Write> Write for Breakable<W> {
+    fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
+        if self.is_broken { Err(std::io::ErrorKind::BrokenPipe.into()) } else { self.inner.write(bytes) }
+    }
+
+    fn flush(&mut self) -> std::io::Result<()> {
+        self.inner.flush()
+    }
+}

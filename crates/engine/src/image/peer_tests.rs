@@ -1,0 +1,112 @@
+//! A receiver checks every byte of what a sender wrote.
+
+use super::*;
+use crate::image::create;
+use crate::image::manifest::{Manifest, OCI_CONFIG, OCI_MANIFEST, descriptor};
+use std::io::Cursor;
+
+/// One side of a conversation whose other side was recorded.
+struct Recorded {
+    heard: Cursor<Vec<u8>>,
+    said: Vec<u8>,
+}
+
+impl Read for Recorded {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        self.heard.read(buffer)
+    }
+}
+
+impl Write for Recorded {
+    fn write(&mut self, data: &[u8]) -> io::Result<usize> {
+        self.said.write(data)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+fn hearing(bytes: &[u8]) -> Recorded {
+    Recorded { heard: Cursor::new(bytes.to_vec()), said: Vec::new() }
+}
+
+fn store() -> (Arc<Store>, tempfile::TempDir) {
+    let folder = tempfile::tempdir().unwrap();
+    (Arc::new(Store::open(folder.path().join("image")).unwrap()), folder)
+}
+
+fn import(store: &Arc<Store>, text: &[u8]) -> Digest {
+    let mut tar = tar::Builder::new(Vec::new());
+    let mut header = tar::Header::new_gnu();
+    header.set_size(text.len() as u64);
+    header.set_mode(0o644);
+    tar.append_data(&mut header, "file", text).unwrap();
+    let (tar, name) = (tar.into_inner().unwrap(), create::tag_name("web").ok());
+    let settings = (&Default::default(), &Platform::parse("").unwrap());
+    Digest::parse(&create::import(store, &tar[..], name, String::new(), settings, Timestamp(1), Timestamp(1)).unwrap())
+        .unwrap()
+}
+
+/// Returns an image's id, its digest in a registry, and all that its sender says.
+fn sent() -> (Digest, Digest, Vec<u8>) {
+    let (store, _folder) = store();
+    let id = import(&store, b"content");
+    let config = descriptor(OCI_CONFIG, &id, 1);
+    let manifest = Manifest { schema_version: 2, media_type: OCI_MANIFEST.into(), config, layers: Vec::new() };
+    let manifest = serde_json::to_vec(&manifest).unwrap();
+    store.keep_manifests(&id, std::slice::from_ref(&manifest), |_| {}).unwrap();
+    store.collect().unwrap();
+    let mut stream = hearing(&0_u32.to_be_bytes());
+    send(&store, &id, &mut stream).unwrap();
+    (id, Digest::of(&manifest), stream.said)
+}
+
+fn offered(id: &Digest, name: &str) -> Offered {
+    Offered { id: id.to_string(), name: name.into(), is_trusted: false }
+}
+
+#[test]
+fn a_digest_is_believed_with_its_manifest_or_from_a_manager() {
+    let ((id, digest, said), (store, _folder)) = (sent(), store());
+    let other = format!("web@{}", Digest::of(b"another manifest"));
+    let refusal = receive(&store, &offered(&id, &other), hearing(&said)).unwrap_err();
+    assert!(refusal.to_string().contains("no manifest that leads") && store.index().images().count() == 0);
+    receive(&store, &offered(&id, &format!("web@{digest}")), hearing(&said)).unwrap();
+    receive(&store, &Offered { is_trusted: true, ..offered(&id, &other) }, hearing(&said)).unwrap();
+    assert_eq!(store.index().find(&other).unwrap().record.manifests, [digest].into());
+}
+
+#[test]
+fn a_copy_leaves_the_tag_with_a_build_and_asks_only_for_what_it_lacks() {
+    let ((id, _, said), (store, _folder)) = (sent(), store());
+    let own = import(&store, b"built here");
+    for asked in [4, 0] {
+        let mut stream = hearing(&said);
+        receive(&store, &offered(&id, "web"), &mut stream).unwrap();
+        assert_eq!((stream.said.len(), &store.index().find("web").unwrap().id), (asked, &own));
+    }
+    receive(&store, &offered(&id, "other"), hearing(&said)).unwrap();
+    assert!(!store.index().find("other").unwrap().record.last_tag_time.is_set());
+}
+
+#[test]
+fn changed_or_missing_bytes_never_become_another_image() {
+    let (id, _, said) = sent();
+    let mut refused = 0;
+    for at in (0..said.len()).step_by(7) {
+        let mut changed = said.clone();
+        changed[at] ^= 0x10;
+        let (store, _folder) = store();
+        assert!(receive(&store, &offered(&id, "web"), hearing(&said[..at])).is_err(), "cut at {at}");
+        match receive(&store, &offered(&id, "web"), hearing(&changed)) {
+            Err(_) => refused += 1,
+            // The byte was in a manifest, which is dropped then, or in a header of the compression.
+            Ok(()) => {
+                let layer = store.diff_path(&store.index().find("web").unwrap().chain[0]);
+                assert_eq!(std::fs::read(layer.join("file")).unwrap(), b"content", "changed at {at}");
+            }
+        }
+    }
+    assert!(refused > 20, "{refused}");
+}

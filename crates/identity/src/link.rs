@@ -1,0 +1,36 @@
+//! Connections from one node straight to another, over mutual TLS.
+
+use crate::net::TcpStream;
+use crate::{Identity, Peer};
+use rustls::pki_types::ServerName;
+use skep_model::id::NodeId;
+use std::io;
+use std::net::SocketAddr;
+use tokio_rustls::{TlsAcceptor, TlsConnector};
+
+pub type Link = tokio_rustls::TlsStream<TcpStream>;
+
+/// Connects to `node`, which has to show its own certificate.
+///
+/// # Errors
+/// When nobody listens there, or somebody else.
+pub async fn connect(identity: &Identity, node: &NodeId, address: SocketAddr) -> io::Result<Link> {
+    let name = ServerName::try_from(node.0.clone()).map_err(io::Error::other)?;
+    let stream = TcpStream::connect(address).await?;
+    stream.set_nodelay(true)?;
+    Ok(Box::pin(TlsConnector::from(identity.client_config()).connect(name, stream)).await?.into())
+}
+
+/// Accepts a node of this swarm, and says which.
+///
+/// # Errors
+/// When the caller is none.
+pub async fn accept(identity: &Identity, stream: TcpStream) -> io::Result<(NodeId, Link)> {
+    stream.set_nodelay(true)?;
+    let stream = Box::pin(TlsAcceptor::from(identity.server_config()).accept(stream)).await?;
+    let leaf = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
+    match leaf.and_then(|leaf| Peer::from_der(leaf).ok()).filter(|caller| caller.cluster_id == identity.cluster_id()) {
+        Some(caller) => Ok((caller.node_id, stream.into())),
+        None => Err(io::Error::new(io::ErrorKind::PermissionDenied, "the caller is no node of this swarm")),
+    }
+}

@@ -1,0 +1,97 @@
+//! Requests about images, volumes and runs, and the notes of the leader's upkeep.
+
+use super::{Control, find_service};
+use skep_cluster::{edit as decide, labels};
+use skep_model::Result;
+use skep_model::id::{NodeId, ServiceId};
+use skep_model::inventory::{Holdings, ImagePin};
+use skep_model::secret::{Secret, SecretSpec};
+use skep_model::service::{PullAuth, Service};
+use skep_model::task::Task;
+use skep_model::volume::{MovePhase, VolumeMove};
+use std::sync::Arc;
+
+impl Control {
+    pub fn is_leader(&self) -> bool {
+        self.replicator.is_leader()
+    }
+
+    /// Returns the images of all nodes that are up: those of one name, or with an empty one all.
+    pub async fn holdings(&self, image: &str) -> Result<Holdings> {
+        self.inventories.holdings(image).await
+    }
+
+    /// Runs a job now.
+    pub async fn run_job(&self, name: &str) -> Result<()> {
+        self.edit(|store, now, _| Ok(((), decide::run_job(store, &find_service(store, name)?.id, now)?))).await
+    }
+
+    pub fn tasks_of_node(&self, node: &NodeId) -> Vec<Arc<Task>> {
+        self.store().tasks_of_node(node.as_str()).cloned().collect()
+    }
+
+    pub fn tasks_of_service(&self, service: &ServiceId) -> Vec<Arc<Task>> {
+        self.store().tasks_of_service(service.as_str()).cloned().collect()
+    }
+
+    /// Begins a move, which the leader carries out.
+    pub async fn move_volume(&self, volume: &str, from: &NodeId, to: &NodeId) -> Result<VolumeMove> {
+        self.edit(|store, _, ids| decide::move_volume(store, volume, from, to, ids)).await
+    }
+
+    /// Takes a move to its next phase; `None` forgets it.
+    pub async fn advance_move(
+        &self,
+        from: &NodeId,
+        seen: &VolumeMove,
+        next: Option<MovePhase>,
+        error: &str,
+    ) -> Result<()> {
+        self.edit(|store, _, _| Ok(((), decide::advance_move(store, from, seen, next, error)?))).await
+    }
+
+    /// Gives new credentials to the services that have that user's for that registry; returns their names.
+    pub async fn renew_login(&self, registry: &str, login: &PullAuth) -> Result<Vec<String>> {
+        // A login must not wait for a leader for nothing.
+        if decide::renew_login(&self.store(), registry, login).1.is_empty() {
+            return Ok(Vec::new());
+        }
+        self.edit(|store, _, _| Ok(decide::renew_login(store, registry, login))).await
+    }
+
+    /// Lets `note` change a service's status; it may be called again on a newer store.
+    pub async fn note_service(&self, id: &ServiceId, note: &(dyn Fn(&mut Service) + Sync)) -> Result<()> {
+        if decide::note_service(&self.store(), id, note).is_empty() {
+            return Ok(());
+        }
+        self.edit(|store, _, _| Ok(((), decide::note_service(store, id, note)))).await
+    }
+
+    /// Updates the image of the service `seen`, and records in the same write that `tried` was rolled out.
+    pub async fn follow_tag(&self, seen: &Service, (image, pin): (&str, Option<&ImagePin>), tried: &str) -> Result<()> {
+        self.edit(|store, now, _| {
+            let mut spec = seen.spec.clone();
+            (spec.task.container.image, spec.task.container.image_pin) = (image.to_owned(), pin.cloned());
+            let mut writes = decide::update_service(store, &seen.id, seen.meta.version, spec, false, now)?;
+            if let Some(skep_cluster::Write::Put { object: skep_cluster::Object::Service(service), .. }) =
+                writes.first_mut()
+            {
+                tried.clone_into(&mut Arc::make_mut(service).followed);
+            }
+            Ok(((), writes))
+        })
+        .await
+    }
+
+    /// Returns a secret with its content, for the leader's upkeep; never for a client. `name` is the managers' own,
+    /// or stands in a label of the service `of`.
+    pub fn secret_for_upkeep(&self, name: &str, of: Option<&Service>) -> Option<Secret> {
+        let none = Default::default();
+        labels::secret(&self.store(), of.map_or(&none, |service| &service.spec.labels), name).cloned()
+    }
+
+    /// Creates or replaces one of the managers' own secrets.
+    pub async fn put_own_secret(&self, spec: SecretSpec) -> Result<()> {
+        self.edit(|store, _, ids| Ok(((), decide::put_own_secret(store, spec.clone(), ids)))).await
+    }
+}

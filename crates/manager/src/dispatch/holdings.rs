@@ -1,0 +1,252 @@
+//! The leader's knowledge of nodes' images, and its decisions by it: who sends to whom, who pulls, and which copy
+//! must stay. No IO; time is an argument.
+
+use skep_cluster::Store;
+use skep_model::container::MountKind;
+use skep_model::id::NodeId;
+use skep_model::image::Reference;
+use skep_model::inventory::{HeldImage, Holdings, ImagePin, ImageSource, ImageWish, held_name};
+use skep_model::level::Level;
+use skep_model::node::{Node, NodeState, Role};
+use skep_model::service::TaskContainer;
+use skep_model::{Error, Result};
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// Images that one node sends at a time. More would share its line; whoever waits gets a node that has just
+/// received it, so the number of senders triples with each round.
+const SENDS_MAX: usize = 2;
+/// A copy that a node was allowed to prune does not count for so long, though its reports may still list it.
+const RELEASED_FOR: Duration = Duration::from_secs(600);
+
+#[derive(Debug, Default)]
+pub(super) struct Known {
+    pub(super) holdings: Holdings,
+    released: BTreeMap<(NodeId, String), Instant>,
+    /// Transfers under way, by sender.
+    sending: BTreeMap<NodeId, usize>,
+    /// Pulls under way, by the image's name.
+    pulling: BTreeMap<String, usize>,
+}
+
+/// The answer to a wish, at one moment.
+#[derive(Debug, PartialEq)]
+pub(super) enum Turn {
+    /// Counted as under way until [`Known::end`].
+    Take(ImageSource),
+    AwaitSender,
+    AwaitPull,
+    Nowhere,
+}
+
+/// Lists the images of a task, each with its pin.
+fn images(container: &TaskContainer) -> impl Iterator<Item = (&str, Option<&ImagePin>)> {
+    let mounted = container.mounts.iter().filter(|mount| mount.kind == MountKind::Image);
+    [(container.image.as_str(), container.image_pin.as_ref())]
+        .into_iter()
+        .chain(mounted.map(|mount| (mount.source.as_str(), None)))
+}
+
+/// Checks that a node wishes for an image of one of its own tasks; returns that image's pin.
+pub(super) fn authorise(store: &Store, node: &NodeId, wish: &ImageWish) -> Result<Option<ImagePin>> {
+    let task = store.task(wish.task.as_str()).filter(|task| task.node_id == *node && task.is_wanted());
+    let asked = Reference::parse(&wish.image)?.with_default_tag();
+    let is_it = |image: &str| {
+        let own = Reference::parse(image).map(Reference::with_default_tag);
+        own.is_ok_and(|own| own == asked || own == Reference { digest: None, ..asked.clone() })
+    };
+    let found = task.and_then(|task| images(&task.spec.container).find(|(image, _)| is_it(image)));
+    found.map(|(_, pin)| pin.cloned()).ok_or_else(|| Error::forbidden("that is no image of a task of this node"))
+}
+
+/// Whether a node can be asked for an image. An older one would serve its HTTP in the tunnel instead.
+fn can_send(node: &Node) -> bool {
+    node.status.state == NodeState::Ready && node.level() >= Some(Level::INVENTORIES)
+}
+
+impl Known {
+    pub(super) fn report(&mut self, store: &Store, node: &NodeId, images: Vec<HeldImage>, now: Instant) {
+        self.released.retain(|(of, id), at| {
+            now < *at + RELEASED_FOR && (of != node || images.iter().any(|held| held.id == *id))
+        });
+        self.holdings.insert(node.clone(), images);
+        self.holdings.retain(|node, _| store.node(node.as_str()).is_some());
+    }
+
+    /// Lists the other nodes that are up and have an image, each with its copy.
+    fn holders<'a>(
+        &'a self,
+        store: &'a Store,
+        but: &NodeId,
+        image: &str,
+        pin: Option<&ImagePin>,
+    ) -> Vec<(&'a Node, &'a HeldImage)> {
+        let name = held_name(image).unwrap_or_default();
+        let is_meant =
+            |held: &&HeldImage| if pin.is_some() { held.is_meant(image, pin) } else { held.names.contains(&name) };
+        let others = self.holdings.iter().filter(|(node, _)| *node != but);
+        let copies =
+            others.filter_map(|(node, images)| Some((&**store.node(node.as_str())?, images.iter().find(is_meant)?)));
+        copies.filter(|(node, _)| can_send(node)).collect()
+    }
+
+    /// Decides where `node` gets an image. Without `is_patient` it does not wait for another node's pull.
+    pub(super) fn begin(
+        &mut self,
+        store: &Store,
+        node: &NodeId,
+        (wish, pin): (&ImageWish, Option<&ImagePin>),
+        is_patient: bool,
+    ) -> Turn {
+        let mut holders = self.holders(store, node, &wish.image, pin);
+        holders.retain(|(holder, _)| !wish.failed.contains(&holder.id));
+        // The receiver can check only an id or a digest. Of equal content or an equal tag, managers know best.
+        let rank = |(holder, held): &(&Node, &HeldImage)| {
+            let is_exact = pin.map_or_else(|| wish.image.contains('@'), |pin| pin.id == held.id);
+            (is_exact, !is_exact && holder.role == Role::Manager)
+        };
+        let best = holders.iter().map(rank).max();
+        holders.retain(|holder| Some(rank(holder)) == best && (pin.is_none() || best != Some((false, false))));
+        let sends = |node: &Node| self.sending.get(&node.id).copied().unwrap_or(0);
+        match holders.into_iter().min_by_key(|(holder, _)| sends(holder)) {
+            Some((holder, _)) if sends(holder) >= SENDS_MAX => Turn::AwaitSender,
+            Some((holder, held)) => {
+                let (address, is_manager) = (holder.status.address.clone(), holder.role == Role::Manager);
+                let source = ImageSource { node: holder.id.clone(), address, image_id: held.id.clone(), is_manager };
+                *self.sending.entry(source.node.clone()).or_default() += 1;
+                Turn::Take(source)
+            }
+            None if !wish.may_pull => Turn::Nowhere,
+            None => match self.pulling.entry(held_name(&wish.image).unwrap_or_default()).or_default() {
+                1.. if is_patient => Turn::AwaitPull,
+                pulls => {
+                    *pulls += 1;
+                    Turn::Take(ImageSource::default())
+                }
+            },
+        }
+    }
+
+    pub(super) fn end(&mut self, wish: &ImageWish, source: &ImageSource) {
+        let count = match source.node.is_empty() {
+            true => held_name(&wish.image).and_then(|name| self.pulling.get_mut(&name)),
+            false => self.sending.get_mut(&source.node),
+        };
+        count.into_iter().for_each(|count| *count -= 1);
+        self.pulling.retain(|_, count| *count > 0);
+        self.sending.retain(|_, count| *count > 0);
+    }
+
+    /// Returns those of `ids` that `node` must keep: the images of its tasks, and the last copy of one that a service
+    /// or its previous spec names. The others stop counting as copies, so that two nodes cannot prune the last two.
+    pub(super) fn release(
+        &mut self,
+        store: &Store,
+        node: &NodeId,
+        ids: &BTreeSet<String>,
+        now: Instant,
+    ) -> BTreeSet<String> {
+        let specs =
+            store.services().flat_map(|service| [Some(&service.spec), service.previous_spec.as_deref()]).flatten();
+        let named: Vec<_> = specs.flat_map(|spec| images(&spec.task.container)).collect();
+        let tasks = store.tasks_of_node(node.as_str()).filter(|task| task.is_wanted());
+        let used: Vec<_> = tasks.flat_map(|task| images(&task.spec.container)).collect();
+        let is_last = |held: &HeldImage, image: &str, pin: Option<&ImagePin>| {
+            let holders = self.holders(store, node, image, pin);
+            !holders.iter().any(|(other, copy)| {
+                copy.id == held.id && !self.released.contains_key(&(other.id.clone(), copy.id.clone()))
+            })
+        };
+        let is_needed = |held: &&HeldImage| {
+            used.iter().any(|(image, pin)| held.is_meant(image, *pin))
+                || named.iter().any(|(image, pin)| held.is_meant(image, *pin) && is_last(held, image, *pin))
+        };
+        let own = self.holdings.get(node).into_iter().flatten().filter(|held| ids.contains(&held.id));
+        let (needed, free): (Vec<_>, Vec<_>) = own.partition(is_needed);
+        let needed = needed.into_iter().map(|held| held.id.clone()).collect();
+        let free: Vec<_> = free.into_iter().map(|held| ((node.clone(), held.id.clone()), now)).collect();
+        self.released.extend(free);
+        needed
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use skep_cluster::{Command, Object, Write};
+    use skep_model::service::Service;
+    use skep_model::task::{Task, TaskState};
+    use std::sync::Arc;
+
+    fn image() -> HeldImage {
+        HeldImage {
+            id: "id".into(),
+            content: "content".into(),
+            names: vec!["web:latest".into()],
+            ..HeldImage::default()
+        }
+    }
+
+    /// Nodes `n1` to `n6`, of which `n6` is old, and a service of `web` with the task `t` on `n5`.
+    fn swarm() -> Store {
+        let node = |number| {
+            let mut node = Node { id: format!("n{number}").into(), ..Node::default() };
+            node.status.state = NodeState::Ready;
+            node.description.engine_version = if number == 6 { "0.2.0" } else { "0.3.0" }.into();
+            Object::Node(node.into())
+        };
+        let mut service = Service { id: "s".into(), ..Service::default() };
+        service.spec.task.container.image = "web".into();
+        let spec = Arc::new(service.spec.task.clone());
+        let task =
+            Task { id: "t".into(), node_id: "n5".into(), desired_state: TaskState::Running, spec, ..Task::default() };
+        let objects = (1..=6).map(node).chain([Object::Service(service.into()), Object::Task(task.into())]);
+        let mut store = Store::default();
+        store.apply(1, &Command { writes: objects.map(Write::put).collect(), ..Command::default() }).unwrap();
+        store
+    }
+
+    fn wish(image: &str) -> ImageWish {
+        ImageWish { task: "t".into(), image: image.into(), may_pull: true, ..ImageWish::default() }
+    }
+
+    #[test]
+    fn a_node_gets_only_the_images_of_its_own_tasks() {
+        let store = swarm();
+        let may = |node: &str, image: &str| authorise(&store, &node.into(), &wish(image)).is_ok();
+        let digest = format!("sha256:{}", "a".repeat(64));
+        assert!(may("n5", "web:latest") && may("n5", &format!("web:latest@{digest}")));
+        assert!(!may("n4", "web") && !may("n5", "web:2") && !may("n5", &format!("other@{digest}")));
+    }
+
+    #[test]
+    fn one_node_pulls_and_then_each_holder_sends_to_two() {
+        let (store, mut known, wish) = (swarm(), Known::default(), wish("web"));
+        let begin = |known: &mut Known| known.begin(&store, &"n5".into(), (&wish, None), true);
+        known.report(&store, &"n6".into(), vec![image()], Instant::now());
+        assert_eq!((begin(&mut known), begin(&mut known)), (Turn::Take(ImageSource::default()), Turn::AwaitPull));
+        known.report(&store, &"n1".into(), vec![image()], Instant::now());
+        known.end(&wish, &ImageSource::default());
+        let Turn::Take(source) = begin(&mut known) else { panic!("n1 is free") };
+        assert_eq!((begin(&mut known), begin(&mut known)), (Turn::Take(source.clone()), Turn::AwaitSender));
+        known.end(&wish, &source);
+        known.report(&store, &"n2".into(), vec![image()], Instant::now());
+        assert!(matches!(begin(&mut known), Turn::Take(source) if source.node.as_str() == "n2"));
+        let hopeless = ImageWish { failed: ["n1".into(), "n2".into()].into(), may_pull: false, ..wish.clone() };
+        assert_eq!(known.begin(&store, &"n5".into(), (&hopeless, None), true), Turn::Nowhere);
+    }
+
+    #[test]
+    fn of_two_nodes_that_prune_at_once_the_second_keeps_the_last_copy() {
+        let (store, mut known, now) = (swarm(), Known::default(), Instant::now());
+        let unused = HeldImage { id: "unused".into(), ..HeldImage::default() };
+        let ids = BTreeSet::from(["id".to_owned(), "unused".to_owned()]);
+        for node in ["n1", "n2"] {
+            known.report(&store, &node.into(), vec![image(), unused.clone()], now);
+        }
+        assert_eq!(known.release(&store, &"n1".into(), &ids, now), BTreeSet::new());
+        known.report(&store, &"n1".into(), vec![image()], now);
+        assert_eq!(known.release(&store, &"n2".into(), &ids, now), ["id".to_owned()].into());
+    }
+}

@@ -1,0 +1,219 @@
+//! Serves nodes' reports of their images and volumes, and their wishes for images. Only the leader does.
+
+use super::caller_of;
+use super::holdings::{Known, Turn, authorise};
+use super::tunnels::Tunnels;
+use crate::grpc_status::status_of;
+use crate::raft::{Replicator, edit};
+use skep_cluster::edit::node_volumes;
+use skep_cluster::levels;
+use skep_identity::Identity;
+use skep_model::id::NodeId;
+use skep_model::inventory::{Holdings, ImageSource, ImageWish, Inventory, held_name};
+use skep_model::level::Level;
+use skep_model::node::NodeState;
+use skep_model::{Error, Result};
+use skep_proto::codec::{decode, encode};
+use skep_proto::dispatcher::inventories_client::InventoriesClient;
+use skep_proto::dispatcher::{Encoded, TunnelPiece, TunnelRequest, inventories_server};
+use skep_proto::tunnel::{PIECES_QUEUED_MAX, carry};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::{mpsc, watch};
+use tokio::time::{Instant, timeout};
+use tokio_stream::wrappers::ReceiverStream;
+use tokio_util::sync::CancellationToken;
+use tonic::{Request, Response, Status, Streaming};
+
+/// A node that became ready less than this ago is waited for if it has not reported yet.
+const FIRST_REPORT_MAX: Duration = Duration::from_secs(3);
+/// Time for a wish to arrive, and for the leader's list.
+const CALL_MAX: Duration = Duration::from_secs(6);
+/// A node waits so long for others' pulls, then pulls itself: the other may be behind a slow line.
+const PULL_WAIT_MAX: Duration = Duration::from_secs(300);
+/// Pause of a waiting wish before it looks at the store again: its task may be gone, or a sender down.
+const LOOK_AGAIN: Duration = Duration::from_secs(1);
+/// Volumes stored of one node.
+const VOLUMES_MAX: usize = 10_000;
+const LIST_BYTES_MAX: usize = 256 << 20;
+
+type Pieces = mpsc::Sender<Result<TunnelPiece, Status>>;
+
+/// Cheap to clone.
+#[derive(Clone)]
+pub(crate) struct Inventories {
+    replicator: Replicator,
+    identity: Identity,
+    tunnels: Tunnels,
+    known: Arc<watch::Sender<Known>>,
+    stop: CancellationToken,
+}
+
+/// Counts a transfer or pull as under way while it lives.
+struct Lease<'a> {
+    known: &'a watch::Sender<Known>,
+    wish: &'a ImageWish,
+    source: ImageSource,
+}
+
+impl Drop for Lease<'_> {
+    fn drop(&mut self) {
+        self.known.send_modify(|known| known.end(self.wish, &self.source));
+    }
+}
+
+impl Inventories {
+    pub(crate) fn new(replicator: Replicator, identity: Identity, tunnels: Tunnels, stop: CancellationToken) -> Self {
+        Self { replicator, identity, tunnels, known: Arc::default(), stop }
+    }
+
+    pub(crate) fn tunnels(&self) -> &Tunnels {
+        &self.tunnels
+    }
+
+    /// Returns the images of the nodes that are up, as the leader knows them: those of one name, or with an empty
+    /// one all.
+    pub(crate) async fn holdings(&self, image: &str) -> Result<Holdings> {
+        if self.replicator.is_leader() {
+            return Ok(self.own_holdings(image).await);
+        }
+        let leader = self
+            .replicator
+            .leader()
+            .ok_or_else(|| Error::unavailable("the swarm does not have a leader at present"))?;
+        let asked = async {
+            let client = InventoriesClient::new(self.identity.connect(&leader.address).await?);
+            let answer = client.max_decoding_message_size(LIST_BYTES_MAX).list(Encoded { value: encode(&image) }).await;
+            let answer = answer
+                .map_err(|status| Error::unavailable(format!("the leader lists no images: {}", status.message())))?;
+            decode(&answer.into_inner().value).map_err(|error| Error::internal(error.to_string()))
+        };
+        timeout(CALL_MAX, Box::pin(asked)).await.map_err(|_| Error::unavailable("the leader does not answer"))?
+    }
+
+    async fn own_holdings(&self, image: &str) -> Holdings {
+        self.await_first_reports().await;
+        let (store, name) = (self.replicator.store().snapshot(), held_name(image));
+        let is_up = |node: &NodeId| store.node(node.as_str()).is_some_and(|node| node.status.state != NodeState::Down);
+        let known = self.known.borrow();
+        let lists = known.holdings.iter().filter(|(node, _)| is_up(node)).map(|(node, images)| {
+            let named = images.iter().filter(|held| name.as_ref().is_none_or(|name| held.names.contains(name)));
+            (node.clone(), named.cloned().collect())
+        });
+        lists.collect()
+    }
+
+    /// Waits a moment for nodes that have just come, as all do to a new leader.
+    async fn await_first_reports(&self) {
+        let (store, now) = (self.replicator.store().snapshot(), skep_os::now());
+        let may_report = store
+            .nodes()
+            .filter(|node| node.status.state != NodeState::Down && node.level() >= Some(Level::INVENTORIES));
+        let new = may_report.filter(|node| now.since(node.status.since) < FIRST_REPORT_MAX);
+        let awaited: Vec<NodeId> = new.map(|node| node.id.clone()).collect();
+        drop(store);
+        let mut known = self.known.subscribe();
+        let all = known.wait_for(|known| awaited.iter().all(|node| known.holdings.contains_key(node)));
+        // Whoever is slower is left out.
+        drop(timeout(FIRST_REPORT_MAX, all).await);
+    }
+
+    fn check_leader(&self) -> Result<(), Status> {
+        if self.replicator.is_leader() { Ok(()) } else { Err(Status::unavailable("this manager is not the leader")) }
+    }
+
+    /// Waits until a node can get an image from somewhere.
+    async fn await_turn<'a>(&'a self, node: &NodeId, wish: &'a ImageWish) -> Result<Lease<'a>, Status> {
+        self.await_first_reports().await;
+        let (mut changes, patient_until) = (self.known.subscribe(), Instant::now() + PULL_WAIT_MAX);
+        loop {
+            self.check_leader()?;
+            let (store, mut turn) = (self.replicator.store().snapshot(), Turn::Nowhere);
+            let pin = authorise(&store, node, wish).map_err(status_of)?;
+            self.known.send_if_modified(|known| {
+                turn = known.begin(&store, node, (wish, pin.as_ref()), Instant::now() < patient_until);
+                false
+            });
+            drop(store);
+            match turn {
+                Turn::Take(source) => return Ok(Lease { known: &self.known, wish, source }),
+                Turn::Nowhere => return Err(Status::not_found("no node that is up has it")),
+                Turn::AwaitSender | Turn::AwaitPull => drop(timeout(LOOK_AGAIN, changes.changed()).await),
+            }
+        }
+    }
+
+    /// Serves one call of `Fetch` to its end.
+    async fn serve(&self, node: NodeId, mut incoming: Streaming<TunnelPiece>, outgoing: Pieces) -> Result<(), Status> {
+        let first =
+            timeout(CALL_MAX, incoming.message()).await.map_err(|_| Status::deadline_exceeded("no wish came"))??;
+        let wish: ImageWish = decode(&first.unwrap_or_default().data)?;
+        let lease = tokio::select! {
+            lease = self.await_turn(&node, &wish) => lease?,
+            () = outgoing.closed() => return Ok(()),
+        };
+        let source = &lease.source;
+        if outgoing.send(Ok(TunnelPiece { data: encode(source), ..TunnelPiece::default() })).await.is_err() {
+            return Ok(());
+        }
+        if source.node.is_empty() {
+            return incoming.message().await.map(drop);
+        }
+        let purpose = TunnelRequest { image_id: source.image_id.clone(), receiver: node.0, ..TunnelRequest::default() };
+        let tunnel = self.tunnels.ask(&source.node, purpose).await.map_err(status_of)?;
+        carry(tunnel, incoming, outgoing, Ok).await.map_err(|error| Status::aborted(error.to_string()))
+    }
+}
+
+#[tonic::async_trait]
+impl inventories_server::Inventories for Inventories {
+    type FetchStream = ReceiverStream<Result<TunnelPiece, Status>>;
+
+    async fn report(&self, request: Request<Encoded>) -> Result<Response<Encoded>, Status> {
+        self.check_leader()?;
+        let (node, _) = caller_of(&request)?;
+        let Inventory { images, volumes } = decode(&request.into_inner().value)?;
+        let store = self.replicator.store().snapshot();
+        self.known.send_modify(|known| known.report(&store, &node, images, Instant::now()));
+        // A manager of 0.1 would drop the field, and its store differ from the others'.
+        let is_stored = levels::of_swarm(&store) >= Level::INVENTORIES;
+        let volumes = volumes.into_iter().take(VOLUMES_MAX).collect();
+        let differs = store.node(node.as_str()).is_some_and(|node| node.volumes != volumes);
+        drop(store);
+        if is_stored && differs {
+            edit(&self.replicator, |store, _, _| Ok(((), node_volumes(store, &node, &volumes)?)))
+                .await
+                .map_err(status_of)?;
+        }
+        Ok(Response::new(Encoded { value: encode(&(is_stored || !differs)) }))
+    }
+
+    async fn release(&self, request: Request<Encoded>) -> Result<Response<Encoded>, Status> {
+        self.check_leader()?;
+        let (node, _) = caller_of(&request)?;
+        let mut ids = decode(&request.into_inner().value)?;
+        let store = self.replicator.store().snapshot();
+        self.known.send_modify(|known| ids = known.release(&store, &node, &ids, Instant::now()));
+        Ok(Response::new(Encoded { value: encode(&ids) }))
+    }
+
+    async fn fetch(&self, request: Request<Streaming<TunnelPiece>>) -> Result<Response<Self::FetchStream>, Status> {
+        self.check_leader()?;
+        let (node, _) = caller_of(&request)?;
+        let ((outgoing, pieces), this) = (mpsc::channel(PIECES_QUEUED_MAX), self.clone());
+        tokio::spawn(self.stop.clone().run_until_cancelled_owned(async move {
+            let failures = outgoing.clone();
+            if let Err(status) = Box::pin(this.serve(node, request.into_inner(), outgoing)).await {
+                // The caller may be gone.
+                let _ = failures.send(Err(status)).await;
+            }
+        }));
+        Ok(Response::new(ReceiverStream::new(pieces)))
+    }
+
+    async fn list(&self, request: Request<Encoded>) -> Result<Response<Encoded>, Status> {
+        self.check_leader()?;
+        let image: String = decode(&request.into_inner().value)?;
+        Ok(Response::new(Encoded { value: encode(&self.own_holdings(&image).await) }))
+    }
+}

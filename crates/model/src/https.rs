@@ -1,0 +1,174 @@
+//! HTTPS by host name: the routes that a service asks for, and the table that a node's proxy serves.
+
+use crate::cluster::SecretBytes;
+use crate::error::{Error, Result};
+use crate::id::{ContainerId, TaskId};
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::time::Duration;
+
+/// Label of a service with its routes, `HOST[/PATH]:PORT` each, separated by commas.
+pub const ROUTES_LABEL: &str = "skep.https";
+/// Label that names a secret with the certificate chain and the key for those hosts.
+pub const SECRET_LABEL: &str = "skep.https-secret";
+
+/// Start of the names of all secrets that the managers keep for HTTPS.
+pub const SECRETS_PREFIX: &str = "skep.https";
+/// Secret with the certificate and key by which the proxies of a swarm know each other.
+pub const PEER_SECRET: &str = "skep.https-nodes";
+/// Server name in that certificate.
+pub const PEER_NAME: &str = "nodes.skep.invalid";
+/// Secret with the ACME account.
+pub const ACCOUNT_SECRET: &str = "skep.https-account";
+/// Label of that secret with the thumbprint of the account's key, which answers every HTTP-01 challenge.
+pub const THUMBPRINT_LABEL: &str = "skep.acme-thumbprint";
+pub const CHALLENGE_PATH: &str = "/.well-known/acme-challenge/";
+pub const HTTP_PORT: u16 = 80;
+pub const HTTPS_PORT: u16 = 443;
+
+const HOST_LENGTH_MAX: usize = 253;
+const HOST_LABEL_LENGTH_MAX: usize = 63;
+
+/// Returns the name of the secret with a host's certificate by ACME.
+pub fn certificate_secret(host: &str) -> String {
+    format!("{SECRETS_PREFIX}.{host}")
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Route {
+    /// In lower case.
+    pub host: String,
+    /// Empty for all paths, else `/api`: that path and those below it.
+    pub path: String,
+    /// Port on which the tasks speak plain HTTP.
+    pub port: u16,
+}
+
+impl Route {
+    /// Reads the routes in a service's labels.
+    ///
+    /// # Errors
+    /// One is malformed.
+    pub fn of_labels(labels: &BTreeMap<String, String>) -> Result<Vec<Self>> {
+        let parts = labels.get(ROUTES_LABEL).into_iter().flat_map(|text| text.split(','));
+        parts.map(str::trim).filter(|part| !part.is_empty()).map(Self::parse).collect()
+    }
+
+    /// Reads `HOST[/PATH]:PORT`.
+    ///
+    /// # Errors
+    /// It is malformed.
+    pub fn parse(text: &str) -> Result<Self> {
+        let bad = |why: &str| Error::invalid(format!("HTTPS route {text:?}: {why}, as in app.example.com/api:8000"));
+        if text.contains("://") {
+            return Err(bad("leave out the scheme"));
+        }
+        let (place, port) = text.rsplit_once(':').ok_or_else(|| bad("add the port of the container"))?;
+        let port = port.parse().ok().filter(|port| *port > 0).ok_or_else(|| bad("end with a port from 1 to 65535"))?;
+        let (host, path) = place.split_at(place.find('/').unwrap_or(place.len()));
+        let host = host.trim_end_matches('.').to_ascii_lowercase();
+        let is_label = |label: &str| {
+            (1..=HOST_LABEL_LENGTH_MAX).contains(&label.len())
+                && label.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
+        };
+        let is_name = host.len() <= HOST_LENGTH_MAX && host.split('.').all(is_label);
+        if !is_name || host.parse::<IpAddr>().is_ok() || host == PEER_NAME {
+            return Err(bad("begin with one host name of ASCII letters, digits and dashes"));
+        }
+        if !path.bytes().all(|byte| byte.is_ascii_graphic() && !b"?#*".contains(&byte)) {
+            return Err(bad("give the path as the plain beginning of a URL's path"));
+        }
+        Ok(Self { host, path: path.trim_end_matches('/').to_owned(), port })
+    }
+
+    /// Whether a request's path is this route's or below it.
+    pub fn covers(&self, path: &str) -> bool {
+        path.strip_prefix(&self.path).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+    }
+}
+
+/// Everything that one node's proxy serves. It is only ever in memory.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ProxyTable {
+    pub sites: Vec<Site>,
+    /// Chain and key in PEM, by host.
+    pub certificates: BTreeMap<String, SecretBytes>,
+    /// Content of [`PEER_SECRET`].
+    pub peer: SecretBytes,
+    /// See [`THUMBPRINT_LABEL`].
+    pub thumbprint: String,
+}
+
+/// A route with the tasks that take its requests.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Site {
+    pub route: Route,
+    /// All requests of one client go to one task.
+    pub by_source: bool,
+    /// 0 is unlimited.
+    pub body_bytes_max: u64,
+    /// Time without progress before an answer begins.
+    pub timeout: Duration,
+    pub tasks: Vec<SiteTask>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct SiteTask {
+    pub task: TaskId,
+    /// Set for a task on this node.
+    pub container: Option<ContainerId>,
+    /// Address of that container, which the agent fills in; else of the task's node.
+    pub address: Option<IpAddr>,
+}
+
+/// The proxy's report to the agent.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ProxyStatus {
+    /// This node's tasks that get requests or still have some.
+    pub in_use: BTreeSet<TaskId>,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn routes_are_normalised_and_cover_whole_segments() {
+        let route = Route::parse("App.Example.com./api/:8000").unwrap();
+        assert_eq!(route, Route { host: "app.example.com".into(), path: "/api".into(), port: 8000 });
+        assert!(route.covers("/api") && route.covers("/api/v1") && !route.covers("/apiary") && !route.covers("/"));
+        assert!(Route::parse("localhost/:80").unwrap().covers("/anything"));
+    }
+
+    #[test]
+    fn malformed_routes_say_what_to_write() {
+        for (text, advice) in [
+            ("https://app.example.com:80", "leave out the scheme"),
+            ("app.example.com", "add the port"),
+            ("app.example.com:0", "from 1 to 65535"),
+            ("*.example.com:80", "one host name"),
+            ("10.0.0.1:80", "one host name"),
+            ("a\r\nb:80", "one host name"),
+            (":80", "one host name"),
+            ("app.example.com/api/*:80", "plain beginning"),
+        ] {
+            assert!(Route::parse(text).unwrap_err().message.contains(advice), "{text}");
+        }
+    }
+
+    proptest::proptest! {
+        #[test]
+        fn a_route_that_is_read_is_read_again(text in "[a-zA-Z0-9./:é*-]{0,20}:[0-9]{1,5}") {
+            if let Ok(route) = Route::parse(&text) {
+                let again = Route::parse(&format!("{}{}:{}", route.host, route.path, route.port));
+                proptest::prop_assert_eq!(again, Ok(route));
+            }
+        }
+    }
+}

@@ -1,0 +1,150 @@
+//! Images and volumes that nodes have, and the messages by which a node gets an image from another.
+
+use crate::id::{NodeId, TaskId};
+use crate::image::Reference;
+use crate::stored::{Stored, Unknown};
+use crate::time::Timestamp;
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// TCP port on which a node listens while it sends an image.
+pub const IMAGE_PORT: u16 = 7946;
+
+/// A node's report.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Inventory {
+    pub images: Vec<HeldImage>,
+    /// Named volumes whose content is on the node's own disk.
+    pub volumes: BTreeSet<String>,
+}
+
+/// An image that a node has.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct HeldImage {
+    pub id: String,
+    /// See [`ImagePin::content`].
+    pub content: String,
+    /// `name:tag` and `name@digest`, in familiar form.
+    pub names: Vec<String>,
+    /// Time of its last build, load, pull or tag; never for a copy that another node sent.
+    pub named_at: Timestamp,
+    pub size: u64,
+}
+
+/// Images by the node that has them.
+pub type Holdings = BTreeMap<NodeId, Vec<HeldImage>>;
+
+/// The image that a service's tag meant when no registry knew it.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
+pub struct ImagePin {
+    pub id: String,
+    /// Digest of its layers and settings. Equal builds on two nodes differ in their ids, but not in this.
+    pub content: String,
+    pub unknown: Unknown,
+}
+
+impl HeldImage {
+    /// Whether it is the image that a task means: the pinned one, else one of that name.
+    pub fn is_meant(&self, image: &str, pin: Option<&ImagePin>) -> bool {
+        match pin {
+            Some(pin) => self.id == pin.id || self.content == pin.content,
+            None => held_name(image).is_some_and(|name| self.names.contains(&name)),
+        }
+    }
+
+    /// Whether it was pulled from, or pushed to, the repository of `image`.
+    pub fn is_in_registry_of(&self, image: &str) -> bool {
+        let prefix = Reference::parse(image).map(|reference| format!("{}@", reference.familiar_name()));
+        prefix.is_ok_and(|prefix| self.names.iter().any(|name| name.starts_with(&prefix)))
+    }
+
+    pub fn pin(&self) -> ImagePin {
+        ImagePin { id: self.id.clone(), content: self.content.clone(), unknown: Unknown::NONE }
+    }
+}
+
+/// Returns a reference as [`HeldImage::names`] has it: by its digest if it has one, else by its tag.
+pub fn held_name(image: &str) -> Option<String> {
+    let reference = Reference::parse(image).ok()?.with_default_tag();
+    let tag = reference.tag.clone().filter(|_| reference.digest.is_none());
+    Some(Reference { tag, ..reference }.familiar())
+}
+
+/// Finds the image that a tag means in a swarm: the one that got the name last. Managers come before workers,
+/// which must not decide what managers run.
+pub fn newest_named<'a>(
+    holdings: &'a Holdings,
+    image: &str,
+    is_manager: impl Fn(&NodeId) -> bool,
+) -> Option<(&'a NodeId, &'a HeldImage)> {
+    let name = held_name(image)?;
+    let all = holdings.iter().flat_map(|(node, images)| images.iter().map(move |held| (node, held)));
+    let named = all.filter(|(_, held)| held.named_at.is_set() && held.names.contains(&name));
+    named.max_by_key(|(node, held)| (is_manager(node), held.named_at))
+}
+
+/// A node's request for the image of one of its tasks.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ImageWish {
+    pub task: TaskId,
+    /// As the task names it, perhaps with the digest that its registry has for the tag.
+    pub image: String,
+    /// Nodes that were tried in vain.
+    pub failed: BTreeSet<NodeId>,
+    /// The node would pull the image if no other has it.
+    pub may_pull: bool,
+}
+
+/// The leader's answer to an [`ImageWish`].
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ImageSource {
+    /// Empty: pull it from its registry.
+    pub node: NodeId,
+    pub address: String,
+    pub image_id: String,
+    /// A manager's word on which image a digest means needs no proof.
+    pub is_manager: bool,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn held(id: &str, names: &[&str], named_at: i64) -> HeldImage {
+        let names = names.iter().map(|name| (*name).to_owned()).collect();
+        HeldImage { id: id.into(), content: format!("of {id}"), names, named_at: Timestamp(named_at), size: 1 }
+    }
+
+    #[test]
+    fn a_tag_means_the_last_build_of_a_manager_else_of_a_worker_and_never_a_copy() {
+        let mut holdings = Holdings::from([
+            ("m1".into(), vec![held("old", &["web:latest"], 1)]),
+            ("m2".into(), vec![held("new", &["web:latest"], 2)]),
+            ("m3".into(), vec![held("copy", &["web:latest"], 0)]),
+            ("w1".into(), vec![held("newest", &["web:latest"], 3), held("other", &["web:2"], 4)]),
+        ]);
+        let meant = |holdings: &Holdings| {
+            newest_named(holdings, "web", |node| node.as_str().starts_with('m')).map(|(_, held)| held.id.clone())
+        };
+        assert_eq!(meant(&holdings).as_deref(), Some("new"));
+        holdings.retain(|node, _| !matches!(node.as_str(), "m1" | "m2"));
+        assert_eq!(meant(&holdings).as_deref(), Some("newest"));
+        holdings.remove("w1");
+        assert_eq!(meant(&holdings), None);
+    }
+
+    #[test]
+    fn a_digest_outweighs_the_tag_and_a_pin_both() {
+        let digest = format!("sha256:{}", "a".repeat(64));
+        let image = held("1", &["web:1", &format!("team/web@{digest}")], 1);
+        assert!(image.is_meant(&format!("team/web:9@{digest}"), None) && image.is_meant("library/web:1", None));
+        assert!(!image.is_meant(&format!("web:1@{digest}"), None));
+        assert!(!image.is_meant("web:1", Some(&held("2", &[], 0).pin())));
+        assert!(image.is_meant("gone", Some(&ImagePin { id: "3".into(), ..image.pin() })));
+        assert!(image.is_in_registry_of("team/web:2") && !image.is_in_registry_of("web:1"));
+    }
+}

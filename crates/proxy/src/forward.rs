@@ -1,0 +1,190 @@
+//! Answers one request: on port 80 by itself, on 443 through a backend.
+
+use crate::backend::{Backend, Lease, Place};
+use crate::body::{Download, Meter, Upload};
+use crate::headers::{self, Caller, Facts, HOPS};
+use crate::state::State;
+use bytes::Bytes;
+use http::{HeaderValue, Method, Request, Response, StatusCode, header};
+use http_body_util::{Either, Full};
+use hyper::body::{Body, Incoming};
+use hyper::upgrade::OnUpgrade;
+use hyper_util::rt::TokioIo;
+use skep_model::https::CHALLENGE_PATH;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{Instant, timeout, timeout_at};
+
+/// A request waits so long for a task when its service has none, as in an update of a single replica.
+const TASK_WAIT_MAX: Duration = Duration::from_secs(5);
+/// Backends that one request is offered to.
+const ATTEMPTS_MAX: usize = 4;
+const TOKEN_LENGTH_MAX: usize = 256;
+
+pub(crate) type Answer = Response<Either<Download<Lease>, Full<Bytes>>>;
+
+/// A status of the proxy's own, and its explanation.
+type Refusal = (StatusCode, &'static str);
+
+const MALFORMED: Refusal = (StatusCode::BAD_REQUEST, "the request names no single host, or no path");
+const NO_ROUTE: Refusal = (StatusCode::NOT_FOUND, "no service has this host name and path");
+const TOO_LARGE: Refusal = (StatusCode::PAYLOAD_TOO_LARGE, "the body is larger than this service takes");
+const NO_TASK: Refusal = (StatusCode::SERVICE_UNAVAILABLE, "no task of this service is running");
+const NO_ANSWER: Refusal = (StatusCode::BAD_GATEWAY, "the service gave no answer");
+const TOO_SLOW: Refusal = (StatusCode::GATEWAY_TIMEOUT, "the service did not answer in time");
+
+fn text(status: StatusCode, text: String) -> Answer {
+    let mut answer = Response::new(Either::Right(Full::from(text)));
+    *answer.status_mut() = status;
+    answer.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("text/plain"));
+    answer
+}
+
+fn refuse((status, reason): Refusal) -> Answer {
+    text(status, format!("{status}: {reason}\n"))
+}
+
+/// Answers ACME's challenges, and sends everything else to HTTPS.
+pub(crate) fn plain(state: &State, request: Request<Incoming>) -> Answer {
+    let (head, _) = request.into_parts();
+    let Some(host) = headers::authority(&head).map(|authority| headers::host_name(authority.host())) else {
+        return refuse(MALFORMED);
+    };
+    let Some(table) = state.table().filter(|table| table.has_host(&host)) else { return refuse(NO_ROUTE) };
+    let is_token = |token: &&str| {
+        (1..=TOKEN_LENGTH_MAX).contains(&token.len())
+            && token.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
+    };
+    // The answer proves only that the swarm's account may have the host, so any node can give it for any token.
+    if let Some(token) =
+        head.uri.path().strip_prefix(CHALLENGE_PATH).filter(is_token).filter(|_| !table.thumbprint.is_empty())
+    {
+        return text(StatusCode::OK, format!("{token}.{}", table.thumbprint));
+    }
+    let path = head.uri.path_and_query().map(|path| path.as_str()).filter(|path| path.starts_with('/')).unwrap_or("/");
+    let Ok(location) = HeaderValue::from_str(&format!("https://{host}{path}")) else { return refuse(MALFORMED) };
+    let mut answer = text(StatusCode::PERMANENT_REDIRECT, String::new());
+    answer.headers_mut().insert(header::LOCATION, location);
+    answer
+}
+
+pub(crate) async fn secure(state: &State, caller: Caller, request: Request<Incoming>) -> Answer {
+    forward(state, caller, request).await.unwrap_or_else(refuse)
+}
+
+async fn forward(state: &State, caller: Caller, request: Request<Incoming>) -> Result<Answer, Refusal> {
+    let (mut head, body) = request.into_parts();
+    let authority = headers::authority(&head).filter(|_| head.method != Method::CONNECT).ok_or(MALFORMED)?;
+    let host = headers::host_name(authority.host());
+    let facts = headers::rewrite(&mut head, authority, caller).ok_or(MALFORMED)?;
+    let upgrade = head.extensions.remove::<OnUpgrade>().filter(|_| facts.is_upgrade);
+    let limits = state.table().and_then(|table| {
+        table.route(&host, head.uri.path()).map(|routed| (routed.site.body_bytes_max, routed.site.timeout))
+    });
+    let (bytes_max, silence_max) = limits.ok_or(NO_ROUTE)?;
+    if bytes_max > 0 && body.size_hint().lower() > bytes_max {
+        return Err(TOO_LARGE);
+    }
+    let (upload, meter) = Upload::new(body, bytes_max);
+    if meter.is_some() && !facts.is_grpc && upload.size_hint().exact().is_none() {
+        // Without it hyper would drop the body of a GET.
+        head.headers.insert(header::TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
+    }
+    let is_repeatable = meter.is_none() && head.method.is_idempotent();
+    let sent = send(state, &host, &facts, Request::from_parts(head, upload), is_repeatable);
+    // A gRPC stream may be silent for hours, and its client has deadlines of its own.
+    let answered = if facts.is_grpc { sent.await } else { unless_silent(silence_max, meter.as_deref(), sent).await };
+    let (mut response, lease) =
+        answered.map_err(|refusal| if meter.is_some_and(|meter| meter.is_over()) { TOO_LARGE } else { refusal })?;
+    let is_switch = response.status() == StatusCode::SWITCHING_PROTOCOLS;
+    headers::remove_hop_by_hop(response.headers_mut(), is_switch);
+    *response.version_mut() = http::Version::HTTP_11;
+    if !is_switch {
+        return Ok(response.map(|body| Either::Left(Download { body, _held: lease })));
+    }
+    let (client, backend) = (upgrade.ok_or(NO_ANSWER)?, hyper::upgrade::on(&mut response));
+    state.connections.spawn(async move {
+        let _lease = lease;
+        if let Ok((client, backend)) = tokio::try_join!(client, backend) {
+            // Either side may end it in any way.
+            let _ = tokio::io::copy_bidirectional(&mut TokioIo::new(client), &mut TokioIo::new(backend)).await;
+        }
+    });
+    Ok(response.map(|_| Either::Right(Full::default())))
+}
+
+/// Waits for an answer for as long as the request's body moves, and `silence_max` more.
+async fn unless_silent<T>(
+    silence_max: Duration,
+    meter: Option<&Meter>,
+    answer: impl Future<Output = Result<T, Refusal>>,
+) -> Result<T, Refusal> {
+    let (mut answer, mut passed) = (std::pin::pin!(answer), 0);
+    loop {
+        if let Ok(answer) = timeout(silence_max, &mut answer).await {
+            return answer;
+        }
+        if std::mem::replace(&mut passed, meter.map_or(0, Meter::passed)) == passed {
+            return Err(TOO_SLOW);
+        }
+    }
+}
+
+/// Offers a request to one backend after the other, while none can have acted on it.
+async fn send(
+    state: &State,
+    host: &str,
+    facts: &Facts,
+    mut request: Request<Upload>,
+    is_repeatable: bool,
+) -> Result<(Response<Incoming>, Lease), Refusal> {
+    let mut tried = Vec::new();
+    for _ in 0..ATTEMPTS_MAX {
+        let uri = request.uri().clone();
+        let backend = choose(state, (host, uri.path()), facts, &tried).await?;
+        let place = backend.place.clone();
+        match place {
+            Place::Node(_) => request.headers_mut().insert(HOPS, u16::from(facts.hops + 1).into()),
+            Place::Task(..) => request.headers_mut().remove(HOPS),
+        };
+        let again = is_repeatable.then(|| (request.method().clone(), request.version(), request.headers().clone()));
+        let failure = match backend.send(request, facts.is_grpc).await {
+            Ok(answer) => return Ok(answer),
+            Err(failure) => *failure,
+        };
+        tracing::debug!(host, ?place, reason = failure.reason, "a backend gave no answer");
+        tried.extend((!failure.was_reused).then_some(place));
+        let repeated = again.map(|(method, version, headers)| {
+            let mut request = Request::new(Upload::default());
+            (*request.method_mut(), *request.uri_mut()) = (method, uri);
+            (*request.version_mut(), *request.headers_mut()) = (version, headers);
+            request
+        });
+        request = failure.unsent.or(repeated).ok_or(NO_ANSWER)?;
+    }
+    Err(NO_ANSWER)
+}
+
+async fn choose(
+    state: &State,
+    (host, path): (&str, &str),
+    facts: &Facts,
+    tried: &[Place],
+) -> Result<Arc<Backend>, Refusal> {
+    let look = || {
+        let table = state.table().ok_or(NO_ROUTE)?;
+        Ok(table.route(host, path).ok_or(NO_ROUTE)?.choose(facts.client, facts.hops, tried))
+    };
+    match look()? {
+        Some(backend) => return Ok(backend),
+        None if !tried.is_empty() => return Err(NO_ANSWER),
+        None => {}
+    }
+    let (mut changes, until) = (state.table.subscribe(), Instant::now() + TASK_WAIT_MAX);
+    loop {
+        if let Some(backend) = look()? {
+            return Ok(backend);
+        }
+        timeout_at(until, changes.changed()).await.map_err(|_| NO_TASK)?.map_err(|_| NO_TASK)?;
+    }
+}

@@ -1,0 +1,176 @@
+//! Rewrites the heads of requests and answers for the next hop; pure.
+
+use http::header::{self, HeaderName};
+use http::request::Parts;
+use http::uri::{Authority, Scheme};
+use http::{HeaderMap, HeaderValue, Uri, Version};
+use std::net::IpAddr;
+
+const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
+const FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
+const FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
+const REAL_IP: HeaderName = HeaderName::from_static("x-real-ip");
+/// Number of proxies that a request has passed; only between them.
+pub(crate) const HOPS: HeaderName = HeaderName::from_static("skep-hops");
+
+/// The other end of a connection.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Caller {
+    pub(crate) address: IpAddr,
+    /// It has shown the certificate of the swarm's proxies.
+    pub(crate) is_peer: bool,
+}
+
+/// The facts about a request that decide where it goes.
+#[derive(Debug, PartialEq)]
+pub(crate) struct Facts {
+    pub(crate) client: IpAddr,
+    pub(crate) hops: u8,
+    pub(crate) is_grpc: bool,
+    pub(crate) is_upgrade: bool,
+}
+
+/// Returns the host and port that a request is for; `None` unless there is exactly one.
+pub(crate) fn authority(head: &Parts) -> Option<Authority> {
+    let mut given = head.headers.get_all(header::HOST).iter();
+    let of_header =
+        || given.next().filter(|_| given.next().is_none()).and_then(|host| Authority::try_from(host.as_bytes()).ok());
+    head.uri.authority().cloned().or_else(of_header).filter(|authority| !authority.as_str().contains('@'))
+}
+
+/// Returns a host as routes have it.
+pub(crate) fn host_name(host: &str) -> String {
+    host.trim_end_matches('.').to_ascii_lowercase()
+}
+
+/// Makes a request's head the one that a task gets. A client's own word on who it is does not pass.
+pub(crate) fn rewrite(head: &mut Parts, authority: Authority, caller: Caller) -> Option<Facts> {
+    let headers = &mut head.headers;
+    let text = |name| headers.get(name).and_then(|value: &HeaderValue| value.to_str().ok());
+    let kind = text(header::CONTENT_TYPE).unwrap_or_default();
+    let is_grpc = head.version == Version::HTTP_2
+        && kind.starts_with("application/grpc")
+        && !kind.starts_with("application/grpc-web");
+    // Any other upgrade, h2c above all, would carry requests past the routes.
+    let is_upgrade = head.version == Version::HTTP_11
+        && text(header::UPGRADE).is_some_and(|to| to.eq_ignore_ascii_case("websocket"));
+    let (client, hops) = match caller.is_peer {
+        true => (text(REAL_IP)?.parse().ok()?, text(HOPS)?.parse().ok()?),
+        false => (caller.address, 0),
+    };
+    remove_hop_by_hop(headers, is_upgrade);
+    let host = HeaderValue::from_str(authority.as_str()).ok()?;
+    let claims: Vec<HeaderName> = headers.keys().filter(|name| is_claim(name.as_str())).cloned().collect();
+    claims.into_iter().for_each(|name| drop(headers.remove(name)));
+    let address = HeaderValue::from_str(&client.to_string()).ok()?;
+    headers.insert(FORWARDED_FOR, address.clone());
+    headers.insert(REAL_IP, address);
+    headers.insert(FORWARDED_HOST, host.clone());
+    headers.insert(FORWARDED_PROTO, HeaderValue::from_static("https"));
+    let path = head.uri.path_and_query()?.clone();
+    if is_grpc {
+        headers.remove(header::HOST);
+        headers.insert(header::TE, HeaderValue::from_static("trailers"));
+        head.uri = Uri::builder().scheme(Scheme::HTTP).authority(authority).path_and_query(path).build().ok()?;
+    } else {
+        headers.insert(header::HOST, host);
+        join_cookies(headers)?;
+        (head.uri, head.version) = (path.into(), Version::HTTP_11);
+    }
+    Some(Facts { client, hops, is_grpc, is_upgrade })
+}
+
+/// Whether a header says something that only a proxy may. Servers of the CGI family read `_` as `-`.
+fn is_claim(name: &str) -> bool {
+    let begins = |start: &str| {
+        name.len() >= start.len()
+            && name.bytes().zip(start.bytes()).all(|(own, wanted)| own == wanted || (own, wanted) == (b'_', b'-'))
+    };
+    name == "forwarded" || ["x-forwarded-", "x-real-ip", "skep-hops"].into_iter().any(begins)
+}
+
+/// HTTP/2 sends each cookie in a header of its own, and HTTP/1.1 allows only one (RFC 9113, 8.2.3).
+fn join_cookies(headers: &mut HeaderMap) -> Option<()> {
+    if headers.get_all(header::COOKIE).iter().nth(1).is_some() {
+        let cookies: Vec<&[u8]> = headers.get_all(header::COOKIE).iter().map(HeaderValue::as_bytes).collect();
+        let joined = HeaderValue::from_bytes(&cookies.join(&b"; "[..])).ok()?;
+        headers.insert(header::COOKIE, joined);
+    }
+    Some(())
+}
+
+/// Removes the headers that speak of one connection (RFC 9110, 7.6.1), but for those of an upgrade.
+pub(crate) fn remove_hop_by_hop(headers: &mut HeaderMap, is_upgrade: bool) {
+    let upgrade = headers.remove(header::UPGRADE).filter(|_| is_upgrade);
+    let listed = headers.get_all(header::CONNECTION).iter().filter_map(|value| value.to_str().ok());
+    let listed: Vec<HeaderName> =
+        listed.flat_map(|value| value.split(',')).filter_map(|name| name.trim().parse().ok()).collect();
+    // With both, the chunks have decided the length; hyper frames the body anew.
+    if headers.remove(header::TRANSFER_ENCODING).is_some() {
+        headers.remove(header::CONTENT_LENGTH);
+    }
+    let others = ["keep-alive", "proxy-connection"].map(HeaderName::from_static);
+    listed
+        .into_iter()
+        .chain([header::CONNECTION, header::TE])
+        .chain(others)
+        .for_each(|name| drop(headers.remove(name)));
+    if let Some(upgrade) = upgrade {
+        headers.insert(header::CONNECTION, HeaderValue::from_static("upgrade"));
+        headers.insert(header::UPGRADE, upgrade);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn rewritten(version: Version, given: &[(&str, &str)], is_peer: bool) -> Option<(Facts, Vec<String>)> {
+        let request = given
+            .iter()
+            .fold(http::Request::get("/a?b").version(version), |request, (name, value)| request.header(*name, *value));
+        let (mut head, ()) = request.body(()).unwrap().into_parts();
+        let authority = authority(&head)?;
+        let facts = rewrite(&mut head, authority, Caller { address: "192.0.2.7".parse().unwrap(), is_peer })?;
+        let mut lines: Vec<String> =
+            head.headers.iter().map(|(name, value)| format!("{name}: {}", value.to_str().unwrap())).collect();
+        lines.sort();
+        Some((facts, lines))
+    }
+
+    #[test]
+    fn only_another_proxy_is_believed_who_the_client_is() {
+        let given = [
+            ("host", "app.example"),
+            ("x-real-ip", "10.0.0.1"),
+            ("x_forwarded_for", "10.0.0.1"),
+            ("forwarded", "for=10.0.0.1"),
+            ("skep-hops", "1"),
+            ("connection", "x-forwarded-for, private, upgrade"),
+            ("private", "1"),
+            ("upgrade", "h2c"),
+            ("cookie", "a=1"),
+            ("cookie", "b=2"),
+        ];
+        let (facts, lines) = rewritten(Version::HTTP_11, &given, false).unwrap();
+        assert_eq!(facts, Facts { client: "192.0.2.7".parse().unwrap(), hops: 0, is_grpc: false, is_upgrade: false });
+        let expected = [
+            "cookie: a=1; b=2",
+            "host: app.example",
+            "x-forwarded-for: 192.0.2.7",
+            "x-forwarded-host: app.example",
+            "x-forwarded-proto: https",
+            "x-real-ip: 192.0.2.7",
+        ];
+        assert_eq!(lines, expected);
+        let (facts, _) = rewritten(Version::HTTP_11, &given, true).unwrap();
+        assert_eq!((facts.client.to_string().as_str(), facts.hops), ("10.0.0.1", 1));
+    }
+
+    #[test]
+    fn a_request_needs_one_plain_host() {
+        for hosts in [&[][..], &[("host", "a"), ("host", "b")], &[("host", "user@a")], &[("host", "a/b")]] {
+            assert!(rewritten(Version::HTTP_11, hosts, false).is_none(), "{hosts:?}");
+        }
+    }
+}

@@ -1,0 +1,106 @@
+//! The HTTPS proxy: answers on ports 80 and 443 of a node, and passes requests on to tasks by host and path.
+//!
+//! It is a process of its own that runs as `nobody`, because it reads bytes from the internet, and it outlives
+//! the daemon. It knows only the table that the agent sends over [`control`]. Tasks of its own node it reaches
+//! directly; for others it goes to their node's proxy, over mutual TLS.
+
+mod backend;
+mod body;
+pub mod control;
+mod forward;
+mod headers;
+mod listen;
+mod state;
+mod table;
+
+use nix::unistd::{Gid, Uid};
+use skep_model::https::{HTTP_PORT, HTTPS_PORT, ProxyStatus, ProxyTable};
+use state::State;
+use std::io::{self, Write};
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::net::{UnixListener, UnixStream};
+
+/// The line on standard output that says that the ports are bound; any other is the reason why not.
+pub const READY: &str = "ready";
+const NOBODY: u32 = 65_534;
+/// Time that requests get to end when the proxy is retired.
+const RETIRE_MAX: Duration = Duration::from_secs(60);
+/// A proxy that gets no table was left by a daemon that died at its start.
+const FIRST_TABLE_MAX: Duration = Duration::from_secs(60);
+
+/// Runs until it is retired. With `replaces`, the ports are shared with the proxy that is retired next.
+///
+/// # Errors
+/// A port or the control socket cannot be bound.
+pub fn main(socket: &Path, replaces: bool) -> io::Result<()> {
+    let prepared = prepare(socket, replaces);
+    let said = prepared.as_ref().map_or_else(ToString::to_string, |_| READY.to_owned());
+    writeln!(io::stdout(), "{said}")?;
+    let (http, https, control) = prepared?;
+    tokio::runtime::Runtime::new()?.block_on(async {
+        let state = Arc::new(State::default());
+        tokio::spawn(obey(state.clone(), UnixListener::from_std(control)?));
+        // Until then, clients wait in the kernel's backlog.
+        let mut table = state.table.subscribe();
+        drop(tokio::time::timeout(FIRST_TABLE_MAX, table.wait_for(Option::is_some)).await?);
+        tokio::try_join!(listen::serve(&state, http, false), listen::serve(&state, https, true))?;
+        state.connections.close();
+        let _late = tokio::time::timeout(RETIRE_MAX, state.connections.wait()).await;
+        Ok(())
+    })
+}
+
+/// Does all that needs root, then gives root up. No other thread exists yet.
+fn prepare(
+    socket: &Path,
+    replaces: bool,
+) -> io::Result<(std::net::TcpListener, std::net::TcpListener, std::os::unix::net::UnixListener)> {
+    let (http, https) = (listen::bind(HTTP_PORT, replaces)?, listen::bind(HTTPS_PORT, replaces)?);
+    // The last proxy left it.
+    let _ = std::fs::remove_file(socket);
+    let control = std::os::unix::net::UnixListener::bind(socket)?;
+    control.set_nonblocking(true)?;
+    nix::unistd::setgroups(&[])?;
+    nix::unistd::setgid(Gid::from_raw(NOBODY))?;
+    nix::unistd::setuid(Uid::from_raw(NOBODY))?;
+    nix::sys::prctl::set_no_new_privs()?;
+    // Neither another process of `nobody` nor a core dump may read the keys.
+    nix::sys::prctl::set_dumpable(false)?;
+    Ok((http, https, control))
+}
+
+/// Serves one agent after the other.
+async fn obey(state: Arc<State>, control: UnixListener) {
+    loop {
+        match control.accept().await {
+            Ok((agent, _)) => drop(tokio::spawn(converse(state.clone(), agent))),
+            Err(_) => tokio::time::sleep(listen::ACCEPT_PAUSE).await,
+        }
+    }
+}
+
+async fn converse(state: Arc<State>, agent: UnixStream) -> io::Result<()> {
+    let (mut orders, mut reports) = agent.into_split();
+    let obeying = async {
+        loop {
+            let given: ProxyTable = control::read(&mut orders).await?;
+            match given.sites.is_empty() {
+                true => state.retired.cancel(),
+                false => state.take(given),
+            }
+        }
+    };
+    let reporting = async {
+        let mut in_use = state.in_use.subscribe();
+        loop {
+            let status = ProxyStatus { in_use: in_use.borrow_and_update().keys().cloned().collect() };
+            control::write(&mut reports, &status).await?;
+            in_use.changed().await.map_err(io::Error::other)?;
+        }
+    };
+    // Not a race: an agent that retires the proxy reads no report, and its order must still be read.
+    let (obeyed, _): (io::Result<()>, io::Result<()>) = tokio::join!(obeying, reporting);
+    obeyed
+}

@@ -1,0 +1,154 @@
+//! Accepts connections, and speaks TLS and HTTP on them.
+
+use crate::forward::{self, Answer};
+use crate::headers::{Caller, host_name};
+use crate::state::State;
+use crate::table::ALPN_H2;
+use hyper::server::conn::{http1, http2};
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use rustix::net::{AddressFamily, SocketFlags, SocketType, sockopt};
+use skep_model::https::PEER_NAME;
+use std::convert::Infallible;
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::Semaphore;
+use tokio_rustls::LazyConfigAcceptor;
+
+/// Pause after a failed accept, as for want of descriptors.
+pub(crate) const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+/// Connections to one port; more wait in the backlog.
+const CONNECTIONS_MAX: usize = 16_384;
+const BACKLOG: i32 = 4096;
+const HANDSHAKE_MAX: Duration = Duration::from_secs(10);
+/// Time for a request's head on HTTP/1.1, and without a new request before any connection is asked to end.
+const IDLE_MAX: Duration = Duration::from_secs(60);
+/// A client that takes no byte for so long is dropped, with the backend's connection that it holds.
+const STALLED_MAX_MS: u32 = 120_000;
+const HEAD_BYTES_MAX: usize = 64 * 1024;
+const STREAMS_MAX: u32 = 256;
+
+/// Binds a port on all addresses. Only with `replaces` another listener may have it.
+pub(crate) fn bind(port: u16, replaces: bool) -> io::Result<std::net::TcpListener> {
+    let bind = |is_shared: bool| {
+        let socket = |family| {
+            rustix::net::socket_with(family, SocketType::STREAM, SocketFlags::CLOEXEC | SocketFlags::NONBLOCK, None)
+        };
+        let (socket, address) = match socket(AddressFamily::INET6) {
+            Ok(socket) => {
+                sockopt::set_ipv6_v6only(&socket, false).map(|()| (socket, IpAddr::from(Ipv6Addr::UNSPECIFIED)))?
+            }
+            Err(_) => (socket(AddressFamily::INET)?, Ipv4Addr::UNSPECIFIED.into()),
+        };
+        sockopt::set_socket_reuseaddr(&socket, true)?;
+        sockopt::set_socket_reuseport(&socket, is_shared)?;
+        // Accepted sockets inherit both.
+        sockopt::set_tcp_nodelay(&socket, true)?;
+        sockopt::set_tcp_user_timeout(&socket, STALLED_MAX_MS)?;
+        rustix::net::bind(&socket, &SocketAddr::new(address, port)).map(|()| socket)
+    };
+    // A web server that also sets SO_REUSEPORT would silently get half of the connections.
+    let alone = if replaces { Ok(()) } else { bind(false).map(drop) };
+    let listener =
+        alone.and_then(|()| bind(true)).and_then(|socket| rustix::net::listen(&socket, BACKLOG).map(|()| socket));
+    listener.map(Into::into).map_err(|errno| io::Error::other(format!("cannot listen on port {port}: {errno}")))
+}
+
+/// Serves a port until the proxy is retired.
+pub(crate) async fn serve(state: &Arc<State>, listener: std::net::TcpListener, is_tls: bool) -> io::Result<()> {
+    let (listener, places) = (TcpListener::from_std(listener)?, Arc::new(Semaphore::new(CONNECTIONS_MAX)));
+    loop {
+        let next = async { (places.clone().acquire_owned().await, listener.accept().await) };
+        let (place, (stream, from)) = tokio::select! {
+            // The backlog is emptied first: the kernel resets what is in it when the listener closes.
+            biased;
+            (place, accepted) = next => match accepted {
+                Ok(accepted) => (place, accepted),
+                Err(_) => {
+                    tokio::time::sleep(ACCEPT_PAUSE).await;
+                    continue;
+                }
+            },
+            () = state.retired.cancelled() => return Ok(()),
+        };
+        let shared = state.clone();
+        state.connections.spawn(async move {
+            let _place = place;
+            let served = match is_tls {
+                true => Box::pin(secure(shared, stream, from.ip().to_canonical())).await,
+                false => Box::pin(plain(shared, stream)).await,
+            };
+            if let Err(error) = served {
+                tracing::debug!(%from, %error, "a connection ended early");
+            }
+        });
+    }
+}
+
+fn http1() -> http1::Builder {
+    let mut builder = http1::Builder::new();
+    builder.timer(TokioTimer::new()).header_read_timeout(IDLE_MAX).max_buf_size(HEAD_BYTES_MAX);
+    builder
+}
+
+async fn plain(state: Arc<State>, stream: TcpStream) -> io::Result<()> {
+    let service = service_fn(|request| std::future::ready(Ok::<Answer, Infallible>(forward::plain(&state, request))));
+    http1().keep_alive(false).serve_connection(TokioIo::new(stream), service).await.map_err(io::Error::other)
+}
+
+async fn secure(state: Arc<State>, stream: TcpStream, address: IpAddr) -> io::Result<()> {
+    let handshake = async {
+        let hello = LazyConfigAcceptor::new(rustls::server::Acceptor::default(), stream).await?;
+        let name = host_name(hello.client_hello().server_name().unwrap_or_default());
+        let config = state.table().and_then(|table| table.server(&name));
+        let stream =
+            hello.into_stream(config.ok_or_else(|| io::Error::other("no service has that server name"))?).await?;
+        io::Result::Ok((stream, Caller { address, is_peer: name == PEER_NAME }))
+    };
+    let (stream, caller) = tokio::time::timeout(HANDSHAKE_MAX, Box::pin(handshake)).await??;
+    let is_http2 = stream.get_ref().1.alpn_protocol() == Some(ALPN_H2);
+    let asked = Arc::new(AtomicBool::new(false));
+    let (shared, was_asked) = (state.clone(), asked.clone());
+    let service = service_fn(move |request| {
+        asked.store(true, Ordering::Relaxed);
+        let state = shared.clone();
+        Box::pin(async move { Ok::<Answer, Infallible>(forward::secure(&state, caller, request).await) })
+    });
+    if is_http2 {
+        let mut builder = http2::Builder::new(TokioExecutor::new());
+        builder.timer(TokioTimer::new()).keep_alive_interval(IDLE_MAX).max_concurrent_streams(STREAMS_MAX);
+        builder.max_header_list_size(HEAD_BYTES_MAX as u32);
+        let connection = builder.serve_connection(TokioIo::new(stream), service);
+        Box::pin(drive(&state, &was_asked, connection, |connection| connection.graceful_shutdown())).await
+    } else {
+        let connection = http1().serve_connection(TokioIo::new(stream), service).with_upgrades();
+        Box::pin(drive(&state, &was_asked, connection, |connection| connection.graceful_shutdown())).await
+    }
+}
+
+/// Runs a connection to its end, and asks it to `finish` its requests when it is idle or the proxy is retired.
+async fn drive<C: Future<Output = hyper::Result<()>>>(
+    state: &State,
+    was_asked: &AtomicBool,
+    connection: C,
+    finish: impl FnOnce(Pin<&mut C>),
+) -> io::Result<()> {
+    let mut connection = pin!(connection);
+    let is_over = async {
+        // A client that has just connected gets its request in, also to a proxy that is retired.
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        while state.retired.run_until_cancelled(tokio::time::sleep(IDLE_MAX)).await.is_some()
+            && was_asked.swap(false, Ordering::Relaxed)
+        {}
+    };
+    tokio::select! {
+        ended = &mut connection => return ended.map_err(io::Error::other),
+        () = is_over => finish(connection.as_mut()),
+    }
+    connection.await.map_err(io::Error::other)
+}

@@ -1,0 +1,31 @@
+//! State shared by all connections of the proxy.
+
+use crate::backend::InUse;
+use crate::table::Table;
+use skep_model::https::ProxyTable;
+use std::sync::Arc;
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+
+#[derive(Default)]
+pub(crate) struct State {
+    /// Not held over an await: a task counts as in use while a table has it.
+    pub(crate) table: watch::Sender<Option<Arc<Table>>>,
+    pub(crate) in_use: InUse,
+    pub(crate) retired: CancellationToken,
+    pub(crate) connections: TaskTracker,
+}
+
+impl State {
+    pub(crate) fn table(&self) -> Option<Arc<Table>> {
+        self.table.borrow().clone()
+    }
+
+    pub(crate) fn take(&self, given: ProxyTable) {
+        match Table::new(given, self.table().as_deref(), &self.in_use) {
+            Ok(table) => drop(self.table.send_replace(Some(Arc::new(table)))),
+            Err(error) => tracing::error!(%error, "the proxy keeps its former routes"),
+        }
+    }
+}

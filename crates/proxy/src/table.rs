@@ -1,0 +1,145 @@
+//! The routes and certificates in the form that requests look up.
+
+use crate::backend::{Backend, InUse, Place};
+use rustls::{ClientConfig, ServerConfig};
+use skep_model::Result;
+use skep_model::cluster::SecretBytes;
+use skep_model::https::{HTTPS_PORT, PEER_NAME, PEER_SECRET, ProxyTable, Site};
+use skep_tls::{Own, Trust};
+use std::collections::{BTreeMap, HashMap};
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+pub(crate) const ALPN_H2: &[u8] = b"h2";
+const ALPN_HTTP1: &[u8] = b"http/1.1";
+
+pub(crate) struct Table {
+    /// By host, longest path first.
+    routes: HashMap<String, Vec<Routed>>,
+    /// By host, each with the PEM that it was made of: it holds the sessions that clients resume.
+    servers: HashMap<String, (SecretBytes, Arc<ServerConfig>)>,
+    backends: BTreeMap<Place, Arc<Backend>>,
+    peers: Arc<Peers>,
+    pub(crate) thumbprint: String,
+}
+
+/// TLS with the proxies of other nodes.
+struct Peers {
+    pem: SecretBytes,
+    server: Arc<ServerConfig>,
+    /// For HTTP/1.1 and HTTP/2.
+    clients: [Arc<ClientConfig>; 2],
+    /// For hosts whose certificate has not come yet.
+    fallback: Arc<ServerConfig>,
+}
+
+pub(crate) struct Routed {
+    pub(crate) site: Site,
+    /// One for each task, so a node's proxy is there as often as it has tasks.
+    backends: Vec<Arc<Backend>>,
+    turn: AtomicUsize,
+}
+
+fn server(pem: &SecretBytes, source: &str, only_peers: bool) -> Result<Arc<ServerConfig>> {
+    let clients = only_peers.then(|| skep_tls::parse_certificates(&pem.0, source)).transpose()?;
+    let mut config = skep_tls::server(Own::parse(&pem.0, &pem.0, source)?, clients)?;
+    config.alpn_protocols = vec![ALPN_H2.to_vec(), ALPN_HTTP1.to_vec()];
+    Ok(Arc::new(config))
+}
+
+impl Peers {
+    fn new(pem: SecretBytes) -> Result<Self> {
+        let client = |protocol: &[u8]| -> Result<_> {
+            let trust = Trust::These(skep_tls::parse_certificates(&pem.0, PEER_SECRET)?);
+            let mut config = skep_tls::client(trust, Some(Own::parse(&pem.0, &pem.0, PEER_SECRET)?))?;
+            config.alpn_protocols = vec![protocol.to_vec()];
+            Ok(Arc::new(config))
+        };
+        let clients = [client(ALPN_HTTP1)?, client(ALPN_H2)?];
+        Ok(Self { server: server(&pem, PEER_SECRET, true)?, fallback: server(&pem, PEER_SECRET, false)?, clients, pem })
+    }
+}
+
+impl Table {
+    /// Builds a table that keeps the connections and TLS sessions of the one `before`.
+    pub(crate) fn new(given: ProxyTable, before: Option<&Self>, in_use: &InUse) -> Result<Self> {
+        let same_peers = before.filter(|before| before.peers.pem == given.peer);
+        let peers = match same_peers {
+            Some(before) => before.peers.clone(),
+            None => Arc::new(Peers::new(given.peer)?),
+        };
+        let (mut routes, mut backends) = (HashMap::<String, Vec<Routed>>::new(), BTreeMap::new());
+        for mut site in given.sites {
+            let places = std::mem::take(&mut site.tasks).into_iter().filter_map(|task| match task.container {
+                Some(_) => Some(Place::Task(task.task, SocketAddr::new(task.address?, site.route.port))),
+                None => Some(Place::Node(SocketAddr::new(task.address?, HTTPS_PORT))),
+            });
+            let backend = |place: Place| {
+                let known = same_peers.and_then(|before| before.backends.get(&place)).cloned();
+                let new = || Arc::new(Backend::new(place.clone(), peers.clients.clone(), in_use.clone()));
+                Arc::clone(backends.entry(place.clone()).or_insert_with(|| known.unwrap_or_else(new)))
+            };
+            let routed = Routed { backends: places.map(backend).collect(), site, turn: AtomicUsize::default() };
+            routes.entry(routed.site.route.host.clone()).or_default().push(routed);
+        }
+        routes.values_mut().for_each(|routes| routes.sort_by_key(|routed| usize::MAX - routed.site.route.path.len()));
+        let mut servers = HashMap::new();
+        for (host, pem) in given.certificates {
+            let known = before.and_then(|before| before.servers.get(&host));
+            let config = match known.filter(|(known, _)| *known == pem) {
+                Some((_, config)) => config.clone(),
+                None => server(&pem, &host, false).unwrap_or_else(|error| {
+                    tracing::warn!(host, %error, "a host keeps its former certificate");
+                    known.map_or_else(|| peers.fallback.clone(), |(_, config)| config.clone())
+                }),
+            };
+            servers.insert(host, (pem, config));
+        }
+        Ok(Self { routes, servers, backends, peers, thumbprint: given.thumbprint })
+    }
+
+    /// Returns the TLS for a server name; `None` for one that no service has.
+    pub(crate) fn server(&self, name: &str) -> Option<Arc<ServerConfig>> {
+        match self.servers.get(name) {
+            _ if name == PEER_NAME => Some(self.peers.server.clone()),
+            Some((_, config)) => Some(config.clone()),
+            None => self.has_host(name).then(|| self.peers.fallback.clone()),
+        }
+    }
+
+    pub(crate) fn has_host(&self, host: &str) -> bool {
+        self.routes.contains_key(host)
+    }
+
+    pub(crate) fn route(&self, host: &str, path: &str) -> Option<&Routed> {
+        self.routes.get(host)?.iter().find(|routed| routed.site.route.covers(path))
+    }
+}
+
+impl Routed {
+    /// Chooses where a request goes that has passed `hops` proxies, among the backends not `tried`.
+    ///
+    /// The first proxy takes all tasks in turn. The second takes one of its own; if that has just left, it passes
+    /// the request on once more, and the third passes on nothing.
+    pub(crate) fn choose(&self, client: IpAddr, hops: u8, tried: &[Place]) -> Option<Arc<Backend>> {
+        let is_open = |backend: &&Arc<Backend>| !tried.contains(&backend.place);
+        let is_own = |backend: &&Arc<Backend>| matches!(backend.place, Place::Task(..));
+        let only_own = hops > 1 || (hops == 1 && self.backends.iter().filter(is_open).any(|backend| is_own(&backend)));
+        let open = self.backends.iter().filter(is_open).filter(|backend| !only_own || is_own(backend));
+        let all_fail = open.clone().all(|backend| backend.has_failed());
+        let mut best = open.filter(|backend| all_fail || !backend.has_failed());
+        let turn = if self.site.by_source {
+            let mut hasher = DefaultHasher::new();
+            client.hash(&mut hasher);
+            // A second proxy must not split by the same bits as the first.
+            only_own.hash(&mut hasher);
+            hasher.finish() as usize
+        } else {
+            self.turn.fetch_add(1, Ordering::Relaxed)
+        };
+        let at = turn.checked_rem(best.clone().count())?;
+        best.nth(at).cloned()
+    }
+}

@@ -1,0 +1,153 @@
+//! Orders a certificate by ACME, with the HTTP-01 challenge. Every node's proxy answers that from the account's
+//! thumbprint, so it does not matter which one the authority reaches.
+
+use crate::context::{Context, http_client};
+use bytes::Bytes;
+use futures_util::future::{BoxFuture, join_all};
+use http_body_util::{BodyExt, Full};
+use instant_acme::{
+    Account, AuthorizationStatus, BodyWrapper, BytesResponse, ChallengeType, HttpClient, Identifier, NewAccount,
+    NewOrder, Order, OrderStatus, RetryPolicy,
+};
+use rcgen::{CertificateParams, DistinguishedName, KeyPair};
+use skep_identity::innermost_text;
+use skep_model::https::{ACCOUNT_SECRET, CHALLENGE_PATH, HTTP_PORT, THUMBPRINT_LABEL};
+use skep_model::node::NodeState;
+use skep_model::secret::SecretSpec;
+use skep_model::{Error, Result};
+use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::time::timeout;
+
+/// Label of the account's and the certificates' secrets with the authority that they are of.
+pub(crate) const DIRECTORY_LABEL: &str = "skep.acme-directory";
+/// Time for the authority's validation, and for its signing.
+const STEP_MAX: Duration = Duration::from_secs(90);
+const ORDER_MAX: Duration = Duration::from_secs(300);
+/// Time for the nodes to get a new host. One that is slower, or closed to the leader, does not hold up the order.
+const NODES_MAX: Duration = Duration::from_secs(15);
+const NODE_PAUSE: Duration = Duration::from_millis(200);
+const ANSWER_BYTES_MAX: usize = 1 << 20;
+
+/// Returns the chain and its new key in PEM.
+pub(crate) async fn order(context: &Context, host: &str) -> Result<String> {
+    let ordered = async {
+        let account = account(context).await?;
+        await_proxies(context, host, account.key_thumbprint()).await;
+        let mut order = account.new_order(&NewOrder::new(&[Identifier::Dns(host.to_owned())])).await.map_err(failed)?;
+        prove(&mut order).await?;
+        let request = || {
+            let (key, mut subject) = (KeyPair::generate()?, CertificateParams::new([host.to_owned()])?);
+            subject.distinguished_name = DistinguishedName::new();
+            subject.serialize_request(&key).map(|request| (request, key))
+        };
+        let (request, key) = request().map_err(|error| Error::internal(error.to_string()))?;
+        order.finalize_csr(request.der()).await.map_err(failed)?;
+        let chain = order.poll_certificate(&RetryPolicy::new().timeout(STEP_MAX)).await.map_err(failed)?;
+        Ok(format!("{}\n{}", chain.trim_end(), key.serialize_pem()))
+    };
+    let ordered = timeout(ORDER_MAX, ordered).await.unwrap_or_else(|_| Err(Error::unavailable("no answer in time")));
+    ordered.map_err(|error| error.context(&context.acme.directory))
+}
+
+fn failed(error: instant_acme::Error) -> Error {
+    Error::unavailable(innermost_text(&error))
+}
+
+async fn account(context: &Context) -> Result<Account> {
+    let _alone = context.account.lock().await;
+    let settings = &context.acme;
+    let builder = Account::builder_with_http(Box::new(Client(http_client(settings.ca.as_deref())?)));
+    let stored = context.control.secret_for_upkeep(ACCOUNT_SECRET, None);
+    let stored = stored.filter(|secret| secret.spec.labels.get(DIRECTORY_LABEL) == Some(&settings.directory));
+    if let Some(credentials) = stored.and_then(|secret| serde_json::from_slice(&secret.spec.data).ok()) {
+        return builder.from_credentials(credentials).await.map_err(failed);
+    }
+    let address = format!("mailto:{}", settings.email);
+    let contact = if settings.email.is_empty() { Vec::new() } else { vec![address.as_str()] };
+    let new = NewAccount { contact: &contact, terms_of_service_agreed: true, only_return_existing: false };
+    let (account, credentials) = builder.create(&new, settings.directory.clone(), None).await.map_err(failed)?;
+    let labels = [(DIRECTORY_LABEL, settings.directory.as_str()), (THUMBPRINT_LABEL, account.key_thumbprint())];
+    let labels = labels.map(|(key, value)| (key.to_owned(), value.to_owned())).into();
+    let data = serde_json::to_vec(&credentials).map_err(|error| Error::internal(error.to_string()))?;
+    context
+        .control
+        .put_own_secret(SecretSpec { name: ACCOUNT_SECRET.into(), labels, data, ..SecretSpec::default() })
+        .await?;
+    Ok(account)
+}
+
+/// Waits until the nodes that are up answer challenges for `host`: a failed validation counts against a limit.
+async fn await_proxies(context: &Context, host: &str, thumbprint: &str) {
+    let answers = async |address: IpAddr| {
+        let mut stream = tokio::net::TcpStream::connect(SocketAddr::new(address, HTTP_PORT)).await.ok()?;
+        stream
+            .write_all(format!("GET {CHALLENGE_PATH}ready HTTP/1.0\r\nHost: {host}\r\n\r\n").as_bytes())
+            .await
+            .ok()?;
+        let mut answer = String::new();
+        stream.take(ANSWER_BYTES_MAX as u64).read_to_string(&mut answer).await.ok()?;
+        answer.ends_with(thumbprint).then_some(())
+    };
+    let mut nodes = context.control.nodes();
+    nodes.retain(|node| node.status.state == NodeState::Ready);
+    let addresses: Vec<IpAddr> = nodes.iter().filter_map(|node| node.status.address.parse().ok()).collect();
+    let answers = &answers;
+    let all = join_all(addresses.into_iter().map(|address| async move {
+        while answers(address).await.is_none() {
+            tokio::time::sleep(NODE_PAUSE).await;
+        }
+    }));
+    drop(timeout(NODES_MAX, all).await);
+}
+
+async fn prove(order: &mut Order) -> Result<()> {
+    let mut authorizations = order.authorizations();
+    while let Some(authorization) = authorizations.next().await {
+        let mut authorization = authorization.map_err(failed)?;
+        if authorization.status == AuthorizationStatus::Pending {
+            let challenge = authorization.challenge(ChallengeType::Http01);
+            challenge
+                .ok_or_else(|| Error::unavailable("it offers no HTTP-01 challenge"))?
+                .set_ready()
+                .await
+                .map_err(failed)?;
+        }
+    }
+    let reason = match order.poll_ready(&RetryPolicy::new().timeout(STEP_MAX)).await {
+        Ok(OrderStatus::Ready) => return Ok(()),
+        Ok(status) => format!("the order is {status:?}"),
+        Err(error) => failed(error).message,
+    };
+    // The challenge knows more than the order.
+    let mut detail = None;
+    if let Some(Ok(mut authorization)) = order.authorizations().next().await
+        && let Ok(state) = authorization.refresh().await
+    {
+        detail = state.challenges.iter().find_map(|challenge| challenge.error.as_ref()?.detail.clone());
+    }
+    Err(Error::unavailable(format!("{}; the name must lead to port 80 of a node", detail.unwrap_or(reason))))
+}
+
+/// The HTTP client of the rest of the daemon, with its proxies, for the ACME library.
+struct Client(reqwest::Client);
+
+impl HttpClient for Client {
+    fn request(
+        &self,
+        request: http::Request<BodyWrapper<Bytes>>,
+    ) -> BoxFuture<'static, Result<BytesResponse, instant_acme::Error>> {
+        let client = self.0.clone();
+        let exchange = async move {
+            let (head, body) = request.into_parts();
+            let request = http::Request::from_parts(head, body.collect().await?.to_bytes());
+            let (head, body) = http::Response::from(client.execute(request.try_into()?).await?).into_parts();
+            let body = http_body_util::Limited::new(body, ANSWER_BYTES_MAX).collect().await?.to_bytes();
+            Ok::<_, Box<dyn std::error::Error + Send + Sync>>(http::Response::from_parts(head, Full::new(body)).into())
+        };
+        Box::pin(
+            async move { exchange.await.map_err(|error| instant_acme::Error::Other(innermost_text(&*error).into())) },
+        )
+    }
+}

@@ -1,0 +1,124 @@
+//! Keeps the secrets that the nodes' proxies need: a certificate for each host name, and the one between them.
+
+use crate::acme;
+use crate::context::{Context, TICK};
+use rcgen::{CertificateParams, KeyPair};
+use skep_identity::{Validity, chain_validity};
+use skep_manager::routes;
+use skep_model::https::{PEER_NAME, PEER_SECRET, SECRET_LABEL, certificate_secret};
+use skep_model::id::ServiceId;
+use skep_model::secret::{Secret, SecretSpec};
+use skep_model::{Error, Result};
+use skep_os::now;
+use skep_recurring::Backoff;
+use skep_tls::Own;
+use std::time::Duration;
+
+pub(crate) const OWN_TOPIC: &str = "own certificate";
+/// Label of a certificate's secret with the end of its life.
+const EXPIRY_LABEL: &str = "skep.expires";
+/// Public authorities allow only a few failed validations an hour.
+const ORDER_BACKOFF: Backoff = Backoff::new(Duration::from_secs(30), Duration::from_secs(1800));
+const LOOK_PERIOD: Duration = Duration::from_secs(5);
+/// Time before the end of a user's own certificate from which that is a trouble.
+const OWN_WARNING: Duration = Duration::from_secs(14 * 24 * 3600);
+
+pub(crate) fn topic(host: &str) -> String {
+    format!("certificate of {host}")
+}
+
+fn validity(secret: &Secret) -> Result<Validity> {
+    Ok(chain_validity(&String::from_utf8_lossy(&secret.spec.data))?)
+}
+
+/// Makes the certificate by which the proxies know each other, whenever it is missing.
+pub(crate) async fn keep_peers(context: &Context) {
+    loop {
+        if context.control.secret_for_upkeep(PEER_SECRET, None).is_none() {
+            let make = || {
+                let key = KeyPair::generate()?;
+                let certificate = CertificateParams::new([PEER_NAME.to_owned()])?.self_signed(&key)?;
+                Ok::<_, rcgen::Error>(certificate.pem() + &key.serialize_pem())
+            };
+            let stored = match make() {
+                Ok(pem) => {
+                    context
+                        .control
+                        .put_own_secret(SecretSpec {
+                            name: PEER_SECRET.into(),
+                            data: pem.into(),
+                            ..SecretSpec::default()
+                        })
+                        .await
+                }
+                Err(error) => Err(Error::internal(error.to_string())),
+            };
+            stored.unwrap_or_else(|error| tracing::warn!(%error, "the proxies have no certificate for each other yet"));
+        }
+        tokio::time::sleep(TICK).await;
+    }
+}
+
+/// Orders a host's certificate when there is none of the present authority, or two thirds of its life are over.
+pub(crate) async fn keep(context: &Context, host: &str) {
+    let (name, mut backoff) = (certificate_secret(host), ORDER_BACKOFF);
+    loop {
+        let present = context.control.secret_for_upkeep(&name, None);
+        let present =
+            present.filter(|secret| secret.spec.labels.get(acme::DIRECTORY_LABEL) == Some(&context.acme.directory));
+        let is_fresh = |life: Validity| now() < life.not_before.plus(life.not_after.since(life.not_before) * 2 / 3);
+        let outcome = match present.is_some_and(|secret| validity(&secret).is_ok_and(is_fresh)) {
+            true => Ok(()),
+            false => renew(context, host, &name).await,
+        };
+        for service in
+            context.control.services().iter().filter(|service| routes(service).iter().any(|route| route.host == host))
+        {
+            if service.spec.labels.get(SECRET_LABEL).is_none_or(|name| name.trim().is_empty()) {
+                context.note(&service.id, &topic(host), &outcome).await;
+            }
+        }
+        if outcome.is_ok() {
+            backoff.reset();
+        }
+        tokio::time::sleep(if outcome.is_ok() { LOOK_PERIOD } else { backoff.next_delay() }).await;
+    }
+}
+
+async fn renew(context: &Context, host: &str, name: &str) -> Result<()> {
+    let pem = Box::pin(acme::order(context, host)).await?;
+    let expiry = chain_validity(&pem)?.not_after.to_rfc3339();
+    tracing::info!(host, expiry, "a host has a new certificate");
+    let labels =
+        [(acme::DIRECTORY_LABEL.to_owned(), context.acme.directory.clone()), (EXPIRY_LABEL.to_owned(), expiry)];
+    context
+        .control
+        .put_own_secret(SecretSpec {
+            name: name.into(),
+            labels: labels.into(),
+            data: pem.into(),
+            ..SecretSpec::default()
+        })
+        .await
+}
+
+/// Says when a service's own certificate cannot be used, or is about to expire.
+pub(crate) async fn watch_own(context: &Context, id: &ServiceId) {
+    while let Ok(service) = context.control.service(id.as_str()) {
+        let name = service.spec.labels.get(SECRET_LABEL).map_or("", |name| name.trim());
+        let check = || {
+            let secret = context.control.secret_for_upkeep(name, Some(&service));
+            let secret = secret.ok_or_else(|| Error::not_found(format!("secret not found: {name}")))?;
+            skep_tls::server(Own::parse(&secret.spec.data, &secret.spec.data, &format!("secret {name}"))?, None)?;
+            match validity(&secret)?.not_after {
+                end if end.since(now()) > OWN_WARNING => Ok(()),
+                end => Err(Error::invalid(format!(
+                    "it holds until {}: renew it with skep secret update",
+                    end.to_rfc3339()
+                ))),
+            }
+        };
+        context.note(id, OWN_TOPIC, &check()).await;
+        tokio::time::sleep(LOOK_PERIOD).await;
+    }
+}

@@ -1,0 +1,116 @@
+//! Carries out the phases of a volume's move. Each may be repeated, by this leader or the next.
+
+use crate::context::{Context, TICK, path};
+use axum::body::Body;
+use http::Method;
+use skep_api::ask_node;
+use skep_manager::{Control, volumes};
+use skep_model::id::NodeId;
+use skep_model::node::NodeState;
+use skep_model::volume::{MovePhase, VolumeMove};
+use skep_model::{Error, ErrorKind, Result};
+use std::time::Duration;
+
+/// Tries of a pass, each after a longer pause: together they outlast a restart of a daemon.
+const ATTEMPTS: u32 = 4;
+const STORE_PAUSE: Duration = Duration::from_millis(50);
+const CLEAN_PAUSE: Duration = Duration::from_secs(5);
+
+/// Does the present phase of the move `id`, and stores the next.
+pub(crate) async fn advance(context: &Context, from: &NodeId, id: &str) {
+    let control = &context.control;
+    let Some(moving) =
+        control.node(from.as_str()).ok().and_then(|node| node.moves.iter().find(|moving| moving.id == id).cloned())
+    else {
+        return;
+    };
+    let outcome = match moving.phase {
+        MovePhase::Copying => copy(control, from, &moving, false).await.map(|()| Some(MovePhase::Stopping)),
+        MovePhase::Stopping => finish(control, from, &moving).await.map(|()| Some(MovePhase::Removing)),
+        MovePhase::Removing => {
+            clean(control, from, &moving, (Method::POST, "moved")).await;
+            // The node's report ends the move; the copy must not count until then. One that stays is in use again.
+            tokio::time::sleep(CLEAN_PAUSE * 6).await;
+            Ok(None)
+        }
+        MovePhase::Failed => {
+            clean(control, &moving.to, &moving, (Method::DELETE, "pass")).await;
+            return std::future::pending().await;
+        }
+    };
+    let (next, error) =
+        outcome.map_or_else(|error| (Some(MovePhase::Failed), error.message), |next| (next, String::new()));
+    if control.advance_move(from, &moving, next, &error).await.is_ok() {
+        tracing::info!(volumes = ?moving.volumes, %from, to = %moving.to, phase = ?next, error, "a move of volumes has gone on");
+    }
+}
+
+async fn finish(control: &Control, from: &NodeId, moving: &VolumeMove) -> Result<()> {
+    let have_stopped = || {
+        let node = control.node(from.as_str())?;
+        Ok(!control
+            .tasks_of_node(from)
+            .iter()
+            .any(|task| !task.status.state.is_terminal() && volumes::is_leaving(task, &node)))
+    };
+    wait(control, [from, &moving.to], have_stopped).await?;
+    copy(control, from, moving, true).await?;
+    // The scheduler must know of the new copy before the old one stops counting.
+    wait(control, [&moving.to; 2], || Ok(moving.volumes.is_subset(&control.node(moving.to.as_str())?.volumes))).await
+}
+
+/// Waits for a fact of the store, while neither of two nodes is down.
+async fn wait(control: &Control, nodes: [&NodeId; 2], holds: impl Fn() -> Result<bool>) -> Result<()> {
+    while !holds()? {
+        for id in nodes {
+            let node = control.node(id.as_str())?;
+            if node.status.state == NodeState::Down {
+                return Err(Error::unavailable(format!("node {} is down", node.description.hostname)));
+            }
+        }
+        tokio::time::sleep(STORE_PAUSE).await;
+    }
+    Ok(())
+}
+
+/// Streams a pass of each volume from one node to the other, through their tunnels.
+async fn copy(control: &Control, from: &NodeId, moving: &VolumeMove, is_last: bool) -> Result<()> {
+    for volume in &moving.volumes {
+        let path = path(
+            &format!("/skep/volumes/{volume}/pass"),
+            &[("move", &moving.id), ("last", if is_last { "1" } else { "0" })],
+        );
+        for attempt in 1..=ATTEMPTS {
+            let pass = async {
+                ask_node(
+                    control,
+                    &moving.to,
+                    Method::PUT,
+                    &path,
+                    ask_node(control, from, Method::GET, &path, Body::empty()).await?,
+                )
+                .await
+            };
+            match Box::pin(pass).await {
+                Ok(_) => break,
+                Err(error) if attempt == ATTEMPTS || error.kind == ErrorKind::Conflict => return Err(error),
+                Err(_) => tokio::time::sleep(TICK * attempt).await,
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Has a node remove its copy of each volume, as soon as it can be asked.
+async fn clean(control: &Control, node: &NodeId, moving: &VolumeMove, (method, verb): (Method, &str)) {
+    for volume in &moving.volumes {
+        let path = path(&format!("/skep/volumes/{volume}/{verb}"), &[("move", &moving.id)]);
+        while let Err(error) = ask_node(control, node, method.clone(), &path, Body::empty()).await {
+            if error.kind != ErrorKind::Unavailable || control.node(node.as_str()).is_err() {
+                tracing::warn!(volume, %node, %error, "a copy that a move has left stays");
+                break;
+            }
+            tokio::time::sleep(CLEAN_PAUSE).await;
+        }
+    }
+}

@@ -1,0 +1,74 @@
+//! Rolls out a service's image when its tag has moved, and back when that fails.
+
+use crate::context::{Context, TICK};
+use skep_api::{Pinned, pin_image, registry_auth};
+use skep_manager::follow_period;
+use skep_model::id::ServiceId;
+use skep_model::image::Reference;
+use skep_model::service::{Service, TaskContainer, UpdateState};
+use skep_model::{Error, Result};
+use std::time::Duration;
+use tokio::time::{Instant, timeout};
+
+pub(crate) const TOPIC: &str = "following the tag";
+const REGISTRY_ANSWER_MAX: Duration = Duration::from_secs(60);
+
+pub(crate) async fn follow(context: &Context, id: &ServiceId) {
+    let mut looked_at = Instant::now();
+    while let Ok(service) = context.control.service(id.as_str()) {
+        let Ok(Some(period)) = follow_period(&service.spec.labels) else { return };
+        match service.update_status.as_ref().map(|status| status.state) {
+            Some(UpdateState::Paused) if version(&service.spec.task.container) == Some(service.followed.clone()) => {
+                let back =
+                    context.control.update_service(id.as_str(), service.meta.version, Default::default(), true).await;
+                back.unwrap_or_else(|error| tracing::debug!(%error, "a followed tag is not rolled back yet"));
+            }
+            Some(UpdateState::Updating | UpdateState::RollbackStarted) => {}
+            _ if looked_at.elapsed() >= period => {
+                context.note(id, TOPIC, &Box::pin(look(context, &service)).await).await;
+                looked_at = Instant::now();
+            }
+            _ => {}
+        }
+        tokio::time::sleep(TICK).await;
+    }
+}
+
+/// Returns the digest, or the pinned content, that a spec runs.
+fn version(container: &TaskContainer) -> Option<String> {
+    let pinned = container.image_pin.as_ref().map(|pin| pin.content.clone());
+    pinned.or_else(|| Reference::parse(&container.image).ok()?.digest)
+}
+
+async fn look(context: &Context, service: &Service) -> Result<()> {
+    let present = &service.spec.task.container;
+    let reference = Reference::parse(&present.image)?;
+    if reference.tag.is_none() && reference.digest.is_some() {
+        return Err(Error::invalid("the image is named by a digest alone: give it a tag"));
+    }
+    let is_in_registry = reference.digest.is_some();
+    let tag = Reference { digest: None, ..reference }.with_default_tag().familiar();
+    let mut next = TaskContainer { image_pin: None, ..present.clone() };
+    let built =
+        if is_in_registry { Pinned::Needless } else { pin_image(&context.engine, &context.control, present).await };
+    if let Pinned::To(pin) = built {
+        next.image_pin = Some(pin);
+    } else {
+        let asked = timeout(
+            REGISTRY_ANSWER_MAX,
+            context.engine.images().remote_digest(&tag, registry_auth(&present.pull_auth)),
+        )
+        .await;
+        next.image =
+            format!("{tag}@{}", asked.map_err(|_| Error::unavailable("its registry does not answer"))??.digest);
+    }
+    let found = version(&next).unwrap_or_default();
+    if version(present).as_ref() == Some(&found) {
+        return Ok(());
+    }
+    if found == service.followed {
+        return Err(Error::conflict(format!("the present {tag} was rolled back, and is not tried again")));
+    }
+    tracing::info!(service = service.spec.name, tag, "rolling out the image that a tag has moved to");
+    context.control.follow_tag(service, (&next.image, next.image_pin.as_ref()), &found).await
+}

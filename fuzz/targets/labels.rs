@@ -1,0 +1,18 @@
+//! The `skep.*` labels of services: schedules and HTTPS routes.
+
+#![no_main]
+
+use libfuzzer_sys::fuzz_target;
+use skep_cluster::timetable::Timetable;
+use skep_model::Timestamp;
+use skep_model::https::{ROUTES_LABEL, Route};
+
+fuzz_target!(|input: (i64, &str)| {
+    let (at, text) = (Timestamp(input.0 & i64::MAX), input.1);
+    if let Ok(timetable) = Timetable::parse(text, "Europe/Berlin") {
+        assert!(timetable.after(at).is_none_or(|next| next > at));
+    }
+    for route in Route::of_labels(&[(ROUTES_LABEL.to_owned(), text.to_owned())].into()).unwrap_or_default() {
+        assert!(route.host.bytes().all(|byte| byte.is_ascii_graphic() && !byte.is_ascii_uppercase()));
+    }
+});

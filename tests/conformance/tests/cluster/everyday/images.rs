@@ -1,0 +1,168 @@
+//! Images travel from node to node, are kept for rollbacks, and follow their tags.
+
+use super::common::{becomes, build, build_with, configure, create, fill_disk, form, free_disk, own, run, shell};
+use crate::swarm::{leader, logged, on_all, settled, tasks};
+use anyhow::{Result, ensure};
+use serde_json::json;
+use skep_conformance::{Ending, Lab, Node, wait};
+use std::fs;
+use std::time::Duration;
+
+/// Waits until so many tasks of `web` run, and all have `text`.
+fn all_have(manager: &Node, replicas: usize, text: &str) -> Result<()> {
+    wait::until(text, || {
+        for task in settled(manager, "web", replicas)? {
+            let found = own(manager).ok(&["exec", &task.id, "cat", "/www/index.html"])?;
+            ensure!(found == text, "{} has {found}", task.node);
+        }
+        Ok(())
+    })
+}
+
+pub(super) fn built(lab: &Lab) -> Result<()> {
+    lab.form_swarm(1, &["--task-history-limit", "1"])?;
+    let (manager, closed, builder) = (lab.node(1), lab.node(2), lab.node(3));
+    let table =
+        || own(manager).ok(&["image", "ls", "--swarm", "--format", "{{.Repository}} {{.Nodes}}: {{.Services}}"]);
+    closed.inside_ok(&[
+        "nft",
+        "table inet own { chain out { type filter hook output priority 0; tcp dport 7946 reject with tcp reset; }; }",
+    ])?;
+    builder.import_busybox()?;
+    build(builder, "web", "first")?;
+    becomes("web h3", table)?;
+    create(manager, "web", "--replicas 3 --update-parallelism 0 --update-monitor 100ms --rollback-parallelism 0 web")?;
+    all_have(manager, 3, "first")?;
+    logged(manager, "came from another node directly")?;
+    logged(closed, "came from another node through the leader")?;
+    becomes("web h1, h2, h3: web", table)?;
+    ensure!(!shell(builder, "ss -ltn")?.contains(":7946"), "the port stays open");
+
+    build(builder, "web", "second")?;
+    becomes("web h3: \n", || Ok(table()? + " \n"))?;
+    run(manager, "service scale -d web=4")?;
+    all_have(manager, 4, "first")?;
+    run(manager, "service update -d --force web")?;
+    all_have(manager, 4, "second")?;
+
+    run(&own(manager), "system prune --all-nodes --all --force")?;
+    let kept = wait::until("one copy of the previous image", || {
+        let row = table()?.lines().find(|row| row.ends_with("web (previous)")).unwrap_or_default().to_owned();
+        ensure!(!row.is_empty() && !row.contains(','), "{}", table()?);
+        Ok(row)
+    })?;
+    on_all(lab, |node| run(node, "image prune --all --force").map(drop))?;
+    becomes(&kept, table)?;
+    run(manager, "service rollback -d web")?;
+    all_have(manager, 4, "first")
+}
+
+pub(super) fn of_a_registry(lab: &Lab) -> Result<()> {
+    let (manager, skep) = (lab.node(1), own(lab.node(1)));
+    let registry = format!("{}:5000", manager.address());
+    on_all(lab, |node| configure(node, &json!({"insecure-registries": [registry]}).to_string()))?;
+    form(lab, 1)?;
+    let [config, log] = ["registry.yml", "registry.log"].map(|name| manager.scratch().join(name));
+    let storage = json!({"filesystem": {"rootdirectory": "/var/lib/registry"}});
+    fs::write(
+        &config,
+        json!({"version": "0.1", "log": {"level": "error"}, "storage": storage, "http": {"addr": ":5000"}}).to_string(),
+    )?;
+    let serve =
+        format!("echo $$ >/run/registry.pid; exec docker-registry serve {} >{} 2>&1", config.display(), log.display());
+    let _server = Ending(manager.spawn_inside(&["sh", "-c", &serve])?);
+    wait::until("the registry", || manager.curl(&format!("http://{registry}/v2/")))?;
+    let image = format!("{registry}/web:stable");
+    let push = |steps: &str| {
+        build_with(manager, &image, steps)?;
+        run(manager, &format!("push {image}"))?;
+        run(manager, &format!("rmi {image}"))
+    };
+    let version = |text: &str| format!("RUN mkdir /www && echo {text} >/www/index.html\nCMD [\"sleep\", \"100000\"]");
+
+    push(&version("first"))?;
+    let layer = run(manager, "inspect --format {{.Size}} busybox")?.parse::<u64>()? / 4;
+    let flags = "--replicas 2 --constraint node.role==worker --update-parallelism 0 --rollback-parallelism 0 --update-monitor 1s";
+    create(manager, "web", &format!("{flags} {image}"))?;
+    all_have(manager, 2, "first")?;
+    let is_layer = |line: &&str| {
+        line.contains("\"GET /v2/web/blobs/")
+            && line.split(' ').nth(9).and_then(|bytes| bytes.parse().ok()) > Some(layer)
+    };
+    let asked = fs::read_to_string(&log)?;
+    ensure!(asked.lines().filter(is_layer).count() == 1, "{asked}");
+
+    run(manager, "service update -d --label-add skep.follow-tag=1s web")?;
+    push(&version("second"))?;
+    all_have(manager, 2, "second")?;
+    push("CMD [\"/missing\"]")?;
+    becomes("was rolled back, and is not tried again", || run(&skep, "service why web"))?;
+    all_have(manager, 2, "second")?;
+
+    shell(manager, "kill -9 $(cat /run/registry.pid)")?;
+    run(&skep, "service update -d --constraint-rm node.role==worker --replicas 3 web")?;
+    all_have(manager, 3, "second")?;
+    logged(manager, "came from another node").map(drop)
+}
+
+pub(super) fn through_faults(lab: &Lab) -> Result<()> {
+    form(lab, 3)?;
+    let (manager, builder, spare) = (lab.node(1), lab.node(4), lab.node(5));
+    builder.import_busybox()?;
+    build_with(builder, "large", "RUN head -c 24000000 /dev/urandom >/large\nCMD [\"sleep\", \"100000\"]")?;
+    let sum = run(builder, "run --rm large sha256sum /large")?;
+    becomes("large", || run(&own(manager), "image ls --swarm"))?;
+    let start =
+        |asked: &Node, on: &Node| create(asked, on.name(), &format!("--constraint node.hostname=={} large", on.name()));
+    let is_whole = |asked: &Node, on: &Node| {
+        let task = settled(asked, on.name(), 1)?.remove(0);
+        ensure!(own(asked).ok(&["exec", &task.id, "sha256sum", "/large"])? == sum);
+        Ok(())
+    };
+    let is_sending = |node: &Node| Ok::<_, anyhow::Error>(shell(node, "ss -tn state established")?.contains(":7946"));
+    builder.slow_down(40, Duration::from_millis(50))?;
+
+    // The leader dies in the middle.
+    let first = leader(lab, manager)?;
+    let others: Vec<&Node> = lab.nodes()[..3].iter().filter(|node| node.number() != first.number()).collect();
+    start(manager, spare)?;
+    becomes("true", || is_sending(builder).map(|is| is.to_string()))?;
+    first.kill_daemon()?;
+    is_whole(others[0], spare)?;
+    first.start_daemon()?;
+
+    // The sender loses power in the middle.
+    spare.slow_down(40, Duration::from_millis(50))?;
+    start(others[0], first)?;
+    let sender = wait::until("a sender", || {
+        [builder, spare]
+            .into_iter()
+            .find(|node| is_sending(node).unwrap_or(false))
+            .ok_or_else(|| anyhow::anyhow!("none"))
+    })?;
+    sender.power_off()?;
+    is_whole(others[0], first)?;
+    logged(first, "did not come from a node")?;
+
+    // The receiver's disk is full, and then has room.
+    sender.power_on()?;
+    sender.start_daemon()?;
+    run(first, "service rm h5")?;
+    becomes("[]", || Ok(format!("[{}]", run(spare, "ps -aq")?)))?;
+    run(spare, "rmi large")?;
+    fill_disk(spare, 8)?;
+    start(first, spare)?;
+    becomes("No space left", || Ok(format!("{:?}", tasks(first, "h5")?)))?;
+    free_disk(spare)?;
+    is_whole(first, spare)?;
+    ensure!(shell(spare, "ls /var/lib/skep/image/tmp")?.is_empty());
+
+    // Upkeep takes the copy once no service names it, and leaves a fresh build.
+    run(first, "service rm h5")?;
+    becomes("[]", || Ok(format!("[{}]", run(spare, "ps -aq")?)))?;
+    spare.import_busybox()?;
+    configure(spare, r#"{"prune-images-at": 1}"#)?;
+    logged(spare, "removed an unused image")?;
+    ensure!(run(spare, "images --format {{.Repository}}")? == "busybox");
+    Ok(())
+}

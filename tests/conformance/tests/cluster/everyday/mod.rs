@@ -1,0 +1,64 @@
+//! Images, HTTPS, volumes, schedules, access to the host and upkeep: what other swarms need add-ons for.
+
+mod common;
+mod https;
+mod images;
+mod jobs;
+mod upkeep;
+mod volumes;
+
+use crate::Scenario;
+use crate::swarm::settled;
+use anyhow::{Result, ensure};
+use common::{becomes, build, create, own, run};
+use skep_conformance::{Lab, Options};
+
+const fn scenario(name: &'static str, options: fn() -> Options, run: fn(&mut Lab) -> Result<()>) -> Scenario {
+    Scenario { name, options, run, every_client: false }
+}
+
+pub(crate) const SCENARIOS: &[Scenario] = &[
+    scenario("everyday_https_by_acme", || Options::for_test(3), |lab| https::by_acme(lab)),
+    scenario("everyday_https_through_faults", || Options::for_test(4).images(256), |lab| https::through_faults(lab)),
+    scenario("everyday_https_protocols", || Options::for_test(2), |lab| https::protocols(lab)),
+    Scenario {
+        every_client: true,
+        ..scenario("everyday_built_images", || Options::for_test(3), |lab| images::built(lab))
+    },
+    scenario("everyday_registry_images", || Options::for_test(3), |lab| images::of_a_registry(lab)),
+    scenario("everyday_images_through_faults", || Options::for_test(5).images(512), |lab| images::through_faults(lab)),
+    scenario("everyday_volumes", || Options::for_test(3), |lab| volumes::stay_and_move(lab)),
+    scenario(
+        "everyday_volumes_through_faults",
+        || Options::for_test(5).images(512),
+        |lab| volumes::through_faults(lab),
+    ),
+    scenario("everyday_backups_in_a_bucket", || Options::for_test(2), |lab| volumes::in_a_bucket(lab)),
+    scenario("everyday_jobs", || Options::for_test(3).images(256), |lab| jobs::by_the_clock(lab)),
+    scenario("everyday_host_access", || Options::for_test(2), |lab| jobs::host_access(lab)),
+    scenario("everyday_renewed_logins", || Options::for_test(2), |lab| upkeep::renewed_logins(lab)),
+    scenario("everyday_upkeep_through_faults", || Options::for_test(5).images(256), |lab| upkeep::through_faults(lab)),
+    scenario("everyday_example", || Options::for_test(2), |lab| upkeep::example(lab)),
+];
+
+/// Uses each of them once, in a swarm of five that began with the first release.
+pub(crate) fn after_an_upgrade(lab: &Lab) -> Result<()> {
+    let (manager, skep) = (lab.node(1), own(lab.node(1)));
+    build(manager, "site", "upgraded")?;
+    https::own_certificate(manager, "site.test")?;
+    let flags = "--replicas 5 -p site.test:80/https --https-secret site.test --shm-size 8m --follow-tag 1s --update-parallelism 0";
+    create(&skep, "site", &format!("{flags} site"))?;
+    settled(manager, "site", 5)?;
+    build(manager, "site", "followed")?;
+    becomes("followed", || https::get(lab, lab.node(5), "site.test", "/", &["--insecure"]))?;
+    create(
+        &skep,
+        "once",
+        "--schedule @yearly --constraint node.hostname==h4 --mount src=kept,dst=/kept busybox touch /kept/file",
+    )?;
+    run(&skep, "service run once")?;
+    becomes("kept h4", || skep.ok(&["volume", "ls", "--swarm", "--format", "{{.Name}} {{.Node}}"]))?;
+    run(&skep, "volume move kept h5")?;
+    ensure!(run(lab.node(5), "run --rm -v kept:/kept busybox ls /kept")? == "file");
+    run(&skep, "service rm site once").map(drop)
+}

@@ -1,0 +1,152 @@
+//! The HTTPS proxy beside nginx, and an image from node to node beside one pull from a registry.
+
+use super::network::{by_turns, lab};
+use super::table::{Measured, number, plain};
+use crate::sh::say;
+use crate::{images, setup};
+use anyhow::{Context, Result, ensure};
+use serde_json::json;
+use skep_lab::{Ending, Lab, Node, wait};
+use std::fs;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+const TOOLS: [(&str, &str); 2] = [("nginx-light", "/usr/sbin/nginx"), ("nghttp2-client", "/usr/bin/h2load")];
+const RECEIVERS: usize = 10;
+/// Layers of 100 MB.
+const LAYERS: usize = 5;
+const SPREAD_MAX: Duration = Duration::from_secs(600);
+/// Does what the proxy does, and no more: no access log, kept connections to the task, the same headers.
+const NGINX: &str = "daemon off; worker_processes auto; pid /run/nginx.pid; error_log stderr; events {}
+http { access_log off; keepalive_requests 1000000;
+  upstream task { server TASK:80; keepalive 256; keepalive_requests 1000000; }
+  server { listen 8443 ssl http2; ssl_protocols TLSv1.3; ssl_certificate /run/app.pem; ssl_certificate_key /run/app.pem;
+    location / { proxy_pass http://task; proxy_http_version 1.1; proxy_set_header Connection \"\";
+      proxy_set_header Host $host; proxy_set_header X-Forwarded-Host $host; proxy_set_header X-Forwarded-Proto https;
+      proxy_set_header X-Forwarded-For $remote_addr; proxy_set_header X-Real-IP $remote_addr; } } }";
+
+type Rows = Vec<Vec<String>>;
+
+pub(super) fn measure(skep: &Path) -> Result<String> {
+    setup::install(&TOOLS)?;
+    let mut rows = proxy(&lab(skep, 1)?)?;
+    rows.extend(spread(&lab(skep, 1 + RECEIVERS)?)?);
+    Ok(plain(&["scenario", "skep", "beside it", "ratio", "must"].map(str::to_owned), &rows))
+}
+
+fn row(title: &str, ours: Measured, other: Measured, must: &str) -> Vec<String> {
+    vec![title.to_owned(), ours.show(), other.show(), number(ours.value / other.value), must.to_owned()]
+}
+
+fn shell(node: &Node, script: &str) -> Result<String> {
+    node.inside_ok(&["sh", "-ec", script])
+}
+
+fn proxy(lab: &Lab) -> Result<Rows> {
+    say("requests by HTTPS");
+    let node = lab.node(1);
+    lab.form_swarm(1, &[])?;
+    node.ok(&["build", "-q", "-t", "whoami", &images::whoami_context()?.to_string_lossy()])?;
+    let kind = "-x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=app.test";
+    let pem =
+        shell(node, &format!("openssl req {kind} -addext subjectAltName=DNS:app.test -keyout - | tee /run/app.pem"))?;
+    node.ok_with_input(&["secret", "create", "app", "-"], &pem)?;
+    node.ok(&["service", "create", "--name", "app", "-p", "app.test:80/https", "--https-secret", "app", "whoami"])?;
+    let format = "{{range .NetworkSettings.Networks}}{{.IPAddress}}{{end}}";
+    let task = node.ok(&["inspect", "--format", format, &node.ok(&["ps", "-q"])?])?;
+    let config = node.scratch().join("nginx.conf");
+    fs::write(&config, NGINX.replace("TASK", &task))?;
+    let _nginx = Ending(node.spawn_inside(&["nginx", "-c", &config.to_string_lossy()])?);
+
+    let mut rows = Vec::new();
+    for (title, options) in
+        [("HTTP/1.1, 32 connections", "--h1 -c 32"), ("HTTP/2, 8 connections of 8 streams", "-c 8 -m 8")]
+    {
+        let ask = |port: u16| requests(lab, &format!("{options} --connect-to {}:{port}", node.address()));
+        wait::until("both proxies", || ask(443).and(ask(8443)))?;
+        let (ours, nginx) = by_turns(|| ask(443), || ask(8443))?;
+        rows.push(row(
+            &format!("{title}: proxy, nginx"),
+            Measured::median(ours, "/s")?,
+            Measured::median(nginx, "/s")?,
+            "≥ 0.9",
+        ));
+    }
+    let memory = |pattern: &str| {
+        let sum = "awk '/^Pss:/ {sum += $2} END {print sum / 1024}'";
+        let script = format!("for pid in $(pgrep -f '{pattern}'); do cat /proc/$pid/smaps_rollup; done | {sum}");
+        Ok::<_, anyhow::Error>(Measured::once(shell(node, &script)?.parse()?, "MiB"))
+    };
+    rows.push(row("PSS after that: proxy, nginx", memory("[s]kep proxy")?, memory("^nginx:")?, "≤ 1"));
+    Ok(rows)
+}
+
+/// Measures requests a second from the outside machine.
+fn requests(lab: &Lab, options: &str) -> Result<f64> {
+    let report = lab.outside_ok(&["sh", "-c", &format!("h2load --duration 3 {options} https://app.test/bench")])?;
+    ensure!(
+        report.contains(" 0 failed") && report.contains(" 0 4xx, 0 5xx") && !report.contains(": 0 2xx"),
+        "{report}"
+    );
+    let rate = report.split_once(" req/s").and_then(|(before, _)| before.rsplit(' ').next());
+    Ok(rate.with_context(|| report.clone())?.parse()?)
+}
+
+fn spread(lab: &Lab) -> Result<Rows> {
+    say("an image of 500 MB from a registry to one node, and from node to node");
+    let (builder, receiver) = (lab.node(1), lab.node(2));
+    lab.form_swarm(1, &[])?;
+    builder.ok(&["import", &images::busybox_tar()?.to_string_lossy(), "busybox"])?;
+    let context = builder.scratch().join("context");
+    fs::create_dir(&context)?;
+    let layer = |name| format!("RUN (head -c 50000000 /dev/urandom; head -c 50000000 /dev/zero) >/{name}\n");
+    fs::write(context.join("Dockerfile"), format!("FROM busybox\n{}", (0..LAYERS).map(layer).collect::<String>()))?;
+    builder.ok(&["build", "-q", "-t", "large", &context.to_string_lossy()])?;
+    let pulled = pull(builder)?;
+    let before = peak_memory(receiver)?;
+
+    let start = Instant::now();
+    let nodes = ["--mode", "global", "--constraint", "node.role==worker"];
+    builder.ok(&[&["service", "create", "-d", "--name", "large"], &nodes[..], &["large", "sleep", "1000"]].concat())?;
+    wait::within(SPREAD_MAX, "all tasks", || {
+        let tasks = builder.get("/tasks")?;
+        let running = tasks.as_array().into_iter().flatten().filter(|task| task["Status"]["State"] == "running");
+        ensure!(running.count() == RECEIVERS, "{tasks}");
+        Ok(())
+    })?;
+    let spread = Measured::once(start.elapsed().as_secs_f64(), "s");
+    Ok(vec![
+        row("500 MB: to 10 nodes until all run, one pull from a registry", spread, pulled, "≤ 3"),
+        row("peak RSS of a receiver's daemon: after, before", peak_memory(receiver)?, before, "-"),
+    ])
+}
+
+/// Measures a pull of `large`, and leaves that image as it was built.
+fn pull(node: &Node) -> Result<Measured> {
+    let storage = json!({"filesystem": {"rootdirectory": "/var/lib/registry"}});
+    let config = json!({"version": "0.1", "storage": storage, "http": {"addr": "127.0.0.1:5000"}});
+    let serve =
+        format!("echo '{config}' >/run/registry.yml; exec docker-registry serve /run/registry.yml >/dev/null 2>&1");
+    let _registry = Ending(node.spawn_inside(&["sh", "-c", &serve])?);
+    let (name, saved) = ("127.0.0.1:5000/large", node.scratch().join("large.tar").display().to_string());
+    node.ok(&["save", "-o", &saved, "large"])?;
+    node.ok(&["tag", "large", name])?;
+    wait::until("the registry", || node.ok(&["push", name]))?;
+    let mut seconds = Vec::new();
+    for _ in 0..3 {
+        node.ok(&["system", "prune", "--all", "--force"])?;
+        shell(node, "sync")?;
+        let start = Instant::now();
+        node.ok(&["pull", name])?;
+        seconds.push(start.elapsed().as_secs_f64());
+    }
+    node.ok(&["system", "prune", "--all", "--force"])?;
+    node.ok(&["load", "-i", &saved])?;
+    shell(node, &format!("rm -r {saved} /var/lib/registry; sync"))?;
+    Measured::median(seconds, "s")
+}
+
+fn peak_memory(node: &Node) -> Result<Measured> {
+    let script = "awk '/^VmHWM:/ {print $2 / 1024}' /proc/$(pgrep -of '[s]kep daemon')/status";
+    Ok(Measured::once(shell(node, script)?.parse()?, "MiB"))
+}
