@@ -10,7 +10,7 @@ const SCRIPTS: &str = "tests/conformance/tests/clients/sdk";
 
 /// Where Python finds the modules of `requirements.txt`.
 pub(crate) fn python_modules() -> Result<PathBuf> {
-    modules("python", "requirements.txt", &[], |folder, pinned| {
+    modules("python", SCRIPTS, "requirements.txt", &[], |folder, pinned| {
         run(cmd(
             "/usr/bin/python3",
             ["-m", "pip", "install", "--quiet", "--root-user-action=ignore", "--no-deps", "--use-pep517"],
@@ -24,7 +24,16 @@ pub(crate) fn python_modules() -> Result<PathBuf> {
 
 /// Where Node finds the packages of `package-lock.json`.
 pub(crate) fn node_modules() -> Result<PathBuf> {
-    modules("node", "package-lock.json", &["package.json"], |folder, _| {
+    by_npm("node", SCRIPTS)
+}
+
+/// The same for the console's test in a browser.
+pub(crate) fn console_modules() -> Result<PathBuf> {
+    by_npm("console", "tests/conformance/tests/cluster/console")
+}
+
+fn by_npm(name: &str, source: &str) -> Result<PathBuf> {
+    modules(name, source, "package-lock.json", &["package.json"], |folder, _| {
         let install = ["ci", "--ignore-scripts", "--no-audit", "--no-fund", "--loglevel=error"];
         run(cmd("npm", install).current_dir(folder))?;
         Ok(fs::rename(folder.join("node_modules"), folder.join("modules"))?)
@@ -44,12 +53,13 @@ pub(crate) fn go_program() -> Result<PathBuf> {
 /// Installs what a file pins, unless that was done already.
 fn modules(
     language: &str,
+    source: &str,
     pins: &str,
     more: &[&str],
     install: impl FnOnce(&Path, &Path) -> Result<()>,
 ) -> Result<PathBuf> {
     let folder = target().join("tools/sdk").join(language);
-    let (modules, pinned, wanted) = (folder.join("modules"), folder.join(pins), root().join(SCRIPTS).join(pins));
+    let (modules, pinned, wanted) = (folder.join("modules"), folder.join(pins), root().join(source).join(pins));
     if modules.exists() && fs::read(&pinned).ok() == fs::read(&wanted).ok() {
         return Ok(modules);
     }
@@ -59,7 +69,7 @@ fn modules(
     }
     fs::create_dir_all(&folder)?;
     for name in more.iter().chain([&pins]) {
-        fs::copy(root().join(SCRIPTS).join(name), folder.join(name))?;
+        fs::copy(root().join(source).join(name), folder.join(name))?;
     }
     install(&folder, &pinned)?;
     Ok(modules)

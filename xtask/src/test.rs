@@ -4,7 +4,7 @@
 use crate::fixtures::{self, Fixtures};
 use crate::sh::{cmd, output, say, target};
 use crate::times::Times;
-use crate::{programs, release, released, setup, vm};
+use crate::{programs, release, released, sdk, setup, vm};
 use anyhow::{Context, Result, bail};
 use std::time::Duration;
 
@@ -27,13 +27,20 @@ const SCENARIOS: &str = "skep-conformance";
 /// Scenarios that need the first release built.
 const UPGRADE_SCENARIOS: [&str; 2] =
     ["docker_20_10::first_release_upgraded_leader_first", "docker_20_10::first_release_upgraded_leader_last"];
-/// The scenario that needs an S3-compatible store, and that store's packages.
-const BUCKET_SCENARIO: &str = "docker_20_10::everyday_backups_in_a_bucket";
-const SWIFT: [(&str, &str); 4] = [
-    ("swift-proxy", "/usr/bin/swift-proxy-server"),
-    ("swift-account", "/usr/bin/swift-account-server"),
-    ("swift-container", "/usr/bin/swift-container-server"),
-    ("swift-object", "/usr/bin/swift-object-server"),
+const BROWSER_SCENARIO: &str = "docker_20_10::console_in_chromium";
+/// Long scenarios, each with the packages that only it needs.
+const OWN_PACKAGES: [(&str, &[(&str, &str)]); 3] = [
+    (BROWSER_SCENARIO, &[("chromium", "/usr/bin/chromium"), ("fonts-dejavu-core", "/usr/share/fonts/truetype/dejavu")]),
+    (
+        "docker_20_10::everyday_backups_in_a_bucket",
+        &[
+            ("swift-proxy", "/usr/bin/swift-proxy-server"),
+            ("swift-account", "/usr/bin/swift-account-server"),
+            ("swift-container", "/usr/bin/swift-container-server"),
+            ("swift-object", "/usr/bin/swift-object-server"),
+        ],
+    ),
+    ("docker_20_10::monitoring_by_prometheus", &[("prometheus", "/usr/bin/promtool")]),
 ];
 /// Containers on cgroup v2 and a service balanced by IPVS.
 const STOCK_KERNEL_SHORT_SCRIPT: &str = "exec \"$@\"";
@@ -120,13 +127,19 @@ pub(crate) fn clients(filter: Option<&str>, all: bool) -> Result<()> {
 
 /// Clusters of several machines.
 pub(crate) fn clusters(filter: Option<&str>, all: bool) -> Result<()> {
-    let upgrades = filter.map_or(all, |filter| UPGRADE_SCENARIOS.iter().any(|name| name.contains(filter)));
-    if filter.map_or(all, |filter| BUCKET_SCENARIO.contains(filter)) {
-        setup::install(&SWIFT)?;
+    let is_run = |name: &str| filter.map_or(all, |filter| name.contains(filter));
+    for (_, packages) in OWN_PACKAGES.iter().filter(|(name, _)| is_run(name)) {
+        setup::install(packages)?;
     }
-    let released = upgrades.then(released::program).transpose()?;
-    let more = released.map(|program| ("SKEP_TEST_RELEASED", program.display().to_string()));
-    conformance("cluster", "clusters of machines", (filter, all), Build::Debug, more.as_slice())
+    let mut more = Vec::new();
+    if UPGRADE_SCENARIOS.into_iter().any(is_run) {
+        more.push(("SKEP_TEST_RELEASED", released::program()?.display().to_string()));
+    }
+    if is_run(BROWSER_SCENARIO) {
+        setup::packages()?;
+        more.push(("SKEP_TEST_CONSOLE_MODULES", sdk::console_modules()?.display().to_string()));
+    }
+    conformance("cluster", "clusters of machines", (filter, all), Build::Debug, &more)
 }
 
 /// One scenario of `test`, clients or clusters, its fault repeated so often. One failure in so many

@@ -23,7 +23,7 @@ const PURE: [&str; 6] = ["skep-json", "skep-model", "skep-cluster", "skep-compos
 const HELPERS: [&str; 4] = ["skep-json", "skep-os", "skep-recurring", "skep-units"];
 
 /// Dependencies between our own crates; everything not listed is refused.
-const ALLOWED: [(&str, &[&str]); 33] = [
+const ALLOWED: [(&str, &[&str]); 35] = [
     ("skep-derive", &[]),
     ("skep-os", &["skep-model"]),
     ("skep-units", &[]),
@@ -45,6 +45,7 @@ const ALLOWED: [(&str, &[&str]); 33] = [
     ("skep-netd", &["skep-proto", "skep-model"]),
     ("skep-proxy", &["skep-tls", "skep-model"]),
     ("skep-upkeep", &["skep-api", "skep-engine", "skep-identity", "skep-manager", "skep-tls", "skep-model"]),
+    ("skep-metrics", &["skep-api", "skep-engine", "skep-identity", "skep-manager", "skep-netd", "skep-model"]),
     ("skep-manager", &["skep-cluster", "skep-identity", "skep-proto", "skep-records", "skep-model"]),
     (
         "skep-agent",
@@ -54,7 +55,8 @@ const ALLOWED: [(&str, &[&str]); 33] = [
     ("skep-api", &["skep-buildkit", "skep-engine", "skep-manager", "skep-model"]),
     ("skep-compose", &[]),
     ("skep-gotemplate", &[]),
-    ("skep-cli", &["skep-compose", "skep-gotemplate", "skep-tls", "skep-model"]),
+    ("skep-console", &["skep-tls"]),
+    ("skep-cli", &["skep-compose", "skep-console", "skep-gotemplate", "skep-tls", "skep-model"]),
     ("skep-sim", &["skep-cluster", "skep-model"]),
     ("skep-turmoil", &["skep-cluster", "skep-identity", "skep-manager", "skep-model", "skep-proto", "skep-sim"]),
     ("skep-lab", &[]),

@@ -36,6 +36,13 @@ pub struct ProxyCommand {
     pub options: Vec<String>,
 }
 
+impl ProxyCommand {
+    /// Returns the path of the proxy's control socket.
+    pub fn socket(&self) -> PathBuf {
+        self.directory.join("proxy.sock")
+    }
+}
+
 pub(crate) struct ProxyKeeper {
     engine: Engine,
     command: ProxyCommand,
@@ -118,7 +125,7 @@ impl ProxyKeeper {
                     }
                     if table.sites.is_empty() {
                         // It ends when its requests have; a new one must not be taken for it.
-                        return std::fs::remove_file(self.socket());
+                        return std::fs::remove_file(self.command.socket());
                     }
                 }
                 wanted.changed().await.map_err(io::Error::other)?;
@@ -136,12 +143,8 @@ impl ProxyKeeper {
         }
     }
 
-    fn socket(&self) -> PathBuf {
-        self.command.directory.join("proxy.sock")
-    }
-
     async fn connect(&self) -> io::Result<UnixStream> {
-        UnixStream::connect(self.socket()).await
+        UnixStream::connect(self.command.socket()).await
     }
 
     async fn start(&self, replaces: bool) -> io::Result<UnixStream> {
@@ -151,7 +154,7 @@ impl ProxyKeeper {
             .arg("proxy")
             .args(&self.command.options)
             .arg("--socket")
-            .arg(self.socket())
+            .arg(self.command.socket())
             .args(replaces.then_some("--replace"));
         // The daemon's variables may hold the password of an HTTP proxy.
         command.env_clear().stdin(Stdio::null()).stdout(Stdio::piped()).process_group(0);

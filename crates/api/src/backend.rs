@@ -5,6 +5,7 @@ use ipnet::IpNet;
 use skep_engine::Engine;
 use skep_manager::Control;
 use skep_model::cluster::ClusterSpec;
+use skep_model::https::RequestCounts;
 use skep_model::id::{AttachmentId, NetworkId, NodeId};
 use skep_model::net_trace::ServiceTrace;
 use skep_model::netstate::NetdStatus;
@@ -85,6 +86,10 @@ pub trait NodeNetwork: Send + Sync + 'static {
     async fn verify(&self) -> Result<Vec<String>>;
     /// The path of a service's packets on this node; the service by its id or name.
     async fn trace(&self, service: &str) -> Result<ServiceTrace>;
+    /// Counts the requests that came to this node's HTTPS proxy, by service; none if it does not run.
+    async fn requests(&self) -> BTreeMap<String, RequestCounts> {
+        BTreeMap::new()
+    }
 }
 
 /// The addresses that managers gave a container on a network of the swarm.

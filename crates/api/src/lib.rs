@@ -32,6 +32,7 @@ mod upload;
 mod version;
 
 pub use backend::Backend;
+pub use json::service_out::replicas;
 pub use pin::{Pinned, pin_image, registry_auth};
 pub use reach::ask_node;
 pub use route::volume_copies::backup_name;

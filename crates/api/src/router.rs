@@ -3,7 +3,7 @@
 use crate::backend::Backend;
 use crate::reach::Reaching;
 use crate::route::{
-    build, buildkit, containers, disk, events, exec, files, images, networks, networks_trace, networks_verify,
+    build, buildkit, containers, disk, events, exec, files, images, live, networks, networks_trace, networks_verify,
     nodes_health, orchestrate, plugins, secrets, service_logs, services, streams, swarm, swarm_backup, swarm_wide,
     system, volume_copies, volumes,
 };
@@ -47,6 +47,8 @@ fn system_paths() -> Router<Backend> {
         .route("/info", get(system::info))
         .route("/auth", post(system::auth))
         .route("/events", get(events::events))
+        .route("/skep/changes", get(live::changes))
+        .route(live::LOAD_PATH, get(live::load))
         .route("/system/df", get(disk::usage))
         .route("/plugins", get(plugins::list))
         .route("/plugins/{*rest}", get(plugins::get).post(plugins::post).delete(plugins::remove))

@@ -1,5 +1,5 @@
 //! The node's end of tunnels: this engine's API for the containers of tasks, whether the
-//! node's network is as wanted and the paths in it, copies of volumes, and prunes; nothing else.
+//! node's network is as wanted and the paths in it, its load, copies of volumes, and prunes; nothing else.
 //! No call looks into, or stops, another container of this node.
 
 use crate::backend::{Backend, InitRequest, JoinRequest, NodeNetwork, Swarm, SwarmStatus, SystemInfo};
@@ -8,7 +8,8 @@ use crate::error::ApiError;
 use crate::reach::call::Call;
 use crate::reach::is_task;
 use crate::route::{
-    build, containers, exec, files, images, networks, networks_trace, networks_verify, streams, volume_copies, volumes,
+    build, containers, exec, files, images, live, networks, networks_trace, networks_verify, streams, volume_copies,
+    volumes,
 };
 use crate::upload::to_the_end;
 use crate::version::{Versioned, page_not_found};
@@ -40,6 +41,7 @@ impl TaskService {
         let (_, system) = watch::channel(SystemInfo::default());
         let backend = Backend { engine, swarm: Arc::new(NoSwarm), network, system };
         let inner = Router::new()
+            .route(live::LOAD_PATH, get(live::load_here))
             .route(networks_trace::PATH, get(networks_trace::trace_here))
             .route(networks_verify::PATH, get(networks_verify::verify_here))
             .route("/containers/{name}/json", get(containers::inspect))
@@ -95,7 +97,7 @@ fn check(engine: &Engine, method: &Method, path: &str) -> Result<bool> {
     let is_prune = path.ends_with("/prune") && path.matches('/').count() == 2;
     if is_prune
         || path.starts_with(volume_copies::PREFIX)
-        || [networks_trace::PATH, networks_verify::PATH].contains(&path)
+        || [live::LOAD_PATH, networks_trace::PATH, networks_verify::PATH].contains(&path)
     {
         return Ok(true);
     }

@@ -100,7 +100,7 @@ impl Client {
         &self.host
     }
 
-    async fn connect(&self) -> anyhow::Result<Box<dyn Transport>> {
+    pub(crate) async fn connect(&self) -> anyhow::Result<Box<dyn Transport>> {
         self.address.connect().await.map_err(|error| match self.address.forbidden(&error) {
             Some(reason) => anyhow!("{FORBIDDEN} {}: {reason}", self.host),
             None => {

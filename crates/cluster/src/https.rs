@@ -40,7 +40,14 @@ pub(crate) fn table(store: &Store, node: &Node, takes_requests: impl Fn(&Task) -
                 table.certificates.insert(route.host.clone(), SecretBytes(secret.spec.data.clone()));
             }
             let by_source = service.spec.has_affinity();
-            table.sites.push(Site { route, by_source, body_bytes_max, timeout, tasks: tasks.clone() });
+            table.sites.push(Site {
+                service: service.spec.name.clone(),
+                route,
+                by_source,
+                body_bytes_max,
+                timeout,
+                tasks: tasks.clone(),
+            });
         }
     }
     if !table.sites.is_empty() {

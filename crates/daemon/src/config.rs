@@ -62,6 +62,9 @@ pub(crate) struct Config {
     pub(crate) allowed: BTreeSet<String>,
     /// Percentage of the disk.
     pub(crate) prune_images_at: Option<u8>,
+    pub(crate) metrics_addr: Option<String>,
+    pub(crate) console: Option<String>,
+    pub(crate) console_cert: Option<PathBuf>,
     pub(crate) acme: skep_upkeep::AcmeSettings,
     pub(crate) swarm_default_advertise_addr: String,
     pub(crate) bridge_address: Option<IpNet>,
@@ -175,6 +178,9 @@ fn build(values: Values) -> Result<Config> {
         named_resources: resources.1,
         allowed: upkeep::allowed(&list("allow-service"))?,
         prune_images_at: text("prune-images-at").map(upkeep::percentage).transpose()?,
+        metrics_addr: text("metrics-addr").filter(|text| !text.is_empty()).map(str::to_owned),
+        console: text("console").filter(|text| !text.is_empty()).map(str::to_owned),
+        console_cert: text("console-cert").map(PathBuf::from),
         acme: upkeep::acme(text)?,
         labels: parse_labels(&list("label"))?,
         swarm_default_advertise_addr: text("swarm-default-advertise-addr").unwrap_or_default().to_owned(),
@@ -364,10 +370,10 @@ mod tests {
 
     #[test]
     fn unsupported_options_warn_or_are_refused() {
-        let config = parse("--metrics-addr 127.0.0.1:1 --storage-driver btrfs --icc=false --live-restore").unwrap();
+        let config = parse("--min-api-version 1.24 --storage-driver btrfs --icc=false --live-restore").unwrap();
         assert_eq!(config.warnings.len(), 2);
-        let said =
-            ["--storage-driver btrfs", "--metrics-addr"].map(|o| format!("{o} is not supported yet and has no effect"));
+        let said = ["--storage-driver btrfs", "--min-api-version"]
+            .map(|o| format!("{o} is not supported yet and has no effect"));
         assert_eq!(config.warnings, said);
         let usual =
             "-s overlay2 --exec-opt native.cgroupdriver=cgroupfs --userland-proxy=false --feature buildkit=true";

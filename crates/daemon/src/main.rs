@@ -7,6 +7,7 @@
 mod activation;
 mod address;
 mod config;
+mod extras;
 mod facts;
 mod format;
 #[cfg(test)]

@@ -1,16 +1,23 @@
 //! The ways of the engine and the API to the network, over netd's socket.
 
 use async_trait::async_trait;
+use skep_agent::ProxyCommand;
 use skep_api::backend::NodeNetwork;
 use skep_engine::Netd;
 use skep_model::Result;
+use skep_model::https::{ProxyStatus, RequestCounts};
 use skep_model::id::{ContainerId, EndpointId, NetworkId};
 use skep_model::net_trace::ServiceTrace;
 use skep_model::netstate::{ConnectRequest, DesiredNetwork, EndpointNames, LocalNetState, NetdStatus};
 use skep_netd::client::NetdClient;
+use std::collections::BTreeMap;
+use std::time::Duration;
+use tokio::net::UnixStream;
 
-/// [`Netd`] and [`NodeNetwork`] over [`NetdClient`].
-pub(crate) struct NetdAdapter(pub(crate) NetdClient);
+const PROXY_ANSWER_MAX: Duration = Duration::from_secs(2);
+
+/// [`Netd`] and [`NodeNetwork`] over [`NetdClient`] and the proxy's socket.
+pub(crate) struct NetdAdapter(pub(crate) NetdClient, pub(crate) ProxyCommand);
 
 #[async_trait]
 impl Netd for NetdAdapter {
@@ -60,5 +67,11 @@ impl NodeNetwork for NetdAdapter {
 
     async fn trace(&self, service: &str) -> Result<ServiceTrace> {
         self.0.trace(service).await
+    }
+
+    async fn requests(&self) -> BTreeMap<String, RequestCounts> {
+        let read =
+            async { skep_proxy::control::read::<ProxyStatus>(&mut UnixStream::connect(self.1.socket()).await?).await };
+        tokio::time::timeout(PROXY_ANSWER_MAX, read).await.ok().and_then(Result::ok).unwrap_or_default().requests
     }
 }

@@ -361,7 +361,10 @@ impl Shared {
 
     /// Builds the API that this node serves to managers.
     fn task_service(&self) -> skep_api::TaskService {
-        skep_api::TaskService::new(self.around.engine.clone(), Arc::new(NetdAdapter(self.around.netd.clone())))
+        skep_api::TaskService::new(
+            self.around.engine.clone(),
+            Arc::new(NetdAdapter(self.around.netd.clone(), self.around.proxy.clone())),
+        )
     }
 
     fn executor(&self, node_id: NodeId) -> EngineExecutor {

@@ -3,6 +3,7 @@
 use crate::activation::{self, Socket};
 use crate::address;
 use crate::config::{Config, DEFAULT_GROUP, Host, Tls};
+use crate::extras;
 use crate::facts;
 use crate::lock::{DataRootLock, PidFile};
 use crate::netd_adapter::NetdAdapter;
@@ -15,7 +16,7 @@ use crate::watchdog::{self, EndAsked, Part};
 use anyhow::{Context, Result};
 use nix::unistd::{Gid, Group};
 use sd_notify::NotifyState;
-use skep_api::backend::{LocalNodeState, Swarm};
+use skep_api::backend::Swarm;
 use skep_api::{Backend, Listener};
 use skep_engine::{Defaults, Engine, EngineConfig};
 use skep_model::netstate::LocalNetState;
@@ -96,7 +97,8 @@ async fn serve(
     runtimes: Runtimes,
     started: Instant,
 ) -> Result<bool> {
-    let network = Arc::new(NetdAdapter(netd.client()));
+    let proxy = proxy_command(config, program.clone());
+    let network = Arc::new(NetdAdapter(netd.client(), proxy.clone()));
     let engine = Engine::open(engine_config(config, program.clone())?, network.clone())
         .await
         .context("cannot open the engine")?;
@@ -109,18 +111,13 @@ async fn serve(
         system: system.clone(),
         store: SwarmDirectory::new(config.data_root.join("swarm")),
         default_advertise_addr: config.swarm_default_advertise_addr.clone(),
-        proxy: proxy_command(config, program),
+        proxy,
         acme: config.acme.clone(),
         manager_runtime: runtimes.manager,
     });
     roles.resume();
-    let room = config.prune_images_at.map(|percent| {
-        let (engine, data_root, roles) = (engine.clone(), config.data_root.clone(), roles.clone());
-        // Until the node has taken up its part in the swarm, nothing would keep the last copy of an image.
-        let is_guarded = move || matches!(roles.status().state, LocalNodeState::Inactive | LocalNodeState::Active);
-        tokio::spawn(async move { skep_upkeep::keep_room(engine, &data_root, percent, is_guarded).await })
-    });
     let backend = Backend { engine: engine.clone(), swarm: Arc::new(roles.clone()), network, system };
+    let extras = extras::start(config, program, &backend, &listeners)?;
     watchdog::watch(parts(&runtimes.api, &engine, &roles))?;
     tracing::info!(after = ?started.elapsed(), "the daemon is ready");
     watchdog::tell_supervisor(&[NotifyState::Ready]);
@@ -132,7 +129,7 @@ async fn serve(
     };
     let asked = signals.until_end(reloaded).await;
     drop(end);
-    room.inspect(tokio::task::JoinHandle::abort);
+    drop(extras);
     serving.await??;
     // The rest of the time is for netd, and for what comes after.
     let deadline = asked + config.shutdown_timeout * 4 / 5;

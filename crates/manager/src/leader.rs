@@ -117,6 +117,7 @@ impl Leader {
         let planned = blocking(move || plan(&store, &dirty, now(), &mut RandomIds)).await;
         let Plan { writes, wake_at, report } = planned.map_err(|e| Error::internal(format!("planning failed: {e}")))?;
         self.cost = started.elapsed();
+        crate::timings::PLANS.add(self.cost);
         for line in report {
             tracing::debug!(target: "skep_manager::plan", "{line}");
         }

@@ -40,6 +40,7 @@ mod rotation;
 mod sabotage;
 mod server;
 mod store_handle;
+pub mod timings;
 
 pub use config::{ManagerConfig, SwarmInit};
 pub use control::{BackupPlan, backup_plan, follow_period, labels_without_effect, routes, volumes};

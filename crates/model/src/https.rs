@@ -106,6 +106,8 @@ pub struct ProxyTable {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Site {
+    /// Name of the service.
+    pub service: String,
     pub route: Route,
     /// All requests of one client go to one task.
     pub by_source: bool,
@@ -132,6 +134,17 @@ pub struct SiteTask {
 pub struct ProxyStatus {
     /// This node's tasks that get requests or still have some.
     pub in_use: BTreeSet<TaskId>,
+    /// By service, of the requests that clients sent to this node. A change of these alone is not reported.
+    pub requests: BTreeMap<String, RequestCounts>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct RequestCounts {
+    /// By the first digit of the status, from 1 to 5.
+    pub answers: [u64; 5],
+    /// Sum of the times until an answer began.
+    pub waited_us: u64,
 }
 
 #[cfg(test)]

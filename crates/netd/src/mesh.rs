@@ -93,6 +93,10 @@ pub(crate) fn hop(family: Family, number: u16) -> IpAddr {
     }
 }
 
+pub(crate) fn is_hop(address: IpAddr) -> bool {
+    own_hops(0, &FAMILIES).any(|hops| hops.contains(&address))
+}
+
 /// The tunnel's own addresses.
 pub(crate) fn own_hops(number: u16, families: &[Family]) -> impl Iterator<Item = IpNet> {
     let net = move |family: &Family| match hop(*family, number) {

@@ -1,11 +1,16 @@
 //! Bodies as they pass: counted on the way in, and holding their connection on the way out.
 
 use bytes::Bytes;
+use http_body_util::BodyExt;
 use hyper::body::{Body, Frame, Incoming, SizeHint};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+/// Time that a client gets to notice an answer while it still sends.
+const LINGER_MAX: Duration = Duration::from_secs(5);
 
 type Polled<E> = Poll<Option<Result<Frame<Bytes>, E>>>;
 
@@ -14,6 +19,7 @@ type Polled<E> = Poll<Option<Result<Frame<Bytes>, E>>>;
 pub(crate) struct Upload(Option<(Incoming, Arc<Meter>)>);
 
 /// Bytes of a body that have passed, and their limit.
+#[derive(Default)]
 pub(crate) struct Meter {
     passed: AtomicU64,
     /// 0 is unlimited.
@@ -31,10 +37,26 @@ impl Meter {
 }
 
 impl Upload {
-    /// Returns the meter too, if there is a body.
-    pub(crate) fn new(body: Incoming, bytes_max: u64) -> (Self, Option<Arc<Meter>>) {
-        let meter = (!body.is_end_stream()).then(|| Arc::new(Meter { passed: AtomicU64::new(0), bytes_max }));
-        (Self(meter.clone().map(|meter| (body, meter))), meter)
+    pub(crate) fn new(body: Incoming) -> Self {
+        Self((!body.is_end_stream()).then(|| (body, Arc::default())))
+    }
+
+    /// Returns the meter, if there is a body.
+    pub(crate) fn limit(&mut self, bytes_max: u64) -> Option<Arc<Meter>> {
+        let (_, meter) = self.0.as_mut()?;
+        *meter = Arc::new(Meter { passed: AtomicU64::new(0), bytes_max });
+        Some(meter.clone())
+    }
+}
+
+/// Reads the rest of a body that was answered early. Otherwise the stream or connection is reset, and clients
+/// report that in place of the answer.
+impl Drop for Upload {
+    fn drop(&mut self) {
+        if let Some((mut body, _)) = self.0.take().filter(|(body, _)| !body.is_end_stream()) {
+            let discard = async move { while let Some(Ok(_)) = body.frame().await {} };
+            tokio::spawn(tokio::time::timeout(LINGER_MAX, discard));
+        }
     }
 }
 

@@ -2,6 +2,7 @@
 
 use crate::backend::{Backend, Lease, Place};
 use crate::body::{Download, Meter, Upload};
+use crate::counts::Counts;
 use crate::headers::{self, Caller, Facts, HOPS};
 use crate::state::State;
 use bytes::Bytes;
@@ -69,23 +70,38 @@ pub(crate) fn plain(state: &State, request: Request<Incoming>) -> Answer {
 }
 
 pub(crate) async fn secure(state: &State, caller: Caller, request: Request<Incoming>) -> Answer {
-    forward(state, caller, request).await.unwrap_or_else(refuse)
+    let (began, mut counts) = (Instant::now(), None);
+    let answer = forward(state, caller, request, &mut counts).await.unwrap_or_else(refuse);
+    // The first proxy has counted a peer's request.
+    if let Some(counts) = counts.filter(|_| !caller.is_peer) {
+        counts.add(answer.status(), began.elapsed());
+    }
+    answer
 }
 
-async fn forward(state: &State, caller: Caller, request: Request<Incoming>) -> Result<Answer, Refusal> {
+/// Sets `counts` to those of the service, once that is known.
+async fn forward(
+    state: &State,
+    caller: Caller,
+    request: Request<Incoming>,
+    counts: &mut Option<Arc<Counts>>,
+) -> Result<Answer, Refusal> {
     let (mut head, body) = request.into_parts();
+    let mut upload = Upload::new(body);
     let authority = headers::authority(&head).filter(|_| head.method != Method::CONNECT).ok_or(MALFORMED)?;
     let host = headers::host_name(authority.host());
     let facts = headers::rewrite(&mut head, authority, caller).ok_or(MALFORMED)?;
     let upgrade = head.extensions.remove::<OnUpgrade>().filter(|_| facts.is_upgrade);
     let limits = state.table().and_then(|table| {
-        table.route(&host, head.uri.path()).map(|routed| (routed.site.body_bytes_max, routed.site.timeout))
+        let routed = table.route(&host, head.uri.path())?;
+        *counts = Some(routed.counts.clone());
+        Some((routed.site.body_bytes_max, routed.site.timeout))
     });
     let (bytes_max, silence_max) = limits.ok_or(NO_ROUTE)?;
-    if bytes_max > 0 && body.size_hint().lower() > bytes_max {
+    if bytes_max > 0 && upload.size_hint().lower() > bytes_max {
         return Err(TOO_LARGE);
     }
-    let (upload, meter) = Upload::new(body, bytes_max);
+    let meter = upload.limit(bytes_max);
     if meter.is_some() && !facts.is_grpc && upload.size_hint().exact().is_none() {
         // Without it hyper would drop the body of a GET.
         head.headers.insert(header::TRANSFER_ENCODING, HeaderValue::from_static("chunked"));

@@ -7,6 +7,7 @@
 mod backend;
 mod body;
 pub mod control;
+mod counts;
 mod forward;
 mod headers;
 mod listen;
@@ -71,7 +72,7 @@ fn prepare(
     Ok((http, https, control))
 }
 
-/// Serves one agent after the other.
+/// Serves one agent after the other, and those who only read the first status.
 async fn obey(state: Arc<State>, control: UnixListener) {
     loop {
         match control.accept().await {
@@ -95,12 +96,19 @@ async fn converse(state: Arc<State>, agent: UnixStream) -> io::Result<()> {
     let reporting = async {
         let mut in_use = state.in_use.subscribe();
         loop {
-            let status = ProxyStatus { in_use: in_use.borrow_and_update().keys().cloned().collect() };
+            let tasks = in_use.borrow_and_update().keys().cloned().collect();
+            let status = ProxyStatus { in_use: tasks, requests: state.requests() };
             control::write(&mut reports, &status).await?;
             in_use.changed().await.map_err(io::Error::other)?;
         }
     };
-    // Not a race: an agent that retires the proxy reads no report, and its order must still be read.
-    let (obeyed, _): (io::Result<()>, io::Result<()>) = tokio::join!(obeying, reporting);
-    obeyed
+    // An agent that retires the proxy reads no report, and its order must still be read.
+    let reporting = async {
+        let _: io::Result<()> = reporting.await;
+        std::future::pending().await
+    };
+    tokio::select! {
+        ended = obeying => ended,
+        never = reporting => never,
+    }
 }

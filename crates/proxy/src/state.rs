@@ -2,7 +2,8 @@
 
 use crate::backend::InUse;
 use crate::table::Table;
-use skep_model::https::ProxyTable;
+use skep_model::https::{ProxyTable, RequestCounts};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -20,6 +21,12 @@ pub(crate) struct State {
 impl State {
     pub(crate) fn table(&self) -> Option<Arc<Table>> {
         self.table.borrow().clone()
+    }
+
+    pub(crate) fn requests(&self) -> BTreeMap<String, RequestCounts> {
+        let read =
+            |table: Arc<Table>| table.counts.iter().map(|(name, counts)| (name.clone(), counts.read())).collect();
+        self.table().map(read).unwrap_or_default()
     }
 
     pub(crate) fn take(&self, given: ProxyTable) {

@@ -1,6 +1,7 @@
 //! The routes and certificates in the form that requests look up.
 
 use crate::backend::{Backend, InUse, Place};
+use crate::counts::Counts;
 use rustls::{ClientConfig, ServerConfig};
 use skep_model::Result;
 use skep_model::cluster::SecretBytes;
@@ -23,6 +24,8 @@ pub(crate) struct Table {
     backends: BTreeMap<Place, Arc<Backend>>,
     peers: Arc<Peers>,
     pub(crate) thumbprint: String,
+    /// By service.
+    pub(crate) counts: BTreeMap<String, Arc<Counts>>,
 }
 
 /// TLS with the proxies of other nodes.
@@ -37,6 +40,7 @@ struct Peers {
 
 pub(crate) struct Routed {
     pub(crate) site: Site,
+    pub(crate) counts: Arc<Counts>,
     /// One for each task, so a node's proxy is there as often as it has tasks.
     backends: Vec<Arc<Backend>>,
     turn: AtomicUsize,
@@ -71,7 +75,10 @@ impl Table {
             None => Arc::new(Peers::new(given.peer)?),
         };
         let (mut routes, mut backends) = (HashMap::<String, Vec<Routed>>::new(), BTreeMap::new());
+        let mut counts = BTreeMap::<String, Arc<Counts>>::new();
         for mut site in given.sites {
+            let counted = || before.and_then(|before| before.counts.get(&site.service).cloned()).unwrap_or_default();
+            let counts = counts.entry(site.service.clone()).or_insert_with(counted).clone();
             let places = std::mem::take(&mut site.tasks).into_iter().filter_map(|task| match task.container {
                 Some(_) => Some(Place::Task(task.task, SocketAddr::new(task.address?, site.route.port))),
                 None => Some(Place::Node(SocketAddr::new(task.address?, HTTPS_PORT))),
@@ -81,7 +88,7 @@ impl Table {
                 let new = || Arc::new(Backend::new(place.clone(), peers.clients.clone(), in_use.clone()));
                 Arc::clone(backends.entry(place.clone()).or_insert_with(|| known.unwrap_or_else(new)))
             };
-            let routed = Routed { backends: places.map(backend).collect(), site, turn: AtomicUsize::default() };
+            let routed = Routed { backends: places.map(backend).collect(), site, counts, turn: AtomicUsize::default() };
             routes.entry(routed.site.route.host.clone()).or_default().push(routed);
         }
         routes.values_mut().for_each(|routes| routes.sort_by_key(|routed| usize::MAX - routed.site.route.path.len()));
@@ -97,7 +104,7 @@ impl Table {
             };
             servers.insert(host, (pem, config));
         }
-        Ok(Self { routes, servers, backends, peers, thumbprint: given.thumbprint })
+        Ok(Self { routes, servers, backends, peers, counts, thumbprint: given.thumbprint })
     }
 
     /// Returns the TLS for a server name; `None` for one that no service has.

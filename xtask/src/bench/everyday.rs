@@ -56,6 +56,7 @@ fn proxy(lab: &Lab) -> Result<Rows> {
     let task = node.ok(&["inspect", "--format", format, &node.ok(&["ps", "-q"])?])?;
     let config = node.scratch().join("nginx.conf");
     fs::write(&config, NGINX.replace("TASK", &task))?;
+    shell(node, "mkdir -p /var/lib/nginx")?;
     let _nginx = Ending(node.spawn_inside(&["nginx", "-c", &config.to_string_lossy()])?);
 
     let mut rows = Vec::new();
@@ -63,7 +64,7 @@ fn proxy(lab: &Lab) -> Result<Rows> {
         [("HTTP/1.1, 32 connections", "--h1 -c 32"), ("HTTP/2, 8 connections of 8 streams", "-c 8 -m 8")]
     {
         let ask = |port: u16| requests(lab, &format!("{options} --connect-to {}:{port}", node.address()));
-        wait::until("both proxies", || ask(443).and(ask(8443)))?;
+        wait::until("both proxies", || ask(443).and_then(|_| ask(8443)))?;
         let (ours, nginx) = by_turns(|| ask(443), || ask(8443))?;
         rows.push(row(
             &format!("{title}: proxy, nginx"),
@@ -86,7 +87,7 @@ fn requests(lab: &Lab, options: &str) -> Result<f64> {
     let report = lab.outside_ok(&["sh", "-c", &format!("h2load --duration 3 {options} https://app.test/bench")])?;
     ensure!(
         report.contains(" 0 failed") && report.contains(" 0 4xx, 0 5xx") && !report.contains(": 0 2xx"),
-        "{report}"
+        "{options}: {report}"
     );
     let rate = report.split_once(" req/s").and_then(|(before, _)| before.rsplit(' ').next());
     Ok(rate.with_context(|| report.clone())?.parse()?)

@@ -44,6 +44,12 @@ impl Service {
     }
 }
 
+/// Counts a service's running and wanted tasks, as `service ls` shows them.
+pub fn replicas<'a>(service: &model::Service, tasks: impl Iterator<Item = &'a Task>) -> (u64, u64) {
+    let status = ServiceStatus::of(service, tasks);
+    (status.running_tasks, status.desired_tasks)
+}
+
 impl ServiceStatus {
     /// `tasks` are the service's own.
     pub(crate) fn of<'a>(service: &model::Service, tasks: impl Iterator<Item = &'a Task>) -> Self {

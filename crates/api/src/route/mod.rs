@@ -9,6 +9,7 @@ pub(crate) mod events;
 pub(crate) mod exec;
 pub(crate) mod files;
 pub(crate) mod images;
+pub(crate) mod live;
 pub(crate) mod networks;
 pub(crate) mod networks_trace;
 pub(crate) mod networks_verify;

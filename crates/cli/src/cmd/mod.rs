@@ -7,6 +7,7 @@ mod build_output;
 mod build_progress;
 mod cidfile;
 mod compose;
+mod console;
 pub(crate) mod container;
 pub(crate) mod container_files;
 pub(crate) mod container_tune;
@@ -52,9 +53,12 @@ mod swarm_ca;
 mod swarm_lock;
 pub(crate) mod system;
 mod task;
+mod top;
 mod volume_copies;
 
 use crate::context::Said;
+use crate::flags::container::Top;
+use crate::flags::system::AnyTop;
 use crate::flags::{Skep, Verb};
 use crate::{Client, Failure, Outcome, docker_config};
 use anyhow::anyhow;
@@ -66,7 +70,7 @@ pub(crate) async fn dispatch(parsed: Skep) -> Outcome {
     if let Some(folder) = parsed.config.clone() {
         docker_config::use_folder(folder);
     }
-    let said = Said::here(&parsed);
+    let (said, program) = (Said::here(&parsed), console::same_daemon(&parsed));
     let verb = match parsed.verb {
         Verb::Context(verb) => return context::dispatch(&said, verb).await,
         Verb::Manifest(verb) => return manifest::dispatch(verb).await,
@@ -110,7 +114,11 @@ pub(crate) async fn dispatch(parsed: Skep) -> Outcome {
         Verb::Restart(flags) => container::stop(client, &flags, "restart").await,
         Verb::Stop(flags) => container::stop(client, &flags, "stop").await,
         Verb::Rm(flags) => container::remove(client, &flags).await,
-        Verb::Top(flags) => container::top(client, &flags).await,
+        Verb::Top(AnyTop { container: Some(container), options }) => {
+            container::top(client, &Top { container, options }).await
+        }
+        Verb::Top(_) => top::run(client, &program).await,
+        Verb::Console(flags) => console::dispatch(client, program, flags).await,
         Verb::Wait(names) => container::wait(client, &names.names).await,
         Verb::Compose(flags) => compose::dispatch(client, *flags).await,
         Verb::Container(verb) => container::dispatch(client, verb).await,

@@ -4,6 +4,7 @@
 pub(crate) mod build_limits;
 pub(crate) mod builder;
 pub(crate) mod compose;
+pub(crate) mod console;
 pub(crate) mod container;
 pub(crate) mod container_files;
 pub(crate) mod container_limits;
@@ -199,6 +200,8 @@ pub(crate) enum Verb {
 
     /// Say what this machine and its swarm have and lack, and what each lack costs
     Doctor(system::Doctor),
+    /// Show the swarm in a browser
+    Console(console::Console),
     /// Run the daemon
     #[command(disable_help_flag = true)]
     Daemon(Passed),
@@ -261,8 +264,8 @@ pub(crate) enum Verb {
     Stop(container::Stop),
     /// Give an image another name
     Tag(image::Tag),
-    /// Show the processes of a container
-    Top(container::Top),
+    /// Show the processes of a container; without one, the nodes, services and tasks that hurt most
+    Top(system::AnyTop),
     /// Continue all processes of containers
     Unpause(Names),
     /// Change limits of containers

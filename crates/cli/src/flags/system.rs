@@ -115,3 +115,12 @@ pub(crate) struct Completion {
     /// bash, zsh, fish, elvish or powershell
     pub(crate) shell: clap_complete::Shell,
 }
+
+#[derive(Args, Debug)]
+pub(crate) struct AnyTop {
+    /// Container by name or id
+    pub(crate) container: Option<String>,
+    /// Options for ps
+    #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
+    pub(crate) options: Vec<String>,
+}

@@ -152,7 +152,7 @@ impl ImageStore {
     }
 
     /// Where the store lives.
-    pub(crate) fn root(&self) -> &Path {
+    pub fn root(&self) -> &Path {
         self.store.root()
     }
 

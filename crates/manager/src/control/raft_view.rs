@@ -63,6 +63,11 @@ impl Control {
         self.replicator.raft_state()
     }
 
+    /// Returns by how many entries each manager's log is behind, by Raft id; empty unless this one leads.
+    pub fn raft_lags(&self) -> std::collections::BTreeMap<u64, u64> {
+        self.replicator.lags()
+    }
+
     /// The version of this manager's store and a digest of all that is in it. Stores of the
     /// same version have the same digest on every manager.
     pub fn digest(&self) -> (u64, String) {

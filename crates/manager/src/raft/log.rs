@@ -222,7 +222,12 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             changes.extend(old);
             Ok(changes)
         };
-        self.inner.records.submit(plan, Some(Box::new(|outcome| callback.io_completed(outcome)))).await;
+        let began = std::time::Instant::now();
+        let done = move |outcome| {
+            crate::timings::LOG_SYNCS.add(began.elapsed());
+            callback.io_completed(outcome);
+        };
+        self.inner.records.submit(plan, Some(Box::new(done))).await;
         Ok(())
     }
 

@@ -4,6 +4,7 @@ use super::Replicator;
 use super::types::LogId;
 use openraft::ServerState;
 use openraft::async_runtime::WatchReceiver;
+use std::collections::BTreeMap;
 
 /// One manager's Raft at one moment. Indexes are 0 where there is nothing yet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -19,6 +20,16 @@ pub struct RaftState {
 }
 
 impl Replicator {
+    /// Returns by how many entries each member's log is behind this one's, by Raft id; only a leader knows.
+    pub(crate) fn lags(&self) -> BTreeMap<u64, u64> {
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        let behind = |matched: &Option<LogId>| {
+            metrics.last_log_index.unwrap_or(0).saturating_sub(matched.as_ref().map_or(0, |id| id.index))
+        };
+        metrics.replication.iter().flatten().map(|(member, matched)| (*member, behind(matched))).collect()
+    }
+
     pub(crate) fn raft_state(&self) -> RaftState {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();

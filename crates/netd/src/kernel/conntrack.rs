@@ -3,9 +3,11 @@
 
 use crate::kernel::netlink::{Answer, Request, Socket};
 use crate::kernel::route::ip;
+use crate::mesh::is_hop;
 use crate::nft::expression::{Family, PROTOCOL_UDP};
 use crate::nlattr::{Attrs, attributes, be32};
 use crate::sockets::any;
+use netlink_sys::protocols::NETLINK_NETFILTER;
 use std::collections::BTreeSet;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -17,6 +19,7 @@ const TUPLE_ORIGINAL: u16 = 1;
 const TUPLE_REPLY: u16 = 2;
 const STATUS: u16 = 3;
 const ZONE: u16 = 18;
+const STATUS_SEEN_REPLY: u32 = 0x2;
 const STATUS_SNAT: u32 = 0x10;
 const STATUS_DNAT: u32 = 0x20;
 const HEADER: usize = 4;
@@ -73,6 +76,17 @@ pub fn flows(socket: &mut Socket) -> io::Result<Vec<Flow>> {
     Ok(answers.iter().filter_map(flow_of).filter(|flow| flow.asked != flow.answers).collect())
 }
 
+/// Lists the tracked connections that came to a published port of this machine from a client, and not from
+/// another node's routing mesh.
+///
+/// # Errors
+/// A system call failed.
+pub fn to_published_ports() -> io::Result<Vec<Flow>> {
+    let mut flows = flows(&mut Socket::open(NETLINK_NETFILTER)?)?;
+    flows.retain(|flow| !is_hop(flow.asked.ip()));
+    Ok(flows)
+}
+
 fn flow_of(answer: &Answer) -> Option<Flow> {
     let found = attributes(&answer.body, HEADER);
     let status = be32(found.get(&STATUS)?)?;
@@ -88,6 +102,11 @@ fn flow_of(answer: &Answer) -> Option<Flow> {
 }
 
 impl Flow {
+    /// Whether a packet has come back.
+    pub fn is_answered(&self) -> bool {
+        self.status & STATUS_SEEN_REPLY != 0
+    }
+
     fn is_one_of(&self, stale: &BTreeSet<Stale>) -> bool {
         let (asked, answers) = (self.asked, self.answers);
         if self.status & STATUS_DNAT != 0 {

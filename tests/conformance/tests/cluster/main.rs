@@ -8,6 +8,7 @@ mod attachable;
 mod balancing;
 mod churn;
 mod clocks;
+mod console;
 mod course;
 mod distant;
 mod dual_stack;
@@ -19,6 +20,7 @@ mod lab;
 mod load;
 mod manual;
 mod members;
+mod monitoring;
 mod name_servers;
 mod network;
 mod network_faults;
@@ -55,6 +57,8 @@ const LONG: &[&str] = &[
     "everyday_volumes_through_faults",
     "everyday_backups_in_a_bucket",
     "everyday_upkeep_through_faults",
+    "monitoring_by_prometheus",
+    "console_in_chromium",
     "a_storm_leaves_no_difference",
     "twenty_services_of_ten_tasks",
     "managers_100_ms_apart_keep_and_replace_their_leader",
@@ -82,6 +86,8 @@ fn main() {
         versions::SCENARIOS,
         upgrade::SCENARIOS,
         everyday::SCENARIOS,
+        monitoring::SCENARIOS,
+        console::SCENARIOS,
         failover::SCENARIOS,
         identity::SCENARIOS,
         churn::SCENARIOS,

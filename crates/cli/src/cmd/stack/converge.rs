@@ -25,7 +25,8 @@ pub(super) async fn stack(client: &Client, stack: &str, deployed: &[Service], qu
         let (mut reached, mut updating, mut patience) = (true, false, Duration::ZERO);
         for service in &services {
             let name = text(&service["Spec"]["Name"]);
-            if !deployed.iter().any(|one| one.name == name) {
+            // A job with a schedule has nothing to do until its time.
+            if !deployed.iter().any(|one| one.name == name) || service["Skep"]["Schedule"].is_object() {
                 continue;
             }
             let look = look(service, tasks.iter().filter(|task| task["ServiceID"] == service["ID"]));

@@ -6,27 +6,27 @@ use skep_conformance::{Cli, Client, Lab, Node, wait};
 use std::fs;
 
 /// Returns a machine's `skep`, whichever client the trial has.
-pub(super) fn own(node: &Node) -> Cli {
+pub(crate) fn own(node: &Node) -> Cli {
     node.with(Client::skep())
 }
 
 /// Runs a command line whose words have no blanks.
-pub(super) fn run(client: &Cli, line: &str) -> Result<String> {
+pub(crate) fn run(client: &Cli, line: &str) -> Result<String> {
     client.ok(&line.split_whitespace().collect::<Vec<_>>())
 }
 
-pub(super) fn refused(client: &Cli, line: &str, reason: &str) -> Result<()> {
+pub(crate) fn refused(client: &Cli, line: &str, reason: &str) -> Result<()> {
     let said = client.refused(&line.split_whitespace().collect::<Vec<_>>())?;
     ensure!(said.contains(reason), "{line}: {said}");
     Ok(())
 }
 
-pub(super) fn create(client: &Cli, name: &str, rest: &str) -> Result<String> {
+pub(crate) fn create(client: &Cli, name: &str, rest: &str) -> Result<String> {
     run(client, &format!("service create -d --name {name} --stop-grace-period 100ms --restart-delay 500ms {rest}"))
 }
 
 /// Waits until `look` returns a text with `wanted` in it.
-pub(super) fn becomes(wanted: &str, look: impl Fn() -> Result<String>) -> Result<String> {
+pub(crate) fn becomes(wanted: &str, look: impl Fn() -> Result<String>) -> Result<String> {
     wait::until(wanted, || {
         let seen = look()?;
         ensure!(seen.contains(wanted), "{seen}");
@@ -35,14 +35,14 @@ pub(super) fn becomes(wanted: &str, look: impl Fn() -> Result<String>) -> Result
 }
 
 /// Forms a swarm in which only the first machine has an image.
-pub(super) fn form(lab: &Lab, managers: usize) -> Result<()> {
+pub(crate) fn form(lab: &Lab, managers: usize) -> Result<()> {
     lab.form_swarm(managers, &["--dispatcher-heartbeat", "2s"])?;
     lab.node(1).import_busybox()?;
     all_ready(lab, managers)
 }
 
 /// Builds a web server on port 80 that serves `text`. The node must have busybox.
-pub(super) fn build(node: &Node, name: &str, text: &str) -> Result<()> {
+pub(crate) fn build(node: &Node, name: &str, text: &str) -> Result<()> {
     build_with(
         node,
         name,
@@ -50,29 +50,35 @@ pub(super) fn build(node: &Node, name: &str, text: &str) -> Result<()> {
     )
 }
 
-pub(super) fn build_with(node: &Node, name: &str, steps: &str) -> Result<()> {
+pub(crate) fn build_with(node: &Node, name: &str, steps: &str) -> Result<()> {
     let context = node.scratch().join("context");
     fs::create_dir_all(&context)?;
     fs::write(context.join("Dockerfile"), format!("FROM busybox\n{steps}\n"))?;
     own(node).ok(&["build", "-t", name, &context.to_string_lossy()]).map(drop)
 }
 
-pub(super) fn shell(node: &Node, script: &str) -> Result<String> {
+pub(crate) fn shell(node: &Node, script: &str) -> Result<String> {
     node.inside_ok(&["sh", "-ec", script])
 }
 
 /// Restarts a machine's daemon with a configuration file.
-pub(super) fn configure(node: &Node, json: &str) -> Result<()> {
+pub(crate) fn configure(node: &Node, json: &str) -> Result<()> {
     shell(node, &format!("mkdir -p /etc/skep; echo '{json}' >/etc/skep/daemon.json"))?;
     node.stop_daemon()?;
     node.start_daemon()
 }
 
 /// Fills a machine's disk but for so many MiB.
-pub(super) fn fill_disk(node: &Node, left_mib: u32) -> Result<()> {
+pub(crate) fn fill_disk(node: &Node, left_mib: u32) -> Result<()> {
     shell(node, &format!("cat /dev/zero >/var/lib/filler || truncate -s -{left_mib}M /var/lib/filler; sync")).map(drop)
 }
 
-pub(super) fn free_disk(node: &Node) -> Result<()> {
+pub(crate) fn free_disk(node: &Node) -> Result<()> {
     shell(node, "rm /var/lib/filler; sync").map(drop)
+}
+
+/// Makes a condition the result of a step that is waited for.
+pub(crate) fn holds(condition: bool) -> Result<()> {
+    ensure!(condition, "it is not so");
+    Ok(())
 }

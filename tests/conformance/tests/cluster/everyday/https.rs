@@ -1,6 +1,6 @@
 //! HTTPS by host name, with certificates from Debian's pebble.
 
-use super::common::{becomes, build, configure, create, fill_disk, form, own, refused, run, shell};
+use super::common::{becomes, build, configure, create, fill_disk, form, holds, own, refused, run, shell};
 use crate::say;
 use crate::swarm::{leader, on_all, running, settled};
 use anyhow::{Context, Result, ensure};
@@ -11,7 +11,7 @@ use std::fs;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 /// Asks a node from outside.
-pub(super) fn get(lab: &Lab, node: &Node, host: &str, path: &str, options: &[&str]) -> Result<String> {
+pub(crate) fn get(lab: &Lab, node: &Node, host: &str, path: &str, options: &[&str]) -> Result<String> {
     let (place, url) = (format!("{host}:443:{}", node.address()), format!("https://{host}{path}"));
     lab.outside_ok(
         &[&["curl", "-sS", "--noproxy", "*", "--max-time", "30", "--resolve", &place, &url], options].concat(),
@@ -28,7 +28,7 @@ fn self_signed(node: &Node, subject: &str) -> Result<[String; 2]> {
 }
 
 /// Creates a secret named as its host; returns the certificate's path.
-pub(super) fn own_certificate(manager: &Node, host: &str) -> Result<String> {
+pub(crate) fn own_certificate(manager: &Node, host: &str) -> Result<String> {
     let [certificate, key] = self_signed(manager, &format!("DNS:{host}"))?;
     manager.ok_with_input(
         &["secret", "create", host, "-"],
@@ -162,7 +162,7 @@ pub(super) fn by_acme(lab: &Lab) -> Result<()> {
     ensure!(manager.role_pids("proxy")? == proxy, "the proxy was not taken up");
     wait::until("a manager", || run(manager, "service rm app docs"))?;
     wait::until("the proxies to end", || {
-        lab.nodes().iter().try_for_each(|node| Ok(ensure!(node.role_pids("proxy")?.is_empty())))
+        lab.nodes().iter().try_for_each(|node| holds(node.role_pids("proxy")?.is_empty()))
     })
 }
 
@@ -185,7 +185,7 @@ pub(super) fn through_faults(lab: &Lab) -> Result<()> {
     under_load(lab, entry, || {
         fill_disk(entry, 0)?;
         leading.kill_daemon()?;
-        wait::until("a renewed certificate", || Ok(ensure!(serial()? != first)))?;
+        wait::until("a renewed certificate", || holds(serial()? != first))?;
         leading.start_daemon()?;
         // Another file, as an upgrade puts there.
         let (newer, before) = (leading.scratch().join("skep"), leading.role_pids("proxy")?);
@@ -193,7 +193,7 @@ pub(super) fn through_faults(lab: &Lab) -> Result<()> {
         leading.set_program(&newer);
         leading.stop_daemon()?;
         leading.start_daemon()?;
-        wait::until("a new proxy", || Ok(ensure!(matches!(leading.role_pids("proxy")?[..], [now] if now != before[0]))))
+        wait::until("a new proxy", || holds(matches!(leading.role_pids("proxy")?[..], [now] if now != before[0])))
     })?;
     let other = lab.node(leading.number() % 3 + 1);
     leading.power_off()?;
@@ -262,6 +262,8 @@ pub(super) fn protocols(lab: &Lab) -> Result<()> {
         becomes("504", || status(&[]))?;
         let large = "x".repeat(2000);
         ensure!(status(&["--data", &large])? == "413");
+        // The answer comes while the client still sends.
+        ensure!(status(&["--data-binary", "@/bin/busybox"])? == "413");
         ensure!(status(&["--data", &large, "--http1.1", "-H", "Transfer-Encoding: chunked"])? == "413");
         let said = lab.outside_ok(&["node", "-e", CLIENT, &node.address(), &certificate])?;
         ensure!(said == "socket ping\ncall one\ncall two\nstatus 7", "{said}");

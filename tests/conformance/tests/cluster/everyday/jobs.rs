@@ -1,6 +1,6 @@
 //! Jobs by the clock, and tasks that reach into their machine.
 
-use super::common::{becomes, configure, create, fill_disk, form, free_disk, own, run, shell};
+use super::common::{becomes, configure, create, fill_disk, form, free_disk, holds, own, run, shell};
 use crate::swarm::{leader, on_all, settled, tasks};
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
@@ -43,7 +43,7 @@ pub(super) fn by_the_clock(lab: &Lab) -> Result<()> {
             )
         };
         let before = last(asked)?;
-        wait::until("another run", || Ok(ensure!(last(asked)? > before, "{:?}", runs(asked, "tick")?)))
+        wait::until("another run", || holds(last(asked)? > before))
     };
     completes_again(manager)?;
     let leading = leader(lab, manager)?;
@@ -57,7 +57,7 @@ pub(super) fn by_the_clock(lab: &Lab) -> Result<()> {
     free_disk(leading)?;
     wait::until("an update", || run(other, "service update -d --label-add swarm.cronjob.enable=false tick"))?;
     let all = wait::until("the last run's end", || {
-        runs(other, "tick").and_then(|all| Ok(ensure!(all.iter().all(|run| run["Result"] != "running"))).map(|()| all))
+        runs(other, "tick").and_then(|all| holds(all.iter().all(|run| run["Result"] != "running")).map(|()| all))
     })?;
     let started = all.iter().filter_map(|run| run["Number"].as_u64()).max().unwrap_or(0);
     ensure!(

@@ -1,7 +1,7 @@
 //! Images, HTTPS, volumes, schedules, access to the host and upkeep: what other swarms need add-ons for.
 
-mod common;
-mod https;
+pub(crate) mod common;
+pub(crate) mod https;
 mod images;
 mod jobs;
 mod upkeep;

@@ -1,6 +1,6 @@
 //! Tasks stay with their volumes; volumes are backed up, restored and moved.
 
-use super::common::{becomes, fill_disk, form, free_disk, own, refused, run, shell};
+use super::common::{becomes, fill_disk, form, free_disk, holds, own, refused, run, shell};
 use crate::swarm::{leader, running, settled, tasks};
 use anyhow::{Context, Result, ensure};
 use skep_conformance::{Cli, Ending, Lab, Node, wait};
@@ -119,7 +119,7 @@ pub(super) fn through_faults(lab: &Lab) -> Result<()> {
     becomes("large", || incoming(to))?;
     to.power_off()?;
     wait::within(Duration::from_secs(120), "the move to fail", || {
-        Ok(ensure!(run(&own(manager), "volume ls --swarm")?.contains("failed")))
+        holds(run(&own(manager), "volume ls --swarm")?.contains("failed"))
     })?;
     to.power_on()?;
     to.start_daemon()?;

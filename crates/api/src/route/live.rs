@@ -1,0 +1,122 @@
+//! Our own additions for those who watch: the load of nodes and tasks, and word of any change.
+
+use super::networks_verify::ask_all;
+use crate::backend::Backend;
+use crate::error::{Reply, ok};
+use crate::reach::is_task;
+use axum::body::Body;
+use axum::extract::State;
+use axum::response::IntoResponse;
+use serde_json::Value;
+use skep_json::json;
+use skep_model::container::ContainerInfo;
+use skep_model::{Error, Result};
+use std::convert::Infallible;
+use std::future::pending;
+use std::time::Duration;
+use tokio::runtime::Handle;
+
+pub(crate) const LOAD_PATH: &str = "/skep/load";
+/// Least time between two lines of changes, and the most.
+const CHANGES_PAUSE: Duration = Duration::from_millis(100);
+const SILENCE_MAX: Duration = Duration::from_secs(10);
+
+/// On a manager, all nodes with their tasks; elsewhere this machine with all its containers. Processor times and
+/// requests are sums, so a client asks twice.
+pub(crate) async fn load(State(backend): State<Backend>) -> Reply {
+    if let Ok(control) = backend.swarm.control() {
+        return ok(&json!({"Nodes": ask_all(&control, LOAD_PATH).await}));
+    }
+    let mut own = measure(&backend, |_| true).await?;
+    (own["ID"], own["Hostname"]) = (json!(backend.swarm.status().node_id), json!(backend.system.borrow().hostname));
+    ok(&json!({"Nodes": [own]}))
+}
+
+pub(crate) async fn load_here(State(backend): State<Backend>) -> Reply {
+    ok(&measure(&backend, is_task).await?)
+}
+
+async fn measure(backend: &Backend, is_shown: fn(&ContainerInfo) -> bool) -> Result<Value> {
+    let engine = backend.engine.clone();
+    let read = move || {
+        let container = |info: &ContainerInfo| {
+            let stats = Handle::current().block_on(engine.stats(info.id.as_str())).ok()?;
+            Some(json!({
+                "ID": info.id, "Name": info.name, "TaskID": info.config.labels.get("com.docker.swarm.task.id"),
+                "CPUNanoseconds": stats.cpu.total_ns, "MemoryLimit": stats.memory.limit_bytes,
+                "Memory": stats.memory.usage_bytes.saturating_sub(stats.memory.inactive_file_bytes),
+            }))
+        };
+        let running = engine.list().into_iter().filter(|info| info.state.pid != 0 && is_shown(info));
+        let containers: Vec<Value> = running.filter_map(|info| container(&info)).collect();
+        let mut node = machine(&file("/proc/stat"), &file("/proc/meminfo"));
+        if let Ok(disk) = rustix::fs::statvfs(engine.images().root()) {
+            let used = disk.f_blocks - disk.f_bfree;
+            (node["Disk"], node["DiskLimit"]) =
+                (json!(used * disk.f_frsize), json!((used + disk.f_bavail) * disk.f_frsize));
+        }
+        (node["Containers"], node["Seconds"]) = (containers.into(), json!(skep_os::now().0 as f64 / 1e9));
+        node
+    };
+    let mut node = tokio::task::spawn_blocking(read).await.map_err(|error| Error::internal(error.to_string()))?;
+    let requests = backend.network.requests().await.into_iter();
+    let counts = |answers: [u64; 5]| json!({"All": answers.iter().sum::<u64>(), "Failed": answers[4]});
+    node["Requests"] = requests.map(|(service, counted)| (service, counts(counted.answers))).collect();
+    Ok(node)
+}
+
+fn file(path: &str) -> String {
+    std::fs::read_to_string(path).unwrap_or_default()
+}
+
+fn machine(stat: &str, meminfo: &str) -> Value {
+    let numbers = |text: &str, start: &str| -> Vec<u64> {
+        let line = text.lines().find_map(|line| line.strip_prefix(start)).unwrap_or_default();
+        line.split_whitespace().filter_map(|word| word.parse().ok()).collect()
+    };
+    let bytes = |key| numbers(meminfo, key).first().map_or(0, |kib| kib * 1024);
+    // The fourth and fifth are idle and waiting; guests' time is in the first two already.
+    let ticks = numbers(stat, "cpu ");
+    let (all, idle) = (ticks.iter().take(8).sum::<u64>(), ticks.iter().skip(3).take(2).sum::<u64>());
+    json!({
+        "Ticks": all, "BusyTicks": all - idle,
+        "Memory": bytes("MemTotal:").saturating_sub(bytes("MemAvailable:")), "MemoryLimit": bytes("MemTotal:"),
+    })
+}
+
+/// Streams a line whenever the engine or the swarm has changed, which Docker's events do not tell of tasks, and an
+/// empty one while nothing does.
+pub(crate) async fn changes(State(backend): State<Backend>) -> Reply {
+    let (_, events) = backend.engine.events().subscribe(None);
+    let version = backend.swarm.control().ok().map(|control| control.version());
+    let lines = futures_util::stream::unfold((events, version), |(mut events, mut version)| async move {
+        tokio::time::sleep(CHANGES_PAUSE).await;
+        let stored = async {
+            match &mut version {
+                Some(version) => version.changed().await,
+                None => pending().await,
+            }
+        };
+        let line = tokio::select! {
+            changed = stored => changed.ok().map(|()| "changed\n")?,
+            _ = events.recv() => "changed\n",
+            () = tokio::time::sleep(SILENCE_MAX) => "\n",
+        };
+        Some((Ok::<_, Infallible>(line), (events.resubscribe(), version)))
+    });
+    Ok(Body::from_stream(lines).into_response())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn waiting_for_a_disk_is_not_busy_and_page_cache_is_not_used() {
+        let read = machine(
+            "cpu  10 1 5 80 4 0 0 0 7 0\ncpu0 1 1 1 1\n",
+            "MemTotal: 8 kB\nMemFree: 1 kB\nMemAvailable: 6 kB\n",
+        );
+        assert_eq!(read, json!({"Ticks": 100, "BusyTicks": 16, "Memory": 2048, "MemoryLimit": 8192}));
+    }
+}

@@ -1,0 +1,85 @@
+//! `skep console`, and its users.
+
+use super::swarm_lock::ask;
+use crate::flags::Skep;
+use crate::flags::console::{Account, Console};
+use crate::{Client, Outcome, format, output, terminal};
+use anyhow::{anyhow, ensure};
+use futures_util::FutureExt;
+use skep_console::users::{self, Role, User};
+use skep_console::{Access, Dial, Program, Stream};
+use std::ffi::OsString;
+use std::path::Path;
+
+/// Returns this program with the flags that chose the daemon. Its path holds also after an upgrade has replaced the file.
+pub(super) fn same_daemon(parsed: &Skep) -> Program {
+    let (tls, mut flags) = (&parsed.tls, Vec::<OsString>::new());
+    let files = [("--tlscacert", &tls.tlscacert), ("--tlscert", &tls.tlscert), ("--tlskey", &tls.tlskey)];
+    let files = files
+        .map(|(flag, path)| (flag, Path::new(path)))
+        .into_iter()
+        .chain(parsed.config.as_deref().map(|path| ("--config", path)));
+    // An empty path has no absolute form.
+    flags
+        .extend(files.filter_map(|(flag, path)| Some([flag.into(), std::path::absolute(path).ok()?.into()])).flatten());
+    for (flag, value) in [("--host", &parsed.host), ("--context", &parsed.context)] {
+        flags.extend(value.iter().flat_map(|value| [flag.into(), value.into()]));
+    }
+    flags.extend(
+        [("--tls", tls.tls), ("--tlsverify", tls.tlsverify)]
+            .into_iter()
+            .filter(|(_, is_on)| *is_on)
+            .map(|(flag, _)| flag.into()),
+    );
+    Program { path: "/proc/self/exe".into(), flags }
+}
+
+pub(super) async fn dispatch(client: &Client, program: Program, flags: Console) -> Outcome {
+    if let Some(verb) = flags.verb {
+        return Ok(manage(verb)?);
+    }
+    let access = match flags.listen.zip(flags.cert) {
+        Some((address, certificate)) => Access::Users { address, certificate, users: flags.file.users },
+        None => client.get("/version").await.map(|_| Access::Link { port: flags.port })?,
+    };
+    let (client, is_link) = (client.clone(), matches!(access, Access::Link { .. }));
+    let dial: Dial = Box::new(move || {
+        let client = client.clone();
+        async move { Ok(Box::new(client.connect().await?) as Box<dyn Stream>) }.boxed()
+    });
+    let console = skep_console::Console::bind(access, dial, program, |line| eprintln!("console: {line}")).await?;
+    if is_link {
+        eprintln!("Open this link; it works once. Control-C ends the console.");
+    }
+    println!("{}", console.url);
+    output::flush()?;
+    let (mut input, mut nowhere) = (tokio::io::stdin(), tokio::io::sink());
+    tokio::select! {
+        never = console.serve() => match never {},
+        _ = tokio::io::copy(&mut input, &mut nowhere), if flags.until_eof => Ok(()),
+    }
+}
+
+fn manage(verb: Account) -> anyhow::Result<()> {
+    match verb {
+        Account::Adduser { role, name, file } => {
+            let (mut all, password) = (users::read(&file.users)?, ask("Password: ")?);
+            ensure!(!terminal::input_is_terminal() || ask("Again: ")? == password, "the passwords differ");
+            all.retain(|user| user.name != name);
+            all.push(User::new(&name, Role::parse(&role)?, &password)?);
+            users::write(&file.users, &all)
+        }
+        Account::Rmuser { name, file } => {
+            let mut all = users::read(&file.users)?;
+            let at = all.iter().position(|user| user.name == name);
+            all.remove(at.ok_or_else(|| anyhow!("no such user: {name}; see skep console users"))?);
+            users::write(&file.users, &all)
+        }
+        Account::Users(file) => {
+            let rows: Vec<_> =
+                users::read(&file.users)?.into_iter().map(|user| vec![user.name, user.role.word().into()]).collect();
+            print!("{}", format::table(&["NAME".into(), "ROLE".into()], &rows));
+            Ok(())
+        }
+    }
+}

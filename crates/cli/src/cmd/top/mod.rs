@@ -1,0 +1,183 @@
+//! `skep top` without a container: the swarm in a terminal.
+
+mod tables;
+
+use crate::client::query;
+use crate::terminal::{self, RawMode};
+use crate::{Client, Failure, Outcome, format, output};
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use skep_console::Program;
+use std::io::{Write, stdin, stdout};
+use std::time::Duration;
+use tables::{Look, Table};
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::sync::mpsc;
+
+const LOOK_PERIOD: Duration = Duration::from_secs(2);
+/// Time between the first two looks, which give the first rates.
+const FIRST_PERIOD: Duration = Duration::from_millis(500);
+/// Keys are polled, because a thread that waits for one would take it from a shell.
+const KEY_PERIOD: Duration = Duration::from_millis(30);
+const KEYS: &str = "tab or 1-3: table   up/down: row   l: logs   s: shell   q: quit";
+
+/// The terminal's second screen, without a cursor, until dropped.
+struct Screen {
+    _raw: Option<RawMode>,
+}
+
+impl Screen {
+    fn enter() -> Self {
+        paint("\x1b[?1049h\x1b[?25l");
+        Self { _raw: RawMode::enter() }
+    }
+}
+
+impl Drop for Screen {
+    fn drop(&mut self) {
+        paint("\x1b[?25h\x1b[?1049l");
+    }
+}
+
+fn paint(text: &str) {
+    // A terminal that is gone ends the keys too.
+    let _ = stdout().write_all(text.as_bytes()).and_then(|()| stdout().flush());
+}
+
+struct View {
+    tables: [Table; 3],
+    tab: usize,
+    /// Id of the chosen row, which stays chosen when the order changes.
+    chosen: String,
+    /// Why the last look failed.
+    trouble: String,
+}
+
+pub(super) async fn run(client: &Client, program: &Program) -> Outcome {
+    let first = look(client).await?;
+    tokio::time::sleep(FIRST_PERIOD).await;
+    let mut last = look(client).await?;
+    let tab = if last.services.is_null() { 2 } else { 1 };
+    let mut view = View { tables: tables::of(&first, &last), tab, chosen: String::new(), trouble: String::new() };
+    if !(terminal::input_is_terminal() && terminal::output_is_terminal()) {
+        print!("{}", view.tables.map(|table| text_of(&table)).join("\n"));
+        return output::flush();
+    }
+    let ((sender, mut looks), client) = (mpsc::channel(1), client.clone());
+    tokio::spawn(async move {
+        while let Ok(place) = sender.reserve().await {
+            tokio::time::sleep(LOOK_PERIOD).await;
+            place.send(look(&client).await);
+        }
+    });
+    // Control-C is for the logs that are being followed.
+    let (_interrupts, mut ends) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
+    let (mut screen, mut shown) = (Screen::enter(), String::new());
+    loop {
+        let picture = view.picture(terminal::size().unwrap_or((24, 80)));
+        if picture != shown {
+            paint(&picture);
+            shown = picture;
+        }
+        tokio::select! {
+            _ = ends.recv() => return Ok(()),
+            Some(next) = looks.recv() => match next {
+                Ok(next) => (view.tables, view.trouble, last) = (tables::of(&last, &next), String::new(), next),
+                Err(failure) => view.trouble = failure.to_string().replace(char::is_control, " "),
+            },
+            () = tokio::time::sleep(KEY_PERIOD) => {}
+        }
+        for key in keys()?.replace("\x1b[A", "k").replace("\x1b[B", "j").chars() {
+            let Some(command) = view.press(key) else { return Ok(()) };
+            if !command.is_empty() {
+                drop(screen);
+                let status =
+                    tokio::process::Command::new(&program.path).args(&program.flags).args(&command).status().await?;
+                view.trouble = status
+                    .code()
+                    .filter(|code| *code != 0)
+                    .map(|code| format!("skep {} ended with {code}", command.join(" ")))
+                    .unwrap_or_default();
+                (screen, shown) = (Screen::enter(), String::new());
+            }
+        }
+    }
+}
+
+async fn look(client: &Client) -> Outcome<Look> {
+    let load = client.get("/skep/load").await?;
+    let nodes = match client.get("/nodes").await {
+        Err(Failure::Api(refusal)) if refusal.status == 503 => return Ok(Look { load, ..Look::default() }),
+        nodes => nodes?,
+    };
+    let wanted = format!("/tasks{}", query(&[("filters", r#"{"desired-state":["ready","running","complete"]}"#)]));
+    Ok(Look { load, nodes, services: client.get("/services?status=true").await?, tasks: client.get(&wanted).await? })
+}
+
+/// Returns what was typed, without waiting; a terminal that is gone types `q`.
+fn keys() -> std::io::Result<String> {
+    let (input, mut typed) = (stdin(), [0; 64]);
+    if poll(&mut [PollFd::new(&input, PollFlags::IN)], Some(&Timespec::default())).unwrap_or(0) == 0 {
+        return Ok(String::new());
+    }
+    let count = rustix::io::read(&input, &mut typed)?;
+    Ok(if count == 0 { "q".into() } else { String::from_utf8_lossy(&typed[..count]).into_owned() })
+}
+
+fn text_of(table: &Table) -> String {
+    let head: Vec<String> = table.head.iter().map(|title| (*title).to_owned()).collect();
+    format::table(&head, &table.rows.iter().map(|row| row.cells.clone()).collect::<Vec<_>>())
+}
+
+impl View {
+    fn position(&self) -> usize {
+        self.tables[self.tab].rows.iter().position(|row| row.id == self.chosen).unwrap_or(0)
+    }
+
+    /// Returns the command that a key asks for, mostly none; `None` ends.
+    fn press(&mut self, key: char) -> Option<Vec<String>> {
+        let (at, rows) = (self.position(), &self.tables[self.tab].rows);
+        let next = if key == 'j' { at + 1 } else { at.saturating_sub(1) };
+        match (key, rows.get(at)) {
+            ('q' | '\x03', _) => return None,
+            ('l', Some(row)) => return Some(row.logs.clone()),
+            ('s', Some(row)) => return Some(row.shell.clone()),
+            ('j' | 'k', Some(row)) => self.chosen = rows.get(next).unwrap_or(row).id.clone(),
+            ('\t', _) => self.tab = (self.tab + 1) % self.tables.len(),
+            ('1'..='3', _) => self.tab = key as usize - '1' as usize,
+            _ => {}
+        }
+        Some(Vec::new())
+    }
+
+    fn picture(&self, (height, width): (u16, u16)) -> String {
+        let (table, at) = (&self.tables[self.tab], self.position());
+        let styled = |style: &str, line: &str| {
+            format!("\x1b[{style}m{}\x1b[0m", console::truncate_str(line, usize::from(width).saturating_sub(1), ""))
+        };
+        let title = |(tab, table): (usize, &Table)| {
+            let hurting = table.rows.iter().filter(|row| row.hurts).count();
+            let title = format!(
+                "{} {}{}",
+                table.title,
+                table.rows.len(),
+                if hurting > 0 { format!(", {hurting} in trouble") } else { String::new() }
+            );
+            if tab == self.tab { format!("[{title}]") } else { format!(" {title} ") }
+        };
+        let text = text_of(table);
+        let (head, rows) = text.split_once('\n').unwrap_or_default();
+        let mut lines = vec![
+            styled("1", &self.tables.iter().enumerate().map(title).collect::<Vec<_>>().join("  ")),
+            styled("0", KEYS),
+        ];
+        lines.extend([styled("31", &self.trouble), styled("1", &format!("  {head}"))]);
+        let room = usize::from(height).saturating_sub(lines.len()).max(1);
+        for (number, (line, row)) in
+            rows.lines().zip(&table.rows).enumerate().skip((at + 1).saturating_sub(room)).take(room)
+        {
+            let style = format!("{}{}", if row.hurts { "31" } else { "0" }, if number == at { ";7" } else { "" });
+            lines.push(styled(&style, &format!("{} {line}", if row.hurts { '!' } else { ' ' })));
+        }
+        format!("\x1b[H{}\x1b[J", lines.join("\x1b[K\r\n"))
+    }
+}

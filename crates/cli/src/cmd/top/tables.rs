@@ -1,0 +1,239 @@
+//! Turns two looks at a swarm into the tables of `skep top`, with the rows that hurt first; pure.
+
+use crate::cell::text;
+use serde_json::Value;
+use skep_units::size;
+use std::collections::BTreeMap;
+
+/// Share of a limit from which memory or a disk hurts.
+const NEARLY_FULL: f64 = 0.9;
+
+/// The API's answers at one time. Only a manager has more than `load`.
+#[derive(Default)]
+pub(super) struct Look {
+    pub(super) load: Value,
+    pub(super) nodes: Value,
+    pub(super) services: Value,
+    pub(super) tasks: Value,
+}
+
+#[derive(Default)]
+pub(super) struct Row {
+    pub(super) id: String,
+    pub(super) cells: Vec<String>,
+    pub(super) hurts: bool,
+    cpu: f64,
+    /// The commands behind the keys for logs and a shell; empty where there is none.
+    pub(super) logs: Vec<String>,
+    pub(super) shell: Vec<String>,
+}
+
+pub(super) struct Table {
+    pub(super) title: &'static str,
+    pub(super) head: &'static [&'static str],
+    pub(super) rows: Vec<Row>,
+}
+
+/// A container's load: processors in percent of one, and bytes.
+#[derive(Default, Clone)]
+struct Load {
+    name: String,
+    cpu: f64,
+    memory: f64,
+    is_near_limit: bool,
+}
+
+fn list(value: &Value) -> &[Value] {
+    value.as_array().map_or(&[], Vec::as_slice)
+}
+
+fn number(value: &Value) -> f64 {
+    value.as_f64().unwrap_or(0.0)
+}
+
+fn share(part: f64, whole: f64) -> f64 {
+    if whole > 0.0 { (part / whole).max(0.0) } else { 0.0 }
+}
+
+fn by_id<'a>(all: &'a Value, id: &Value) -> &'a Value {
+    list(all).iter().find(|one| one["ID"] == *id).unwrap_or(&Value::Null)
+}
+
+fn words(command: &str, last: &[&str]) -> Vec<String> {
+    command.split(' ').chain(last.iter().copied()).map(str::to_owned).collect()
+}
+
+pub(super) fn of(before: &Look, now: &Look) -> [Table; 3] {
+    let loads = loads(before, now);
+    let tasks = if now.tasks.is_null() { containers(&loads) } else { tasks(now, &loads) };
+    let mut tables = [
+        Table {
+            title: "Nodes",
+            head: &["NODE", "ROLE", "STATE", "CPU", "MEMORY", "DISK", "TASKS", "VERSION"],
+            rows: nodes(before, now),
+        },
+        Table {
+            title: "Services",
+            head: &["SERVICE", "REPLICAS", "CPU", "MEMORY", "TROUBLE"],
+            rows: services(now, &loads),
+        },
+        Table { title: "Tasks", head: &["TASK", "NODE", "STATE", "CPU", "MEMORY", "TROUBLE"], rows: tasks },
+    ];
+    for table in &mut tables {
+        // Whole percents, so that idle rows keep their places.
+        table.rows.sort_by(|a, b| {
+            b.hurts.cmp(&a.hurts).then(b.cpu.floor().total_cmp(&a.cpu.floor())).then(a.cells[0].cmp(&b.cells[0]))
+        });
+        // Names and errors are users' text, and must not command the terminal.
+        table
+            .rows
+            .iter_mut()
+            .flat_map(|row| &mut row.cells)
+            .for_each(|cell| *cell = cell.replace(char::is_control, " "));
+    }
+    tables
+}
+
+/// By task, or by container where it is none.
+fn loads(before: &Look, now: &Look) -> BTreeMap<String, Load> {
+    let mut loads = BTreeMap::new();
+    for node in list(&now.load["Nodes"]) {
+        let earlier = by_id(&before.load["Nodes"], &node["ID"]);
+        let nanoseconds = (number(&node["Seconds"]) - number(&earlier["Seconds"])) * 1e9;
+        for container in list(&node["Containers"]) {
+            let then = by_id(&earlier["Containers"], &container["ID"])["CPUNanoseconds"].as_f64();
+            let cpu = 100.0 * share(then.map_or(0.0, |then| number(&container["CPUNanoseconds"]) - then), nanoseconds);
+            let memory = number(&container["Memory"]);
+            let is_near_limit = share(memory, number(&container["MemoryLimit"])) > NEARLY_FULL;
+            let id = if now.tasks.is_null() { &container["ID"] } else { &container["TaskID"] };
+            loads.insert(text(id), Load { name: text(&container["Name"]), cpu, memory, is_near_limit });
+        }
+    }
+    loads
+}
+
+fn nodes(before: &Look, now: &Look) -> Vec<Row> {
+    let row = |load: &Value| {
+        let (node, earlier) = (by_id(&now.nodes, &load["ID"]), by_id(&before.load["Nodes"], &load["ID"]));
+        let grown = |key: &str| number(&load[key]) - number(&earlier[key]);
+        let full = |key: &str| share(number(&load[key]), number(&load[format!("{key}Limit")]));
+        let shares = [share(grown("BusyTicks"), grown("Ticks")), full("Memory"), full("Disk")];
+        let state = match (node["Status"]["State"].as_str(), node["Spec"]["Availability"].as_str()) {
+            (Some("ready"), _) if load["Error"].is_string() => "no answer",
+            (Some("ready") | None, Some("active") | None) => "ready",
+            (Some("ready") | None, Some(other)) | (Some(other), _) => other,
+        };
+        let role = if node["ManagerStatus"]["Leader"] == true { "leader".into() } else { text(&node["Spec"]["Role"]) };
+        let mut cells = vec![text(&load["Hostname"]), role, state.into()];
+        cells.extend(
+            shares.map(|share| if load["Error"].is_string() { "-".into() } else { format!("{:.0}%", share * 100.0) }),
+        );
+        cells.extend([
+            list(&load["Containers"]).len().to_string(),
+            text(&node["Description"]["Engine"]["EngineVersion"]),
+        ]);
+        let hurts = load["Error"].is_string() || shares[1].max(shares[2]) > NEARLY_FULL;
+        Row { id: text(&load["ID"]), cells, hurts, cpu: shares[0] * 100.0, ..Row::default() }
+    };
+    list(&now.load["Nodes"]).iter().map(row).collect()
+}
+
+fn load_cells(load: &Load) -> [String; 2] {
+    [format!("{:.1}%", load.cpu), size::binary(load.memory)]
+}
+
+fn services(now: &Look, loads: &BTreeMap<String, Load>) -> Vec<Row> {
+    let row = |service: &Value| {
+        let tasks: Vec<&Value> = list(&now.tasks).iter().filter(|task| task["ServiceID"] == service["ID"]).collect();
+        let mut sum = Load::default();
+        for load in tasks.iter().filter_map(|task| loads.get(task["ID"].as_str()?)) {
+            (sum.cpu, sum.memory) = (sum.cpu + load.cpu, sum.memory + load.memory);
+        }
+        let [running, desired] = ["RunningTasks", "DesiredTasks"].map(|key| number(&service["ServiceStatus"][key]));
+        let is_job = service["JobStatus"].is_object() || service["Skep"]["Schedule"].is_object();
+        let update = &service["UpdateStatus"];
+        let paused = text(&update["State"]).ends_with("paused").then_some(&update["Message"]);
+        let upkeep = service["Skep"]["Troubles"].as_object().and_then(|troubles| troubles.values().next());
+        let waits = || tasks.iter().map(|task| &task["Status"]["Err"]).find(|error| error.is_string());
+        let trouble = paused.or(upkeep).or_else(waits).map(text).unwrap_or_default();
+        let (id, hurts) = (text(&service["ID"]), !trouble.is_empty() || (running < desired && !is_job));
+        let first = tasks.iter().find(|task| task["Status"]["State"] == "running");
+        let [cpu, memory] = load_cells(&sum);
+        Row {
+            cells: vec![text(&service["Spec"]["Name"]), format!("{running}/{desired}"), cpu, memory, trouble],
+            logs: words("service logs --follow --tail 100", &[&id]),
+            shell: first.map(|task| words("exec -it", &[&text(&task["ID"]), "sh"])).unwrap_or_default(),
+            cpu: sum.cpu,
+            id,
+            hurts,
+        }
+    };
+    list(&now.services).iter().map(row).collect()
+}
+
+fn tasks(now: &Look, loads: &BTreeMap<String, Load>) -> Vec<Row> {
+    let row = |task: &Value| {
+        let (id, state) = (text(&task["ID"]), text(&task["Status"]["State"]));
+        let (load, node) = (
+            loads.get(&id).cloned().unwrap_or_default(),
+            text(&by_id(&now.nodes, &task["NodeID"])["Description"]["Hostname"]),
+        );
+        let slot = task["Slot"].as_u64().map_or_else(|| node.clone(), |slot| slot.to_string());
+        let name = format!("{}.{slot}", text(&by_id(&now.services, &task["ServiceID"])["Spec"]["Name"]));
+        let trouble = if load.is_near_limit { "near its limit of memory".into() } else { text(&task["Status"]["Err"]) };
+        let [cpu, memory] = load_cells(&load);
+        Row {
+            hurts: state != "running" || !trouble.is_empty(),
+            cells: vec![name, node, state, cpu, memory, trouble],
+            logs: words("service logs --follow --tail 100", &[&id]),
+            shell: words("exec -it", &[&id, "sh"]),
+            cpu: load.cpu,
+            id,
+        }
+    };
+    list(&now.tasks).iter().filter(|task| task["Status"]["State"] != "complete").map(row).collect()
+}
+
+fn containers(loads: &BTreeMap<String, Load>) -> Vec<Row> {
+    let row = |(id, load): (&String, &Load)| {
+        let ([cpu, memory], trouble) =
+            (load_cells(load), if load.is_near_limit { "near its limit of memory" } else { "" });
+        Row {
+            id: id.clone(),
+            cells: vec![load.name.clone(), String::new(), "running".into(), cpu, memory, trouble.into()],
+            hurts: load.is_near_limit,
+            cpu: load.cpu,
+            logs: words("logs --follow --tail 100", &[id]),
+            shell: words("exec -it", &[id, "sh"]),
+        }
+    };
+    loads.iter().map(row).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use skep_json::json;
+
+    fn look(seconds: u64) -> Look {
+        let container = |task: &str, used: u64| json!({"ID": task, "TaskID": task, "CPUNanoseconds": used * seconds, "Memory": 1024});
+        let task = |id: &str, state: &str| json!({"ID": id, "ServiceID": id, "Slot": 1, "NodeID": "n", "Status": {"State": state}});
+        let service = |id: &str, running: u64| json!({"ID": id, "Spec": {"Name": format!("{id}\x1b[2J")}, "ServiceStatus": {"RunningTasks": running, "DesiredTasks": 1}});
+        let up = json!({"ID": "n", "Hostname": "a", "Seconds": seconds, "Containers": [container("idle", 0), container("work", 500_000_000)]});
+        Look {
+            load: json!({"Nodes": [up, json!({"ID": "m", "Hostname": "b", "Error": "away"})]}),
+            nodes: json!([{"ID": "m", "Status": {"State": "down"}}]),
+            services: json!([service("idle", 1), service("work", 1), service("stuck", 0)]),
+            tasks: json!([task("idle", "running"), task("work", "running"), task("stuck", "pending")]),
+        }
+    }
+
+    #[test]
+    fn trouble_comes_first_then_processor_time_and_names_command_no_terminal() {
+        let [nodes, services, tasks] = of(&look(10), &look(12));
+        assert_eq!(nodes.rows[0].cells[..4], ["b", "", "down", "-"]);
+        let shown: Vec<String> = services.rows.iter().map(|row| row.cells[..3].join(" ")).collect();
+        assert_eq!(shown, ["stuck [2J 0/1 0.0%", "work [2J 1/1 50.0%", "idle [2J 1/1 0.0%"]);
+        assert_eq!(tasks.rows[1].shell, ["exec", "-it", "work", "sh"]);
+    }
+}

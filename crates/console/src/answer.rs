@@ -1,0 +1,70 @@
+//! Answers, and refusals as the API words them.
+
+use bytes::Bytes;
+use futures_util::{Stream, StreamExt};
+use http::{HeaderValue, Response, StatusCode, header};
+use http_body_util::combinators::UnsyncBoxBody;
+use http_body_util::{BodyExt, Full, Limited, StreamBody};
+use hyper::body::{Frame, Incoming};
+use serde_json::Value;
+use skep_json::json;
+use std::io;
+use std::time::Duration;
+
+/// Time for a body that is read whole.
+const BODY_MAX: Duration = Duration::from_secs(60);
+
+pub(crate) type Body = UnsyncBoxBody<Bytes, io::Error>;
+pub(crate) type Answer = Response<Body>;
+pub(crate) type Reply<T = Answer> = Result<T, Refusal>;
+
+#[derive(Debug)]
+pub(crate) struct Refusal(pub(crate) StatusCode, pub(crate) String);
+
+pub(crate) fn refuse<T>(status: StatusCode, message: &str) -> Reply<T> {
+    Err(Refusal(status, message.to_owned()))
+}
+
+impl Refusal {
+    /// The daemon, or a command, could not be asked.
+    pub(crate) fn gateway(error: impl std::fmt::Display) -> Self {
+        Self(StatusCode::BAD_GATEWAY, format!("{error:#}"))
+    }
+
+    pub(crate) fn answer(self) -> Answer {
+        let mut answer = value(&json!({"message": self.1}));
+        *answer.status_mut() = self.0;
+        answer
+    }
+}
+
+pub(crate) fn full(bytes: impl Into<Bytes>) -> Body {
+    Full::new(bytes.into()).map_err(|never| match never {}).boxed_unsync()
+}
+
+pub(crate) fn streamed(pieces: impl Stream<Item = io::Result<Bytes>> + Send + 'static) -> Body {
+    StreamBody::new(pieces.map(|piece| piece.map(Frame::data))).boxed_unsync()
+}
+
+pub(crate) fn pieces(body: Incoming) -> impl Stream<Item = io::Result<Bytes>> {
+    body.map_err(io::Error::other).into_data_stream()
+}
+
+pub(crate) fn typed(kind: &'static str, body: Body) -> Answer {
+    let mut answer = Response::new(body);
+    answer.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(kind));
+    answer
+}
+
+pub(crate) fn value(value: &Value) -> Answer {
+    typed("application/json", full(value.to_string()))
+}
+
+pub(crate) async fn read(body: Incoming, bytes_max: usize) -> Reply<Bytes> {
+    match tokio::time::timeout(BODY_MAX, Limited::new(body, bytes_max).collect()).await {
+        Ok(Ok(whole)) => Ok(whole.to_bytes()),
+        _ => {
+            refuse(StatusCode::PAYLOAD_TOO_LARGE, &format!("the content broke off, or has more than {bytes_max} bytes"))
+        }
+    }
+}

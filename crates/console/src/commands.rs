@@ -1,0 +1,81 @@
+//! Runs the few commands whose work is the client's and not the API's, so that the console does as they do.
+
+use crate::answer::{Refusal, Reply, refuse};
+use crate::users::Role;
+use http::StatusCode;
+use serde_json::Value;
+use skep_json::json;
+use std::ffi::OsString;
+use std::path::PathBuf;
+use std::process::Stdio;
+use std::time::Duration;
+use tokio::sync::Semaphore;
+
+/// A deployment waits for the services that others depend on.
+const COMMAND_MAX: Duration = Duration::from_secs(900);
+static RUNNING: Semaphore = Semaphore::const_new(4);
+
+/// This program, with the flags that choose its daemon.
+#[derive(Debug, Clone)]
+pub struct Program {
+    pub path: PathBuf,
+    pub flags: Vec<OsString>,
+}
+
+/// Returns a verb's words, and the role that it needs. A compose file can read the machine's files, so comparing
+/// one is not mere looking.
+fn words(verb: &str, given: &Value) -> Option<(Vec<String>, Role)> {
+    let text = |key: &str| given[key].as_str().unwrap_or_default();
+    let image = format!("--image={}", text("image"));
+    let mut words = match verb {
+        "doctor" => return Some((vec!["doctor".into(), "--format=json".into()], Role::Look)),
+        "diff" => vec!["stack", "deploy", "--compose-file=compose.yaml", "--diff"],
+        "deploy" => vec!["stack", "deploy", "--compose-file=compose.yaml", "--detach"],
+        "remove-stack" => vec!["stack", "rm", "--detach"],
+        "update" => vec!["service", "update", "--detach", &image],
+        _ => return None,
+    };
+    words.extend((given["prune"] == true).then_some("--prune"));
+    Some((words.into_iter().chain(["--", text("name")]).map(str::to_owned).collect(), Role::Change))
+}
+
+impl Program {
+    /// Runs in a folder that has nothing but the dropped file. It goes on when the browser leaves.
+    pub(crate) async fn run(&self, verb: &str, given: &Value, role: Role) -> Reply<Value> {
+        let Some((words, needed)) = words(verb, given) else { return refuse(StatusCode::NOT_FOUND, "no such command") };
+        if needed == Role::Change && role != Role::Change {
+            return refuse(StatusCode::FORBIDDEN, "the role look changes nothing");
+        }
+        let Ok(place) = RUNNING.try_acquire() else {
+            return refuse(StatusCode::TOO_MANY_REQUESTS, "four commands are running: try again when one has ended");
+        };
+        // In memory where there is such a place: the file may have passwords in it.
+        let folder = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).map_err(Refusal::gateway)?;
+        let file = tempfile::NamedTempFile::new_in(&folder).map_err(Refusal::gateway)?;
+        std::fs::write(&file, given["file"].as_str().unwrap_or_default()).map_err(Refusal::gateway)?;
+        file.persist(folder.path().join("compose.yaml")).map_err(Refusal::gateway)?;
+        let mut command = tokio::process::Command::new(&self.path);
+        command.args(&self.flags).args(words).current_dir(&folder).stdin(Stdio::null()).kill_on_drop(true);
+        let running = tokio::spawn(async move {
+            let _held = (place, folder);
+            tokio::time::timeout(COMMAND_MAX, command.output()).await
+        });
+        let done = running.await.map_err(Refusal::gateway)?.map_err(Refusal::gateway)?.map_err(Refusal::gateway)?;
+        let [output, errors] = [done.stdout, done.stderr].map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
+        Ok(json!({"ok": done.status.success(), "output": output, "errors": errors}))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_name_never_becomes_a_flag() {
+        let (words, role) = words("update", &json!({"name": "--help", "image": "--force"})).unwrap();
+        assert_eq!(
+            (words.join(" ").as_str(), role),
+            ("service update --detach --image=--force -- --help", Role::Change)
+        );
+    }
+}

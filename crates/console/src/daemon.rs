@@ -1,0 +1,92 @@
+//! Requests to the daemon's API.
+
+use crate::answer::{self, Body, Refusal, Reply, full};
+use futures_util::future::BoxFuture;
+use http::{Method, Request, Response, StatusCode, header};
+use hyper::body::Incoming;
+use hyper::client::conn::http1::{SendRequest, handshake};
+use hyper_util::rt::TokioIo;
+use serde_json::Value;
+use std::sync::{Mutex, PoisonError};
+use tokio::io::{AsyncRead, AsyncWrite};
+
+/// Connections that are kept: over SSH a new one takes a second.
+const KEPT_MAX: usize = 16;
+/// The tasks of a large swarm.
+const ANSWER_BYTES_MAX: usize = 256 << 20;
+
+pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
+
+/// Opens a connection to the daemon.
+pub type Dial = Box<dyn Fn() -> BoxFuture<'static, anyhow::Result<Box<dyn Stream>>> + Send + Sync>;
+
+pub(crate) struct Daemon {
+    dial: Dial,
+    kept: Mutex<Vec<SendRequest<Body>>>,
+}
+
+impl Daemon {
+    pub(crate) fn new(dial: Dial) -> Self {
+        Self { dial, kept: Mutex::default() }
+    }
+
+    /// Sends a request with none of the browser's headers. With `upgrades` it asks for a two-way stream.
+    pub(crate) async fn send(
+        &self,
+        method: Method,
+        path: &str,
+        body: Body,
+        upgrades: bool,
+    ) -> Reply<Response<Incoming>> {
+        let mut request = Request::builder().method(method).uri(path).header(header::HOST, "skep");
+        request = request.header(header::CONTENT_TYPE, "application/json");
+        if upgrades {
+            request = request.header(header::CONNECTION, "Upgrade").header(header::UPGRADE, "tcp");
+        }
+        let request = request.body(body).map_err(Refusal::gateway)?;
+        let mut sender = match self.take_idle() {
+            Some(idle) => idle,
+            None => {
+                let stream = TokioIo::new((self.dial)().await.map_err(Refusal::gateway)?);
+                let (sender, connection) = handshake(stream).await.map_err(Refusal::gateway)?;
+                // Its failure reaches the request that it breaks.
+                tokio::spawn(connection.with_upgrades());
+                sender
+            }
+        };
+        let answer = sender.send_request(request).await.map_err(Refusal::gateway)?;
+        let mut kept = self.kept.lock().unwrap_or_else(PoisonError::into_inner);
+        if kept.len() < KEPT_MAX && !upgrades {
+            kept.push(sender);
+        }
+        Ok(answer)
+    }
+
+    fn take_idle(&self) -> Option<SendRequest<Body>> {
+        let mut kept = self.kept.lock().unwrap_or_else(PoisonError::into_inner);
+        kept.retain(|sender| !sender.is_closed());
+        kept.iter().position(SendRequest::is_ready).map(|at| kept.swap_remove(at))
+    }
+
+    pub(crate) async fn post(&self, path: &str, body: &Value) -> Reply<Value> {
+        json(self.send(Method::POST, path, full(body.to_string()), false).await?).await
+    }
+}
+
+/// Reads an answer; the daemon's refusal becomes ours.
+pub(crate) async fn json(answer: Response<Incoming>) -> Reply<Value> {
+    let status = own_status(answer.status());
+    let value: Value =
+        serde_json::from_slice(&answer::read(answer.into_body(), ANSWER_BYTES_MAX).await?).unwrap_or_default();
+    if status.is_success() {
+        Ok(value)
+    } else {
+        answer::refuse(status, value["message"].as_str().unwrap_or("the daemon refuses"))
+    }
+}
+
+/// The page takes 401 for the end of its session.
+pub(crate) fn own_status(status: StatusCode) -> StatusCode {
+    if status == StatusCode::UNAUTHORIZED { StatusCode::FORBIDDEN } else { status }
+}

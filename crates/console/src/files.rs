@@ -1,0 +1,48 @@
+//! The console's own files, from inside the program.
+
+use crate::answer::{Answer, full, typed};
+use crate::sessions::random_text;
+use http::{HeaderValue, header};
+
+/// By path, compressed by gzip, which every browser takes.
+const FILES: &[(&str, &[u8])] = include!(concat!(env!("OUT_DIR"), "/files.rs"));
+const INDEX: &str = include_str!("../web/index.html");
+
+pub(crate) fn find(path: &str) -> Option<Answer> {
+    if path == "/" {
+        return index();
+    }
+    let (_, bytes) = FILES.iter().find(|(name, _)| *name == path)?;
+    let kind = match path.rsplit('.').next()? {
+        "js" => "text/javascript",
+        "css" => "text/css",
+        "svg" => "image/svg+xml",
+        _ => "text/plain; charset=utf-8",
+    };
+    let mut answer = typed(kind, full(*bytes));
+    answer.headers_mut().insert(header::CONTENT_ENCODING, HeaderValue::from_static("gzip"));
+    Some(answer)
+}
+
+/// The nonce is for the style sheets that the terminal writes. Trusted types make it an error to use text as markup.
+fn index() -> Option<Answer> {
+    let nonce = random_text();
+    let policy = format!(
+        "default-src 'none'; script-src 'self'; style-src 'self' 'nonce-{nonce}'; img-src 'self'; connect-src 'self'; \
+         base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'; trusted-types 'none'"
+    );
+    let mut answer = typed("text/html; charset=utf-8", full(INDEX.replace("NONCE", &nonce)));
+    answer.headers_mut().insert(header::CONTENT_SECURITY_POLICY, HeaderValue::from_str(&policy).ok()?);
+    Some(answer)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn all_files_have_less_than_400_kb() {
+        let bytes = INDEX.len() + FILES.iter().map(|(_, bytes)| bytes.len()).sum::<usize>();
+        assert!((100_000..400_000).contains(&bytes), "{bytes}");
+    }
+}

@@ -1,0 +1,162 @@
+//! Listens: on the loopback for whoever has the link, or anywhere with TLS for named users.
+
+use crate::commands::Program;
+use crate::daemon::{Daemon, Dial, Stream};
+use crate::routes::Site;
+use crate::sessions::{digest, random_text};
+use crate::users;
+use anyhow::{Context, Result};
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper_util::server::conn::auto;
+use skep_os::AtomicFile;
+use skep_tls::Own;
+use std::convert::Infallible;
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::Semaphore;
+use tokio_rustls::TlsAcceptor;
+
+const CONNECTIONS_MAX: usize = 512;
+/// Time for a connection to show a session; a browser opens another when it needs one.
+const STRANGER_MAX: Duration = Duration::from_secs(30);
+const PING_PERIOD: Duration = Duration::from_secs(30);
+/// Pause between two looks at the files of users and of the certificate.
+const LOOK_PERIOD: Duration = Duration::from_secs(2);
+const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+
+#[derive(Debug)]
+pub enum Access {
+    /// 0 takes a free port.
+    Link { port: u16 },
+    /// A missing certificate is made, self-signed.
+    Users { address: String, certificate: PathBuf, users: PathBuf },
+}
+
+pub struct Console {
+    listener: TcpListener,
+    site: Arc<Site>,
+    certificate: Option<Certificate>,
+    /// Where people find it.
+    pub url: String,
+}
+
+struct Certificate {
+    path: PathBuf,
+    pem: Vec<u8>,
+    acceptor: TlsAcceptor,
+}
+
+impl Certificate {
+    fn read(path: &Path) -> Result<Self> {
+        let source = path.display().to_string();
+        let pem = std::fs::read(path).context(source.clone())?;
+        let mut config = skep_tls::server(Own::parse(&pem, &pem, &source)?, None)?;
+        config.alpn_protocols = vec![b"h2".into(), b"http/1.1".into()];
+        Ok(Self { path: path.to_owned(), pem, acceptor: Arc::new(config).into() })
+    }
+
+    fn read_or_make(path: &Path, tell: fn(&str)) -> Result<Self> {
+        if !path.exists() {
+            let made = rcgen::generate_simple_self_signed(["skep-console.invalid".to_owned()])?;
+            let pem = made.cert.pem() + &made.signing_key.serialize_pem();
+            AtomicFile::new(path).mode(0o600).write(pem.as_bytes()).with_context(|| path.display().to_string())?;
+            tell(&format!("made the self-signed certificate {}", path.display()));
+        }
+        let read = Self::read(path)?;
+        let chain = skep_tls::parse_certificates(&read.pem, "the certificate")?;
+        let fingerprint = chain.first().map(|first| hex::encode(<sha2::Sha256 as sha2::Digest>::digest(first)));
+        tell(&format!("the certificate's SHA-256 is {}", fingerprint.unwrap_or_default()));
+        Ok(read)
+    }
+}
+
+impl Console {
+    /// `tell` writes a line of the log.
+    ///
+    /// # Errors
+    /// The address is taken, or a file is malformed.
+    pub async fn bind(access: Access, dial: Dial, program: Program, tell: fn(&str)) -> Result<Self> {
+        let (address, certificate, users) = match access {
+            Access::Link { port } => (format!("127.0.0.1:{port}"), None, None),
+            Access::Users { address, certificate, users } => {
+                if users::read(&users)?.is_empty() {
+                    tell("nobody can log in yet: run skep console adduser NAME");
+                }
+                let address = if address.starts_with(':') { format!("0.0.0.0{address}") } else { address };
+                (address, Some(Certificate::read_or_make(&certificate, tell)?), Some(users))
+            }
+        };
+        let listener = TcpListener::bind(&address).await.with_context(|| format!("cannot listen on {address}"))?;
+        let (key, own) = (users.is_none().then(random_text), listener.local_addr()?);
+        let url = key.as_ref().map_or_else(|| format!("https://{own}/"), |key| format!("http://{own}/#key={key}"));
+        let (daemon, key) = (Daemon::new(dial), Mutex::new(key.as_deref().map(digest)));
+        let site =
+            Site { daemon, program, users, key, sessions: Mutex::default(), terminals: Default::default(), tell };
+        Ok(Self { listener, site: Arc::new(site), certificate, url })
+    }
+
+    pub async fn serve(mut self) -> Infallible {
+        let (places, mut looks) = (Arc::new(Semaphore::new(CONNECTIONS_MAX)), tokio::time::interval(LOOK_PERIOD));
+        let mut told = String::new();
+        loop {
+            let next = async { (places.clone().acquire_owned().await, self.listener.accept().await) };
+            tokio::select! {
+                (place, accepted) = next => match accepted {
+                    Ok((stream, from)) => {
+                        let (site, tls) = (self.site.clone(), self.certificate.as_ref().map(|own| own.acceptor.clone()));
+                        tokio::spawn(async move { (converse(site, stream, from.ip().to_canonical(), tls).await, place) });
+                    }
+                    Err(_) => tokio::time::sleep(ACCEPT_PAUSE).await,
+                },
+                _ = looks.tick() => {
+                    let trouble = self.look_at_files().err().map(|error| format!("{error:#}")).unwrap_or_default();
+                    if trouble != told && !trouble.is_empty() {
+                        (self.site.tell)(&trouble);
+                    }
+                    told = trouble;
+                }
+            }
+        }
+    }
+
+    /// A malformed file of users lets nobody in; a malformed certificate leaves the last one in use.
+    fn look_at_files(&mut self) -> Result<()> {
+        let users = self.site.users.as_deref().map_or(Ok(Vec::new()), users::read);
+        self.site.sessions().sweep(users.as_deref().unwrap_or_default(), Instant::now());
+        if let Some(own) =
+            self.certificate.as_mut().filter(|own| std::fs::read(&own.path).is_ok_and(|pem| pem != own.pem))
+        {
+            *own = Certificate::read(&own.path)?;
+        }
+        users.map(drop)
+    }
+}
+
+async fn converse(site: Arc<Site>, stream: TcpStream, from: IpAddr, tls: Option<TlsAcceptor>) -> Option<()> {
+    let is_known = Arc::new(AtomicBool::new(false));
+    let served = async {
+        stream.set_nodelay(true).ok()?;
+        let stream: Box<dyn Stream> = match tls {
+            Some(tls) => Box::new(tls.accept(stream).await.ok()?),
+            None => Box::new(stream),
+        };
+        let service = service_fn(|request| {
+            is_known.fetch_or(site.session(request.headers()).is_some(), Ordering::Relaxed);
+            let site = site.clone();
+            Box::pin(async move { Ok::<_, Infallible>(site.answer(from, request).await) })
+        });
+        let mut builder = auto::Builder::new(TokioExecutor::new());
+        builder.http2().timer(TokioTimer::new()).keep_alive_interval(PING_PERIOD);
+        builder.serve_connection(TokioIo::new(stream), service).await.ok()
+    };
+    let mut served = Box::pin(served);
+    match tokio::time::timeout(STRANGER_MAX, &mut served).await {
+        Err(_) if is_known.load(Ordering::Relaxed) => served.await,
+        _ => None,
+    }
+}

@@ -1,0 +1,166 @@
+//! Decides which requests pass, and hides values that may be secret; pure.
+
+use http::{HeaderMap, Method, header};
+use serde_json::Value;
+
+/// All that the role `look` may ask of the API; `*` is one name. It gets no token, file or terminal.
+const LOOKS: [&str; 23] = [
+    "info",
+    "events",
+    "nodes",
+    "services",
+    "services/*",
+    "services/*/why",
+    "services/*/logs",
+    "tasks",
+    "tasks/*",
+    "tasks/*/why",
+    "tasks/*/logs",
+    "containers/json",
+    "containers/*/json",
+    "containers/*/logs",
+    "containers/*/stats",
+    "images/json",
+    "volumes",
+    "secrets",
+    "configs",
+    "networks",
+    "skep/*",
+    "skep/networks/trace",
+    "nodes/*",
+];
+const HIDDEN: &str = "(hidden)";
+
+/// `path` is the API's, without its first slash.
+pub(crate) fn only_looks(method: &Method, path: &str) -> bool {
+    let is_name = |word: &str| {
+        word.starts_with(|first: char| first.is_ascii_alphanumeric())
+            && word.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_.-".contains(&byte))
+    };
+    let matches = |pattern: &&str| {
+        pattern.split('/').count() == path.split('/').count()
+            && pattern
+                .split('/')
+                .zip(path.split('/'))
+                .all(|(wanted, word)| wanted == word || wanted == "*" && is_name(word))
+    };
+    method == Method::GET && LOOKS.iter().any(matches)
+}
+
+/// Whether an answer goes on for long. None of these has settings in it.
+pub(crate) fn is_stream(path: &str) -> bool {
+    match path.split('/').collect::<Vec<_>>()[..] {
+        ["events"] | ["skep", "changes"] => true,
+        [_, _, verb] => ["logs", "stats"].contains(&verb),
+        _ => false,
+    }
+}
+
+/// Hides the values of variables, the content of configs, and the options of drivers, which hold passwords.
+pub(crate) fn hide(value: &mut Value) {
+    match value {
+        Value::Array(items) => items.iter_mut().for_each(hide),
+        Value::Object(fields) => {
+            for (key, value) in fields {
+                match (key.as_str(), value) {
+                    ("Env", Value::Array(pairs)) => pairs.iter_mut().for_each(|pair| {
+                        *pair = format!(
+                            "{}={HIDDEN}",
+                            pair.as_str().and_then(|pair| pair.split('=').next()).unwrap_or_default()
+                        )
+                        .into();
+                    }),
+                    ("Data", data @ Value::String(_)) => *data = HIDDEN.into(),
+                    ("Options" | "DriverOpts", options) => hide_values(options),
+                    ("LogConfig", log) => log.get_mut("Config").into_iter().for_each(hide_values),
+                    ("Labels", _) => {}
+                    (_, inner) => hide(inner),
+                }
+            }
+        }
+        _ => {}
+    }
+}
+
+fn hide_values(map: &mut Value) {
+    map.as_object_mut().into_iter().flatten().for_each(|(_, value)| *value = HIDDEN.into());
+}
+
+/// Whether a browser says that another site has caused a request. Following a link to the first page is fine.
+pub(crate) fn is_foreign(headers: &HeaderMap, host: &str, path: &str) -> bool {
+    let text = |name: &str| headers.get(name).map(|value| value.to_str().unwrap_or("?"));
+    let is_link = path == "/" && text("sec-fetch-mode") == Some("navigate");
+    match (text("sec-fetch-site"), text(header::ORIGIN.as_str())) {
+        (Some(site), _) => !is_link && !["same-origin", "none"].contains(&site),
+        (None, Some(origin)) => origin.split_once("://").is_none_or(|(_, theirs)| theirs != host),
+        (None, None) => false,
+    }
+}
+
+/// Whether a `Host` is the loopback. Another name that leads here was pointed here by another site.
+pub(crate) fn is_loopback(host: &str) -> bool {
+    ["127.0.0.1", "localhost", "[::1]"].contains(&host.rsplit_once(':').map_or(host, |(name, _)| name))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use skep_json::json;
+
+    #[test]
+    fn looking_reaches_no_token_no_file_and_no_other_path() {
+        assert!(only_looks(&Method::GET, "containers/web.1.x/json") && only_looks(&Method::GET, "skep/load"));
+        assert!(!only_looks(&Method::POST, "services/create") && !only_looks(&Method::DELETE, "nodes/a"));
+        for path in [
+            "swarm",
+            "swarm/unlockkey",
+            "containers/a/archive",
+            "containers/a/export",
+            "images/get",
+            "configs/a",
+            "v1.41/swarm",
+            "services/..",
+            "services/a%2f..%2f..%2fswarm",
+            "services//why",
+            "skep/volumes/a/backup",
+            "skep/nodes/a/b",
+            "/info",
+        ] {
+            assert!(!only_looks(&Method::GET, path), "{path}");
+        }
+    }
+
+    #[test]
+    fn a_service_named_logs_is_no_stream() {
+        assert!(is_stream("services/web/logs") && !is_stream("services/logs") && !is_stream("containers/logs/json"));
+    }
+
+    #[test]
+    fn secret_values_are_hidden_at_any_depth() {
+        let mut all = json!([{
+            "PreviousSpec": {"Env": ["KEY=s3cret=1"], "Mounts": [{"DriverConfig": {"Options": {"o": "password=s3cret"}}}]},
+            "LogConfig": {"Type": "gelf", "Config": {"token": "s3cret"}}, "Spec": {"Data": "s3cret", "Labels": {"Data": "shown"}},
+        }]);
+        hide(&mut all);
+        let text = all.to_string();
+        assert!(
+            !text.contains("s3cret") && ["KEY=(hidden)", "gelf", "shown"].iter().all(|kept| text.contains(kept)),
+            "{text}"
+        );
+    }
+
+    #[test]
+    fn other_sites_and_ports_are_foreign() {
+        let foreign = |name: &'static str, value: &str| {
+            let headers = HeaderMap::from_iter([(header::HeaderName::from_static(name), value.parse().unwrap())]);
+            is_foreign(&headers, "localhost:1", "/login")
+        };
+        assert!(!foreign("origin", "http://localhost:1") && !foreign("sec-fetch-site", "same-origin"));
+        assert!(
+            foreign("origin", "http://localhost:2")
+                && foreign("origin", "null")
+                && foreign("sec-fetch-site", "same-site")
+        );
+        assert!(is_loopback("[::1]:1") && !is_loopback("localhost.example:1"));
+    }
+}

@@ -1,0 +1,188 @@
+//! Answers one request of a browser.
+
+use crate::answer::{self, Answer, Refusal, Reply, full, pieces, refuse, streamed};
+use crate::commands::Program;
+use crate::daemon::{self, Daemon};
+use crate::sessions::{Session, Sessions, digest};
+use crate::terminals::Terminals;
+use crate::users::{self, Role};
+use crate::{files, policy};
+use futures_util::{StreamExt, stream};
+use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, header};
+use hyper::body::{Body as _, Incoming};
+use serde_json::Value;
+use skep_json::json;
+use std::net::IpAddr;
+use std::path::PathBuf;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Instant;
+use tokio::sync::Semaphore;
+
+const LOGIN_BYTES_MAX: usize = 8 << 10;
+/// A compose file, a spec, or text pasted into a terminal.
+const BODY_BYTES_MAX: usize = 8 << 20;
+const TAR_BLOCK: u64 = 512;
+/// A hash takes 19 MiB and a processor.
+static HASHING: Semaphore = Semaphore::const_new(1);
+const HEADERS: [(&str, &str); 6] = [
+    ("content-security-policy", "default-src 'none'; frame-ancestors 'none'; sandbox"),
+    ("x-content-type-options", "nosniff"),
+    ("referrer-policy", "no-referrer"),
+    ("cross-origin-resource-policy", "same-origin"),
+    ("cross-origin-opener-policy", "same-origin"),
+    ("cache-control", "no-store"),
+];
+
+pub(crate) struct Site {
+    pub(crate) daemon: Daemon,
+    pub(crate) program: Program,
+    /// The file of users; `None` on the loopback.
+    pub(crate) users: Option<PathBuf>,
+    /// Digest of the one-time link's key, until it is used.
+    pub(crate) key: Mutex<Option<[u8; 32]>>,
+    pub(crate) sessions: Mutex<Sessions>,
+    pub(crate) terminals: Terminals,
+    /// Writes a line of the log.
+    pub(crate) tell: fn(&str),
+}
+
+impl Site {
+    pub(crate) fn sessions(&self) -> MutexGuard<'_, Sessions> {
+        self.sessions.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn session(&self, headers: &HeaderMap) -> Option<Session> {
+        self.sessions().find(headers.get(header::AUTHORIZATION)?.to_str().ok()?.strip_prefix("Bearer ")?)
+    }
+
+    pub(crate) async fn answer(&self, from: IpAddr, request: Request<Incoming>) -> Answer {
+        let mut answer = self.route(from, request).await.unwrap_or_else(Refusal::answer);
+        for (name, value) in HEADERS {
+            answer.headers_mut().entry(name).or_insert(HeaderValue::from_static(value));
+        }
+        answer
+    }
+
+    async fn route(&self, from: IpAddr, request: Request<Incoming>) -> Reply {
+        let (method, path) = (request.method().clone(), request.uri().path().to_owned());
+        let text = |name| request.headers().get(name).and_then(|value: &HeaderValue| value.to_str().ok());
+        let host =
+            request.uri().authority().map(|host| host.as_str()).or_else(|| text(header::HOST)).unwrap_or_default();
+        if policy::is_foreign(request.headers(), host, &path) || (self.users.is_none() && !policy::is_loopback(host)) {
+            return refuse(StatusCode::FORBIDDEN, "requests from other sites are refused");
+        }
+        if let Some(file) = files::find(&path).filter(|_| method == Method::GET) {
+            return Ok(file);
+        }
+        let session = self.session(request.headers());
+        let (verb, rest) =
+            path.trim_start_matches('/').split_once('/').unwrap_or_else(|| (path.trim_start_matches('/'), ""));
+        let session = match (&method, verb, session) {
+            (&Method::POST, "session", _) => return self.log_in(from, &json_of(request, LOGIN_BYTES_MAX).await?).await,
+            (&Method::GET, "session", session) => {
+                let name = session.as_ref().and_then(|session| Some(session.user.as_ref()?.name.as_str()));
+                let role = session.as_ref().map(|session| session.role().word());
+                return Ok(answer::value(&json!({"role": role, "user": name, "hasUsers": self.users.is_some()})));
+            }
+            (_, _, Some(session)) => session,
+            (_, _, None) => return refuse(StatusCode::UNAUTHORIZED, "log in first"),
+        };
+        let looks = verb == "api" && policy::only_looks(&method, rest);
+        if let Some(user) = session.user.as_ref().filter(|_| !looks && verb != "keys" && rest != "doctor") {
+            (self.tell)(&format!("{} from {from}: {method} {path}", user.name));
+        }
+        match (&method, verb) {
+            (&Method::DELETE, "session") => session.ended.cancel(),
+            (&Method::POST, "run") => {
+                let given = json_of(request, BODY_BYTES_MAX).await?;
+                return Ok(answer::value(&self.program.run(rest, &given, session.role()).await?));
+            }
+            _ if !looks && session.role() != Role::Change => {
+                return refuse(StatusCode::FORBIDDEN, "the role look may not do this");
+            }
+            (_, "api") => return self.pass_on(&session, rest, request).await,
+            (&Method::POST, "terminal") => return self.terminals.open(&self.daemon, rest, &session.ended).await,
+            (&Method::POST, "keys") => {
+                self.terminals.press(rest, answer::read(request.into_body(), BODY_BYTES_MAX).await?).await?
+            }
+            (&Method::PUT, "upload") => self.upload(rest, request).await?,
+            _ => return refuse(StatusCode::NOT_FOUND, "page not found"),
+        }
+        Ok(answer::value(&Value::Null))
+    }
+
+    async fn log_in(&self, from: IpAddr, given: &Value) -> Reply {
+        let [key, name, password] =
+            ["key", "user", "password"].map(|key| given[key].as_str().unwrap_or_default().to_owned());
+        let user = match self.users.clone() {
+            None => {
+                let mut unused = self.key.lock().unwrap_or_else(PoisonError::into_inner);
+                if unused.take_if(|wanted| *wanted == digest(&key)).is_none() {
+                    return refuse(StatusCode::FORBIDDEN, "this link was used already: run skep console again");
+                }
+                None
+            }
+            Some(path) => {
+                if !self.sessions().may_try(from, Instant::now()) {
+                    return refuse(StatusCode::TOO_MANY_REQUESTS, "too many wrong passwords: wait five minutes");
+                }
+                let turn = HASHING.acquire().await;
+                let verify = move || (users::verify(users::read(&path).unwrap_or_default(), &name, &password), turn).0;
+                // A name that is none may be a password in the wrong field, so it is not logged.
+                let Some(user) = tokio::task::spawn_blocking(verify).await.map_err(Refusal::gateway)? else {
+                    (self.tell)(&format!("a login from {from} failed"));
+                    return refuse(StatusCode::FORBIDDEN, "the name or the password is wrong");
+                };
+                (self.tell)(&format!("{} from {from}: logged in", user.name));
+                Some(user)
+            }
+        };
+        Ok(answer::value(&json!({"token": self.sessions().begin(user, from, Instant::now())})))
+    }
+
+    async fn pass_on(&self, session: &Session, path: &str, request: Request<Incoming>) -> Reply {
+        let (head, body) = request.into_parts();
+        let target = format!("/{path}?{}", head.uri.query().unwrap_or_default());
+        let answer =
+            self.daemon.send(head.method, &target, full(answer::read(body, BODY_BYTES_MAX).await?), false).await?;
+        if (session.role() == Role::Look || head.headers.contains_key("skep-hide")) && !policy::is_stream(path) {
+            let mut value = daemon::json(answer).await?;
+            policy::hide(&mut value);
+            return Ok(answer::value(&value));
+        }
+        let (theirs, body) = answer.into_parts();
+        let mut answer = Response::new(streamed(pieces(body).take_until(session.ended.clone().cancelled_owned())));
+        *answer.status_mut() = daemon::own_status(theirs.status);
+        answer
+            .headers_mut()
+            .extend(theirs.headers.get(header::CONTENT_TYPE).map(|kind| (header::CONTENT_TYPE, kind.clone())));
+        Ok(answer)
+    }
+
+    /// Puts the body into a container's folder `path`, as the file `name`.
+    async fn upload(&self, container: &str, request: Request<Incoming>) -> Reply<()> {
+        let query = request.uri().query().unwrap_or_default().to_owned();
+        let name = url::form_urlencoded::parse(query.as_bytes()).find(|(key, _)| key == "name").unwrap_or_default().1;
+        let Some(size) = request.body().size_hint().exact().filter(|_| !name.contains('/')) else {
+            return refuse(StatusCode::BAD_REQUEST, "an upload needs a plain name and a length");
+        };
+        let (mut header, mut start) = (tar::Header::new_gnu(), tar::Builder::new(Vec::new()));
+        header.set_size(size);
+        header.set_mode(0o644);
+        header.set_uid(0);
+        header.set_gid(0);
+        header.set_mtime(skep_os::now().as_secs().unsigned_abs());
+        // Only the header is built here; the content passes through.
+        start.append_data(&mut header, &*name, std::io::empty()).map_err(Refusal::gateway)?;
+        let end = vec![0; (size.next_multiple_of(TAR_BLOCK) - size + 2 * TAR_BLOCK) as usize];
+        let [start, end] = [start.get_ref().clone(), end].map(|bytes| stream::iter([Ok(bytes.into())]));
+        let tar = streamed(start.chain(pieces(request.into_body())).chain(end));
+        let target = format!("/containers/{container}/archive?noOverwriteDirNonDir=1&{query}");
+        daemon::json(self.daemon.send(Method::PUT, &target, tar, false).await?).await.map(drop)
+    }
+}
+
+async fn json_of(request: Request<Incoming>, bytes_max: usize) -> Reply<Value> {
+    let bytes = answer::read(request.into_body(), bytes_max).await?;
+    serde_json::from_slice(&bytes).or_else(|_| refuse(StatusCode::BAD_REQUEST, "the request is not JSON"))
+}

@@ -1,0 +1,121 @@
+//! Sessions, and the pause after wrong passwords. Time is an argument.
+
+use crate::users::{Role, User};
+use sha2::{Digest, Sha256};
+use std::collections::BTreeMap;
+use std::net::{IpAddr, Ipv6Addr};
+use std::time::{Duration, Instant};
+use tokio_util::sync::CancellationToken;
+
+const LIFE: Duration = Duration::from_secs(12 * 3600);
+/// The oldest session ends when there are more.
+const SESSIONS_MAX: usize = 1024;
+/// Wrong passwords that one address may try within `FAILURES_KEPT`.
+const FAILURES_MAX: u32 = 10;
+const FAILURES_KEPT: Duration = Duration::from_secs(300);
+
+pub(crate) fn random_text() -> String {
+    hex::encode(rand::random::<[u8; 24]>())
+}
+
+/// Tokens are compared by their digests, so that the time of a comparison tells nothing.
+pub(crate) fn digest(token: &str) -> [u8; 32] {
+    Sha256::digest(token).into()
+}
+
+#[derive(Clone)]
+pub(crate) struct Session {
+    /// `None` after a one-time link.
+    pub(crate) user: Option<User>,
+    /// Ends its streams.
+    pub(crate) ended: CancellationToken,
+    began: Instant,
+}
+
+impl Session {
+    pub(crate) fn role(&self) -> Role {
+        self.user.as_ref().map_or(Role::Change, |user| user.role)
+    }
+}
+
+#[derive(Default)]
+pub(crate) struct Sessions {
+    open: BTreeMap<[u8; 32], Session>,
+    /// Number of tries, and the time of the first.
+    failures: BTreeMap<IpAddr, (u32, Instant)>,
+}
+
+/// One client has a whole /64.
+fn client(address: IpAddr) -> IpAddr {
+    match address.to_canonical() {
+        IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),
+        four @ IpAddr::V4(_) => four,
+    }
+}
+
+impl Sessions {
+    /// Counts a try as a failure until [`Sessions::begin`]; returns whether it may be made.
+    pub(crate) fn may_try(&mut self, from: IpAddr, now: Instant) -> bool {
+        let (tries, _) = self.failures.entry(client(from)).or_insert((0, now));
+        *tries = tries.saturating_add(1);
+        *tries <= FAILURES_MAX
+    }
+
+    /// Returns the token.
+    pub(crate) fn begin(&mut self, user: Option<User>, from: IpAddr, now: Instant) -> String {
+        // Only this try is taken back: a password of one's own must not buy guesses at another's.
+        self.failures.entry(client(from)).and_modify(|(tries, _)| *tries = tries.saturating_sub(1));
+        if self.open.len() >= SESSIONS_MAX {
+            let oldest = self.open.values().map(|session| session.began).min();
+            self.keep(|session| Some(session.began) != oldest);
+        }
+        let token = random_text();
+        self.open.insert(digest(&token), Session { user, ended: CancellationToken::new(), began: now });
+        token
+    }
+
+    pub(crate) fn find(&self, token: &str) -> Option<Session> {
+        self.open.get(&digest(token)).filter(|session| !session.ended.is_cancelled()).cloned()
+    }
+
+    /// Ends the sessions of users who were removed or changed, and users' sessions that are too old. One from a link
+    /// lasts as long as the command.
+    pub(crate) fn sweep(&mut self, users: &[User], now: Instant) {
+        self.failures.retain(|_, (_, first)| now < *first + FAILURES_KEPT);
+        self.keep(|session| {
+            session.user.as_ref().is_none_or(|user| users.contains(user) && now < session.began + LIFE)
+        });
+    }
+
+    fn keep(&mut self, stays: impl Fn(&Session) -> bool) {
+        self.open.values().filter(|session| !stays(session)).for_each(|session| session.ended.cancel());
+        self.open.retain(|_, session| !session.ended.is_cancelled());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn guessing_stops_after_ten_tries_of_a_network_for_five_minutes() {
+        let (mut sessions, now) = (Sessions::default(), Instant::now());
+        let address = |last: u16| IpAddr::from([0x2001, 0xdb8, 0, 0, 0, 0, 0, last]);
+        assert_eq!((0..20).filter(|last| sessions.may_try(address(*last), now)).count(), 10);
+        assert!(sessions.may_try([192, 0, 2, 1].into(), now));
+        sessions.sweep(&[], now + FAILURES_KEPT);
+        assert!(sessions.may_try(address(1), now + FAILURES_KEPT));
+    }
+
+    #[test]
+    fn a_session_ends_with_its_user_or_its_time() {
+        let users = [User::new("ops", Role::Look, "twelve chars").unwrap()];
+        let (mut sessions, now) = (Sessions::default(), Instant::now());
+        for (left, after, stays) in [(&users[..], LIFE / 2, true), (&users[..], LIFE, false), (&[], LIFE / 2, false)] {
+            let token = sessions.begin(Some(users[0].clone()), [192, 0, 2, 1].into(), now);
+            let ended = sessions.find(&token).unwrap().ended;
+            sessions.sweep(left, now + after);
+            assert_eq!((sessions.find(&token).is_some(), !ended.is_cancelled()), (stays, stays));
+        }
+    }
+}

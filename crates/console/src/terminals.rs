@@ -1,0 +1,79 @@
+//! Shells in containers: one long answer is the screen, and each short request some keys.
+
+use crate::answer::{Answer, Refusal, Reply, full, refuse, streamed, typed};
+use crate::daemon::{self, Daemon};
+use crate::sessions::random_text;
+use bytes::Bytes;
+use futures_util::StreamExt;
+use http::{HeaderValue, Method, StatusCode};
+use hyper_util::rt::TokioIo;
+use skep_json::json;
+use std::collections::BTreeMap;
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+use tokio::io::AsyncWriteExt;
+use tokio::sync::mpsc;
+use tokio_util::io::ReaderStream;
+use tokio_util::sync::CancellationToken;
+
+const SHELL: &str = "command -v bash >/dev/null && exec bash || exec sh";
+const KEYS_QUEUED_MAX: usize = 16;
+/// Time for a program to end at Control-C, and its shell to read again.
+const LEAVE_PAUSE: Duration = Duration::from_millis(500);
+
+/// Keyboards by a key that only the page which opened the terminal has.
+#[derive(Default)]
+pub(crate) struct Terminals(Mutex<BTreeMap<String, mpsc::Sender<Bytes>>>);
+
+impl Terminals {
+    /// `container` is escaped for a path.
+    pub(crate) async fn open(&self, daemon: &Daemon, container: &str, ended: &CancellationToken) -> Reply<Answer> {
+        let wish = json!({
+            "AttachStdin": true, "AttachStdout": true, "AttachStderr": true, "Tty": true,
+            "Env": ["TERM=xterm-256color"], "Cmd": ["sh", "-c", SHELL],
+        });
+        let created = daemon.post(&format!("/containers/{container}/exec"), &wish).await?;
+        let exec = created["Id"].as_str().unwrap_or_default();
+        let started = daemon.send(Method::POST, &format!("/exec/{exec}/start"), full(r#"{"Tty": true}"#), true).await?;
+        if started.status() != StatusCode::SWITCHING_PROTOCOLS {
+            daemon::json(started).await?;
+            return refuse(StatusCode::BAD_GATEWAY, "the daemon opens no terminal");
+        }
+        let (screen, mut input) =
+            tokio::io::split(TokioIo::new(hyper::upgrade::on(started).await.map_err(Refusal::gateway)?));
+        let ((keyboard, mut keys), key, closed) =
+            (mpsc::channel::<Bytes>(KEYS_QUEUED_MAX), random_text(), ended.child_token());
+        let mut open = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        open.retain(|_, keyboard| !keyboard.is_closed());
+        open.insert(key.clone(), keyboard);
+        let left = closed.clone();
+        tokio::spawn(async move {
+            let typing = async {
+                while let Some(typed) = keys.recv().await
+                    && input.write_all(&typed).await.is_ok()
+                {}
+            };
+            left.run_until_cancelled(typing).await;
+            // A shell outlives its connection. Control-C and Control-D end one that nobody has left properly.
+            for last in [b"\x03", b"\x04"] {
+                let _ = tokio::time::timeout(LEAVE_PAUSE, input.write_all(last)).await;
+                tokio::time::sleep(LEAVE_PAUSE).await;
+            }
+        });
+        let guard = closed.clone().drop_guard();
+        let until = async move { (closed.cancelled().await, guard) };
+        let mut answer = typed("application/octet-stream", streamed(ReaderStream::new(screen).take_until(until)));
+        for (name, value) in [("skep-keyboard", key.as_str()), ("skep-exec", exec)] {
+            answer.headers_mut().insert(name, HeaderValue::from_str(value).map_err(Refusal::gateway)?);
+        }
+        Ok(answer)
+    }
+
+    pub(crate) async fn press(&self, key: &str, typed: Bytes) -> Reply<()> {
+        let keyboard = self.0.lock().unwrap_or_else(PoisonError::into_inner).get(key).cloned();
+        match keyboard {
+            Some(keyboard) if keyboard.send(typed).await.is_ok() => Ok(()),
+            _ => refuse(StatusCode::GONE, "the terminal is closed"),
+        }
+    }
+}

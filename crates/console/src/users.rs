@@ -1,0 +1,123 @@
+//! The file of the console's users: a line `NAME:ROLE:HASH` for each, with Argon2id's usual form of a hash.
+
+use anyhow::{Context, Result, anyhow, bail, ensure};
+use argon2::password_hash::SaltString;
+use argon2::{Argon2, PasswordHash, PasswordHasher, PasswordVerifier};
+use skep_os::AtomicFile;
+use std::io::ErrorKind;
+use std::path::Path;
+
+const PASSWORD_LENGTH_MIN: usize = 12;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Role {
+    Look,
+    Change,
+}
+
+impl Role {
+    /// # Errors
+    /// It is neither role.
+    pub fn parse(word: &str) -> Result<Self> {
+        [Self::Look, Self::Change].into_iter().find(|role| role.word() == word).context("the role is look or change")
+    }
+
+    pub fn word(self) -> &'static str {
+        match self {
+            Self::Look => "look",
+            Self::Change => "change",
+        }
+    }
+}
+
+#[derive(Clone, PartialEq, Eq)]
+pub struct User {
+    pub name: String,
+    pub role: Role,
+    hash: String,
+}
+
+impl User {
+    /// # Errors
+    /// The name or the password is unfit.
+    pub fn new(name: &str, role: Role, password: &str) -> Result<Self> {
+        let is_plain = |letter: char| letter.is_alphanumeric() || "_.@+-".contains(letter);
+        ensure!(!name.is_empty() && name.chars().all(is_plain), "user {name:?}: a name has letters, digits and _.@+-");
+        ensure!(
+            password.chars().count() >= PASSWORD_LENGTH_MIN,
+            "a password has at least {PASSWORD_LENGTH_MIN} characters"
+        );
+        Ok(Self { name: name.to_owned(), role, hash: hash(password)? })
+    }
+}
+
+fn hash(password: &str) -> Result<String> {
+    let salt = SaltString::encode_b64(&rand::random::<[u8; 16]>()).map_err(|error| anyhow!("{error}"))?;
+    Ok(Argon2::default().hash_password(password.as_bytes(), &salt).map_err(|error| anyhow!("{error}"))?.to_string())
+}
+
+/// Returns the user whose password it is. An unknown name takes as long as a wrong password.
+pub(crate) fn verify(users: Vec<User>, name: &str, password: &str) -> Option<User> {
+    let Some(user) = users.into_iter().find(|user| user.name == name) else {
+        drop(std::hint::black_box(hash(password)));
+        return None;
+    };
+    Argon2::default().verify_password(password.as_bytes(), &PasswordHash::new(&user.hash).ok()?).ok()?;
+    Some(user)
+}
+
+/// A missing file has no users.
+///
+/// # Errors
+/// It cannot be read, or a line is malformed.
+pub fn read(path: &Path) -> Result<Vec<User>> {
+    let users = match std::fs::read_to_string(path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(Vec::new()),
+        Err(error) if error.kind() == ErrorKind::InvalidData => Err(anyhow!("it is not UTF-8: save it as such")),
+        text => text.map_err(Into::into).and_then(|text| parse(&text)),
+    };
+    users.with_context(|| path.display().to_string())
+}
+
+fn parse(text: &str) -> Result<Vec<User>> {
+    let user = |line: &str| match line.split(':').map(str::trim).collect::<Vec<_>>()[..] {
+        [name, role, hash] if hash.starts_with("$argon2") && PasswordHash::new(hash).is_ok() => {
+            Ok(User { name: name.to_owned(), role: Role::parse(role)?, hash: hash.to_owned() })
+        }
+        _ => bail!("it is not NAME:ROLE:HASH, as skep console adduser writes it"),
+    };
+    let lines = (1..).zip(text.trim_start_matches('\u{feff}').split(['\n']).map(str::trim));
+    let lines = lines.filter(|(_, line)| !line.is_empty() && !line.starts_with('#'));
+    lines.map(|(number, line)| user(line).with_context(|| format!("line {number}"))).collect()
+}
+
+/// # Errors
+/// The file cannot be replaced.
+pub fn write(path: &Path, users: &[User]) -> Result<()> {
+    let lines: Vec<String> =
+        users.iter().map(|user| format!("{}:{}:{}\n", user.name, user.role.word(), user.hash)).collect();
+    let written = path.parent().map_or(Ok(()), std::fs::create_dir_all);
+    written
+        .and_then(|()| AtomicFile::new(path).mode(0o600).write(lines.concat().as_bytes()))
+        .with_context(|| path.display().to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_password_opens_and_any_editor_may_save_the_file() {
+        let user = User::new("ops", Role::Look, "twelve chars").unwrap();
+        assert!(user.hash.starts_with("$argon2id$v=19$m=19456,t=2,p=1$"));
+        let users = parse(&format!("\u{feff}# ours\r\n\r\nops : look : {} \r\n", user.hash)).unwrap();
+        assert!(verify(users.clone(), "ops", "twelve chars") == Some(user));
+        assert!(
+            verify(users.clone(), "ops", "twelve charS").is_none() && verify(users, "other", "twelve chars").is_none()
+        );
+        assert!(format!("{:#}", parse("\nops:look:clear").err().unwrap()).starts_with("line 2: it is not NAME"));
+        assert!(
+            User::new("a:change", Role::Look, "twelve chars").is_err() && User::new("a", Role::Look, "short").is_err()
+        );
+    }
+}

@@ -1,0 +1,97 @@
+// Logs in, and shows the view that the address names.
+
+import {send, session} from './api.js';
+import {address, h, reason, show} from './dom.js';
+import {listen, news} from './live.js';
+import {cluster} from './views/cluster.js';
+import {container, containers, task} from './views/container.js';
+import {deploy} from './views/deploy.js';
+import {network} from './views/network.js';
+import {service, services} from './views/services.js';
+import {configs, images, secrets, volumes} from './views/storage.js';
+
+/**
+ * Fills `root`, and keeps it up to date until `signal`; `words` are the rest of the address.
+ * @typedef {(root: HTMLElement, signal: AbortSignal, words: string[]) => Promise<void>} View
+ */
+
+/** @type {Map<string, View>} */
+const VIEWS = new Map(Object.entries({cluster, services, service, deploy, task, containers, container, network, images, volumes, secrets, configs}));
+const MENU = ['Cluster', 'Services', 'Containers', 'Network', 'Images', 'Volumes', 'Secrets', 'Configs'];
+const SECTIONS = new Map([['service', 'services'], ['deploy', 'services'], ['task', 'services'], ['container', 'containers']]);
+
+const [top, main] = ['top', 'view'].map(id => document.getElementById(id) ?? document.body);
+const trouble = h('p', {class: 'bad', role: 'alert'});
+let leaving = new AbortController();
+
+/** @param {boolean} takesFocus */
+async function navigate(takesFocus) {
+  leaving.abort();
+  leaving = new AbortController();
+  const {signal} = leaving;
+  const [name, ...words] = location.hash.split('/').slice(1);
+  const chosen = VIEWS.has(name) ? name : 'cluster';
+  menu(SECTIONS.get(chosen) ?? chosen);
+  const root = h('div', {'aria-busy': 'true'});
+  main.replaceChildren(trouble, root);
+  show(trouble);
+  try {
+    await VIEWS.get(chosen)?.(root, signal, words.map(decodeURIComponent));
+  } catch (error) {
+    const elsewhere = /not a swarm manager/.test(reason(error)) && h('p', {}, h('a', {href: address('containers')}, 'See its containers'));
+    root.replaceChildren(h('h1', {}, 'This cannot be shown'), h('p', {class: 'bad'}, reason(error)), elsewhere || '');
+    news.addEventListener('change', () => navigate(false), {signal});
+  }
+  root.removeAttribute('aria-busy');
+  if (signal.aborted) return;
+  document.title = `${root.querySelector('h1')?.textContent} · skep`;
+  if (takesFocus && !root.contains(document.activeElement)) main.focus();
+}
+
+/** @param {string} present */
+function menu(present) {
+  const entry = (/** @type {string} */ title) =>
+    h('a', {href: address(title.toLowerCase()), 'aria-current': title.toLowerCase() === present && 'page'}, title);
+  const onclick = () => send('DELETE', '/session').finally(() => location.reload());
+  const who = session.hasUsers && [h('span', {class: 'soft'}, `${session.user} (${session.role})`), h('button', {onclick}, 'Log out')];
+  show(top, h('strong', {}, 'skep'), h('nav', {'aria-label': 'Main'}, MENU.map(entry)), who);
+}
+
+/** @param {Record<string, string>} proof */
+async function logIn(proof) {
+  localStorage.setItem('token', (await send('POST', '/session', proof)).token);
+}
+
+function askForPassword() {
+  const user = h('input', {autocomplete: 'username', autocapitalize: 'none', required: true});
+  const password = h('input', {type: 'password', autocomplete: 'current-password', required: true});
+  const onsubmit = (/** @type {Event} */ event) => {
+    event.preventDefault();
+    logIn({user: user.value.trim(), password: password.value}).then(start, error => show(trouble, reason(error)));
+  };
+  const fields = [h('label', {}, 'Name', user), h('label', {}, 'Password', password)];
+  main.replaceChildren(h('form', {class: 'form', onsubmit}, h('h1', {}, 'Log in'), fields, trouble, h('button', {}, 'Log in')));
+  user.focus();
+}
+
+async function start() {
+  let refusal = 'Open the link that skep console has printed.';
+  if (location.hash.startsWith('#key=')) {
+    const key = location.hash.slice('#key='.length);
+    history.replaceState(null, '', '/');
+    await logIn({key}).catch(error => (refusal = reason(error)));
+  }
+  Object.assign(session, await send('GET', '/session'));
+  if (!session.role) {
+    show(top, h('strong', {}, 'skep'));
+    addEventListener('hashchange', () => location.hash.startsWith('#key=') && location.reload());
+    return session.hasUsers ? askForPassword() : show(main, h('h1', {}, 'No session'), h('p', {}, refusal));
+  }
+  news.addEventListener('trouble', event => show(trouble, /** @type {CustomEvent} */ (event).detail));
+  addEventListener('hashchange', () => navigate(true));
+  await navigate(false);
+  performance.mark('first view');
+  listen();
+}
+
+start();

@@ -1,0 +1,64 @@
+// Deploys a stack from a compose file, after its differences were shown.
+
+import {run} from '../api.js';
+import {address, h, notify, reason, show} from '../dom.js';
+
+const FILE_BYTES_MAX = 4 << 20;
+
+/** Reads UTF-8, or UTF-16 with its mark, as Windows saves it. @param {File} file */
+async function textOf(file) {
+  if (file.size > FILE_BYTES_MAX) throw new Error(`${file.name} has more than 4 MiB: is it a compose file?`);
+  const bytes = new Uint8Array(await file.arrayBuffer());
+  const encoding = {0xff: 'utf-16le', 0xfe: 'utf-16be'}[bytes[0]] ?? 'utf-8';
+  try {
+    return new TextDecoder(encoding, {fatal: true}).decode(bytes);
+  } catch {
+    throw new Error(`${file.name} is not UTF-8: save it as such.`);
+  }
+}
+
+/** @type {import('../main.js').View} */
+export async function deploy(root) {
+  const result = h('div', {role: 'status'});
+  /** Counts the changes of the form: only the differences of the last are shown, and can be deployed. */
+  let turn = 0;
+  const forget = () => (turn++, show(result));
+  const name = h('input', {required: true, autocapitalize: 'none', oninput: forget});
+  const prune = h('input', {type: 'checkbox', onchange: forget});
+  const chosen = h('input', {type: 'file', required: true, onchange: forget});
+  const fail = (/** @type {unknown} */ error) => show(result, h('pre', {class: 'bad'}, reason(error)));
+
+  const compare = async () => {
+    const own = ++turn;
+    show(result, h('p', {}, 'Comparing…'));
+    const given = {name: name.value.trim(), prune: prune.checked, file: await textOf((chosen.files ?? [])[0])};
+    const differences = await run('diff', given);
+    const apply = async () => {
+      show(result, h('p', {}, 'Deploying…'));
+      await run('deploy', given);
+      notify(`${given.name} is deployed.`);
+      location.hash = address('services');
+    };
+    if (own !== turn) return;
+    show(result, h('h2', {}, 'Differences'), h('pre', {}, differences), h('button', {onclick: () => apply().catch(fail)}, 'Deploy'));
+  };
+  const form = h(
+    'form',
+    {
+      class: 'drop',
+      onsubmit: (/** @type {Event} */ event) => (event.preventDefault(), compare().catch(fail)),
+      ondragover: (/** @type {Event} */ event) => event.preventDefault(),
+      ondrop: (/** @type {DragEvent} */ event) => {
+        event.preventDefault();
+        chosen.files = event.dataTransfer?.files ?? null;
+        forget();
+        form.requestSubmit();
+      },
+    },
+    h('p', {}, 'Drop a compose file here. It must stand alone: name secrets and configs as external.'),
+    h('div', {class: 'bar'}, h('label', {}, 'Stack', name), h('label', {}, 'Compose file', chosen)),
+    h('div', {class: 'bar'}, h('label', {}, prune, 'Remove services that the file no longer names')),
+    h('button', {}, 'Show differences'),
+  );
+  root.append(h('div', {class: 'bar'}, h('h1', {}, 'Deploy a stack')), form, result);
+}

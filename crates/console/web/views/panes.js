@@ -1,0 +1,109 @@
+// The panes that services and containers share: logs, events and settings.
+
+import {get, path, pause, pieces, request, session} from '../api.js';
+import {h, moment, reason, show, table} from '../dom.js';
+import {follow} from '../live.js';
+
+const LINES_FIRST = 500;
+const LINES_MAX = 5000;
+const LINE_LENGTH_MAX = 16_384;
+const FRAME_HEAD = 8;
+const EVENTS_MAX = 200;
+const HOUR_S = 3600;
+// eslint-disable-next-line no-control-regex -- Colours are for terminals.
+const ESCAPES = /\x1b\[[0-9;?]*[a-zA-Z]|\r/g;
+
+/**
+ * Yields a log's lines in batches. Without a terminal they come in frames, whose first byte no timestamp has.
+ * @param {Response} answer
+ */
+async function* lines(answer) {
+  const decoder = new TextDecoder();
+  let [waiting, text] = [new Uint8Array(), ''];
+  /** @type {boolean | undefined} */
+  let isFramed;
+  for await (const piece of pieces(answer)) {
+    const all = new Uint8Array(waiting.length + piece.length);
+    all.set(waiting);
+    all.set(piece, waiting.length);
+    isFramed ??= all[0] < 3;
+    let at = isFramed ? 0 : all.length;
+    if (!isFramed) text += decoder.decode(all, {stream: true});
+    while (at + FRAME_HEAD <= all.length) {
+      const end = at + FRAME_HEAD + new DataView(all.buffer).getUint32(at + 4);
+      if (end > all.length) break;
+      text += decoder.decode(all.subarray(at + FRAME_HEAD, end), {stream: true});
+      at = end;
+    }
+    waiting = all.slice(at);
+    const whole = text.split('\n');
+    text = (whole.pop() ?? '').slice(0, LINE_LENGTH_MAX);
+    yield whole;
+  }
+  if (text) yield [text];
+}
+
+/** @param {HTMLElement} pane @param {AbortSignal} signal @param {string} url Of a service or container. */
+export async function logs(pane, signal, url) {
+  const box = h('div', {class: 'log', role: 'log', 'aria-live': 'off', 'aria-label': 'Log', tabindex: 0});
+  const state = h('span', {class: 'soft', role: 'status'});
+  const sift = (/** @type {Element} */ row) => row.toggleAttribute('hidden', !row.lastChild?.textContent?.toLowerCase().includes(search.value.toLowerCase()));
+  const search = h('input', {type: 'search', oninput: () => [...box.children].forEach(sift)});
+  const [since, until] = [0, 1].map(() => h('input', {type: 'datetime-local', onchange: () => read()}));
+  const fields = [h('label', {}, 'Search', search), h('label', {}, 'From', since), h('label', {}, 'To', until)];
+  pane.append(h('div', {class: 'bar'}, fields, state), box);
+
+  const add = (/** @type {string[]} */ batch) => {
+    const isAtEnd = box.scrollHeight - box.scrollTop - box.clientHeight < 40;
+    for (const line of batch.slice(-LINES_MAX)) {
+      const blank = line.indexOf(' ');
+      const row = h('div', {}, h('time', {}, moment(line.slice(0, blank))), h('span', {}, line.slice(blank + 1, LINE_LENGTH_MAX).replace(ESCAPES, '')));
+      sift(box.appendChild(row));
+    }
+    while (box.childElementCount > LINES_MAX) box.firstElementChild?.remove();
+    if (isAtEnd) box.scrollTop = box.scrollHeight;
+  };
+  let reading = new AbortController();
+  async function read() {
+    reading.abort();
+    reading = new AbortController();
+    const own = AbortSignal.any([signal, reading.signal]);
+    const [from, to] = [since, until].map(input => (input.value ? new Date(input.value).getTime() / 1000 : ''));
+    const span = path`&since=${from}&until=${to}&tail=${to ? 'all' : from ? LINES_MAX : LINES_FIRST}&follow=${to ? 0 : 1}`;
+    while (!own.aborted) {
+      try {
+        const answer = await request(`/api${url}/logs?stdout=1&stderr=1&timestamps=1${span}`, {signal: own});
+        box.replaceChildren();
+        show(state, to ? '' : 'live');
+        for await (const batch of lines(answer)) add(batch);
+        return show(state, 'end of the log');
+      } catch (error) {
+        if (!own.aborted) show(state, `${reason(error)}; trying again`);
+        await pause(2000, own);
+      }
+    }
+  }
+  read();
+}
+
+/** @param {HTMLElement} pane @param {AbortSignal} signal @param {Record<string, string[]>} filters */
+export async function events(pane, signal, filters) {
+  await follow(signal, async () => {
+    // The daemon's clock: with the browser's, the answer might wait for a time that has not come there.
+    const now = Date.parse((await get('/info')).SystemTime) / 1000;
+    const text = await (await request(path`/api/events?since=${now - 24 * HOUR_S}&until=${now}&filters=${JSON.stringify(filters)}`)).text();
+    const all = text.split('\n').filter(Boolean).slice(-EVENTS_MAX).reverse().map(line => JSON.parse(line));
+    const rows = all.map(event => {
+      const details = Object.entries(event.Actor.Attributes).filter(([key]) => !key.startsWith('com.docker.'));
+      return {key: `${event.timeNano} ${event.Action}`, cells: [moment(event.timeNano / 1e6), event.Action, details.map(pair => pair.join('=')).join(', ')]};
+    });
+    show(pane, table('Events', ['Time', 'Event', 'Details'], rows));
+  });
+}
+
+/** @param {HTMLElement} pane @param {string} url */
+export async function settings(pane, url, hides = true) {
+  const object = await (await request(`/api${url}`, {headers: hides ? {'Skep-Hide': '1'} : {}})).json();
+  const button = h('button', {onclick: () => settings(pane, url, !hides)}, hides ? 'Show hidden values' : 'Hide values');
+  show(pane, h('div', {class: 'bar'}, session.role === 'change' && button), h('pre', {}, JSON.stringify(object, null, 2)));
+}

@@ -1,0 +1,126 @@
+// Services by stack, and one service.
+
+import {action, edit, get, path, run, send, session} from '../api.js';
+import {address, ask, byText, bytes, h, link, show, table, tabs} from '../dom.js';
+import {follow, followLoad} from '../live.js';
+import {STACK_LABEL, byId, imageOf, replicas, taskTable, taskTone, tasksWith, updateState} from '../swarm.js';
+import {events, logs, settings} from './panes.js';
+import {plots} from './plots.js';
+
+/** @import {Item} from '../api.js' */
+
+/** @param {Item} service */
+function ports(service) {
+  const published = (service.Endpoint?.Ports ?? []).map((/** @type {Item} */ port) => `${port.PublishedPort ?? '*'}:${port.TargetPort}/${port.Protocol}`);
+  return [...published, service.Spec.Labels?.['skep.https']].filter(Boolean).join(', ');
+}
+
+/** @type {import('../main.js').View} */
+export async function services(root, signal) {
+  const list = h('div');
+  root.append(h('div', {class: 'bar'}, h('h1', {}, 'Services'), session.role === 'change' && link('Deploy a stack', 'deploy')), list);
+  await follow(signal, async () => {
+    /** @type {Item[]} */
+    const all = await get('/services?status=true');
+    all.sort((a, b) => byText(a.Spec.Name, b.Spec.Name));
+    const stacks = [...Map.groupBy(all, one => one.Spec.Labels?.[STACK_LABEL] ?? '')].sort(([a], [b]) => byText(a, b));
+    show(list, stacks.length ? stacks.map(([name, members]) => stack(name, members)) : table('Services', [], []));
+  });
+}
+
+/** @param {string} name @param {Item[]} members */
+function stack(name, members) {
+  const remove = action('Remove stack', name, async () => {
+    if ((await ask(`Remove stack ${name}? Its volumes stay.`, 'Remove')) === null) return;
+    await run('remove-stack', {name});
+    return `${name} is removed.`;
+  });
+  const rows = members.map(one => ({
+    key: one.ID,
+    cells: [link(one.Spec.Name, 'service', one.ID), replicas(one), imageOf(one.Spec.TaskTemplate), ports(one), updateState(one)],
+  }));
+  const title = name ? `Stack ${name}` : 'In no stack';
+  return h('section', {'data-key': title}, h('h2', {}, title), table(title, ['Service', 'Running/wanted', 'Image', 'Ports', 'Update'], rows), h('div', {class: 'bar'}, name && remove));
+}
+
+/** @type {import('../main.js').View} */
+export async function service(root, signal, [name, tab = 'tasks']) {
+  const [head, pane] = [h('div'), h('div')];
+  const {ID: id, Spec: spec} = await get(path`/services/${name}`);
+  root.append(head, tabs('Service', tab, ['Tasks', 'Logs', 'Events', 'Settings'], 'service', id), pane);
+  await follow(signal, async () => {
+    const [one] = await get(path`/services?status=true&filters=${JSON.stringify({id: [id]})}`);
+    show(head, one ? heading(one) : [h('h1', {}, spec.Name), h('p', {}, 'This service was removed.')]);
+  });
+  if (tab === 'logs') return logs(pane, signal, path`/services/${id}`);
+  if (tab === 'events') return events(pane, signal, {service: [id]});
+  if (tab === 'settings') return settings(pane, path`/services/${id}`);
+  return tasks(pane, signal, id, spec);
+}
+
+/** @param {Item} one */
+function heading(one) {
+  const [name, url] = [one.Spec.Name, path`/services/${one.ID}`];
+  const scale = action('Scale', name, async () => {
+    const count = await ask(`Scale ${name}`, 'Scale', {label: 'Replicas', type: 'number', min: 0, value: one.Spec.Mode.Replicated.Replicas});
+    if (count === null) return;
+    await edit(url, spec => (spec.Mode.Replicated.Replicas = Number(count)));
+    return `${name} is scaled to ${count}.`;
+  });
+  const update = action('Update', name, async () => {
+    const image = await ask(`Update ${name}`, 'Update', {label: 'Image', value: imageOf(one.Spec.TaskTemplate)});
+    if (image === null) return;
+    await run('update', {name: one.ID, image});
+    return `The update of ${name} has begun.`;
+  });
+  const rollBack = action('Roll back', name, async () => {
+    if ((await ask(`Roll ${name} back to its previous settings, with ${imageOf(one.PreviousSpec.TaskTemplate)}?`, 'Roll back')) === null) return;
+    // After another change, "previous" would mean something else than was shown.
+    const now = await get(url);
+    if (JSON.stringify(now.PreviousSpec) !== JSON.stringify(one.PreviousSpec)) throw new Error(`${name} was changed meanwhile.`);
+    await edit(url, () => {}, '&rollback=previous');
+    return `The rollback of ${name} has begun.`;
+  });
+  const remove = action('Remove', name, async () => {
+    if ((await ask(`Remove service ${name}? Its volumes stay.`, 'Remove')) === null) return;
+    await send('DELETE', `/api${url}`);
+    location.hash = address('services');
+    return `${name} is removed.`;
+  });
+  const next = one.Skep?.Schedule?.Next;
+  return [
+    h('div', {class: 'bar'}, h('h1', {}, name), one.Spec.Mode.Replicated && scale, update, one.PreviousSpec && rollBack, remove),
+    h('p', {}, replicas(one), ' · ', [imageOf(one.Spec.TaskTemplate), ports(one), next && `next run ${next}`].filter(Boolean).join(' · '), ' · ', link('Trace', 'network', one.ID)),
+    h('p', {role: 'status'}, one.UpdateStatus && [updateState(one), ` · ${one.UpdateStatus.Message}`]),
+  ];
+}
+
+/** @param {HTMLElement} pane @param {AbortSignal} signal @param {string} id @param {Item} spec */
+async function tasks(pane, signal, id, spec) {
+  const [why, drawn, list] = [h('div'), h('div', {class: 'cards'}), h('div')];
+  pane.append(why, drawn, h('h2', {}, 'Tasks'), list);
+  /** Also of those that are gone: the plots show the past. @type {Set<string>} */
+  const own = new Set();
+  await follow(signal, async () => {
+    const [one, all, nodes, said] = await Promise.all([get(path`/services/${id}`), tasksWith({service: [id]}), get('/nodes'), get(path`/services/${id}/why`)]);
+    all.forEach(task => own.add(task.ID));
+    const wanted = all.filter(task => ['ready', 'running'].includes(task.DesiredState));
+    const done = wanted.filter(task => taskTone(task) === 'good' && Date.parse(task.CreatedAt) >= Date.parse(one.UpdateStatus?.StartedAt));
+    const isRolling = ['updating', 'rollback_started'].includes(one.UpdateStatus?.State);
+    const progress = isRolling && h('progress', {max: wanted.length, value: done.length, 'aria-label': 'Tasks replaced'});
+    const reasons = [...said.Causes.map((/** @type {string} */ text) => ['bad', text]), ...said.Waiting.map((/** @type {string} */ text) => ['soft', text])];
+    show(why, progress, reasons.slice(0, 8).map(([tone, text]) => h('p', {class: tone}, text)));
+    show(list, taskTable('Tasks', all, byId([one]), byId(nodes)));
+  });
+  const kinds = [
+    {title: 'Processors', format: (/** @type {number} */ value) => value.toFixed(2)},
+    {title: 'Memory', format: bytes},
+    {title: 'HTTPS requests a second', format: (/** @type {number} */ value) => value.toFixed(1), second: 'failed'},
+  ];
+  const draw = await plots(drawn, signal, kinds.slice(0, spec.Labels?.['skep.https'] ? 3 : 2));
+  followLoad(signal, samples => {
+    const sum = (/** @type {'cpu' | 'memory'} */ key) => samples.map(sample => [...own].reduce((sum, task) => sum + (sample.tasks.get(task)?.[key] ?? 0), 0));
+    const asked = (/** @type {'all' | 'failed'} */ key) => samples.map(sample => sample.requests.get(spec.Name)?.[key] ?? 0);
+    draw(samples.map(sample => sample.at), [[sum('cpu')], [sum('memory')], [asked('all'), asked('failed')]]);
+  });
+}

@@ -1,0 +1,98 @@
+// Images, volumes, secrets and configs: who uses each, and what can go.
+
+import {Refusal, action, get, path, send} from '../api.js';
+import {ask, byText, bytes, h, moment, show, table, toned} from '../dom.js';
+import {follow} from '../live.js';
+
+/** @import {Item} from '../api.js' */
+/** @import {View} from '../main.js' */
+
+/**
+ * @typedef {object} Entry
+ * @property {string} key
+ * @property {string} name
+ * @property {string[]} facts
+ * @property {string[]} users
+ * @property {string} [url] Removes it, where this node can.
+ */
+
+/** Asks for the whole swarm's; a node that is no manager has none. @param {string} url @returns {Promise<Item[]>} */
+const ofSwarm = url => get(url).catch(error => (error instanceof Refusal && error.status === 503 ? [] : Promise.reject(error)));
+
+/** @param {Item} container @returns {string} */
+const userOf = container => container.Labels['com.docker.swarm.service.name'] ?? container.Names[0].slice(1);
+
+/** @param {string} title @param {string[]} head @param {() => Promise<Entry[]>} list @param {string} note @returns {View} */
+function listing(title, head, list, note) {
+  const row = (/** @type {Entry} */ {key, name, facts, users, url}) => {
+    const remove = action('Remove', name, async () => {
+      if ((await ask(`Remove ${name} for good?`, 'Remove')) === null) return;
+      await send('DELETE', `/api${url}`);
+      return `${name} is removed.`;
+    });
+    return {key, cells: [name, ...facts, users.length ? [...new Set(users)].join(', ') : [toned('busy', 'unused'), ' ', url && remove]]};
+  };
+  return async (root, signal) => {
+    const place = h('div');
+    root.append(h('h1', {}, title), h('p', {class: 'soft'}, note), place);
+    await follow(signal, async () => {
+      const all = (await list()).sort((a, b) => byText(a.name, b.name) || byText(a.facts[0], b.facts[0]));
+      show(place, table(title, ['Name', ...head, 'Used by'], all.map(row)));
+    });
+  };
+}
+
+const OTHER_NODES = 'Of other nodes only the uses by services are known; skep system prune --all-nodes removes there.';
+
+export const images = listing('Images', ['Nodes', 'Size'], async () => {
+  const [copies, own, containers, {Name: here}] = await Promise.all([ofSwarm('/skep/images'), get('/images/json'), get('/containers/json?all=1'), get('/info')]);
+  const local = own.map((/** @type {Item} */ one) => ({Id: one.Id, Names: one.RepoTags ?? [], Size: one.Size, Node: here, Services: [], isHere: true}));
+  return [...Map.groupBy([...local, ...copies], copy => copy.Id)].flatMap(([id, all]) => {
+    const names = [...new Set(all.flatMap(copy => copy.Names).filter(name => !/@|<none>/.test(name)))];
+    const users = [...all.flatMap(copy => copy.Services), ...containers.filter((/** @type {Item} */ one) => one.ImageID === id).map(userOf)];
+    // The steps of builds.
+    if (!names.length && !users.length && !all[0].isHere) return [];
+    const facts = [[...new Set(all.map(copy => copy.Node))].sort(byText).join(', '), bytes(all[0].Size)];
+    const entry = (/** @type {string} */ name) => {
+      const isHere = all[0].isHere && (!name || all[0].Names.includes(name));
+      return {key: id + name, name: name || id.slice(7, 19), facts, users, url: isHere ? path`/images/${name || id}` : undefined};
+    };
+    return (names.length ? names : ['']).map(entry);
+  });
+}, OTHER_NODES);
+
+export const volumes = listing('Volumes', ['Node', 'State'], async () => {
+  const [copies, own, containers, services, info] = await Promise.all([ofSwarm('/skep/volumes'), get('/volumes'), get('/containers/json?all=1'), ofSwarm('/services'), get('/info')]);
+  const isHere = (/** @type {Item} */ copy) => copy.NodeID === info.Swarm.NodeID;
+  const local = (own.Volumes ?? []).map((/** @type {Item} */ one) => ({
+    Name: one.Name, Node: info.Name, NodeID: info.Swarm.NodeID, Services: [],
+    ...copies.find(copy => isHere(copy) && copy.Name === one.Name),
+  }));
+  return [...local, ...copies.filter(copy => !isHere(copy))].map(copy => {
+    const mounts = (/** @type {Item[] | undefined} */ all, /** @type {string} */ key) => all?.some(mount => mount[key] === copy.Name);
+    // Also a service that has no task just now needs its data.
+    const named = services.filter(one => mounts(one.Spec.TaskTemplate.ContainerSpec.Mounts, 'Source')).map(one => one.Spec.Name);
+    const mounted = containers.filter((/** @type {Item} */ one) => isHere(copy) && mounts(one.Mounts, 'Name')).map(userOf);
+    const state = copy.Move ? `move to ${copy.Move.To}: ${copy.Move.Error || copy.Move.Phase}` : copy.NodeState === 'down' ? 'its node is down' : '';
+    const url = isHere(copy) ? path`/volumes/${copy.Name}` : undefined;
+    return {key: `${copy.NodeID} ${copy.Name}`, name: copy.Name, facts: [copy.Node, state], users: [...copy.Services, ...named, ...mounted], url};
+  });
+}, OTHER_NODES);
+
+/** @param {'Secret' | 'Config'} kind */
+async function given(kind) {
+  const url = `/${kind.toLowerCase()}s`;
+  /** @type {Item[][]} */
+  const [all, services] = await Promise.all([get(url), get('/services')]);
+  return all.map(({ID: id, Spec: {Name: name}, UpdatedAt: at}) => {
+    const mounts = (/** @type {Item | undefined} */ spec) =>
+      spec?.TaskTemplate.ContainerSpec[`${kind}s`]?.some((/** @type {Item} */ file) => file[`${kind}ID`] === id || file[`${kind}Name`] === name);
+    const names = (/** @type {Item} */ labels = {}) =>
+      kind === 'Secret' && [labels['skep.https-secret'], labels['skep.backup-secret']].some(own => own && [own, `${labels['com.docker.stack.namespace']}_${own}`].includes(name));
+    const users = services.flatMap(one => (mounts(one.Spec) || names(one.Spec.Labels) ? [one.Spec.Name] : mounts(one.PreviousSpec) ? [`${one.Spec.Name} (previous)`] : []));
+    return {key: id, name, facts: [moment(at)], users: kind === 'Secret' && name.startsWith('skep.https') ? ['the HTTPS proxy'] : users, url: `${url}/${id}`};
+  });
+}
+
+export const secrets = listing('Secrets', ['Changed'], () => given('Secret'), 'Their content is never shown.');
+export const configs = listing('Configs', ['Changed'], () => given('Config'), 'skep config inspect --pretty shows their content.');

@@ -1,0 +1,72 @@
+//! Starts the parts that run only where a setting asks for them: pruning, metrics and the console.
+
+use crate::config::{Config, Host};
+use anyhow::{Context, Result};
+use skep_api::backend::LocalNodeState;
+use skep_api::{Backend, Listener};
+use skep_recurring::{Backoff, Recurring};
+use std::convert::Infallible;
+use std::path::PathBuf;
+use std::process::Stdio;
+use std::time::{Duration, Instant};
+use tokio::process::Command;
+use tokio::task::JoinSet;
+
+const RESTART_BACKOFF: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(30));
+
+/// They end with the result.
+pub(crate) fn start(
+    config: &Config,
+    program: PathBuf,
+    backend: &Backend,
+    listeners: &[Listener],
+) -> Result<JoinSet<Infallible>> {
+    let mut extras = JoinSet::new();
+    if let Some(percent) = config.prune_images_at {
+        let (engine, data_root, swarm) = (backend.engine.clone(), config.data_root.clone(), backend.swarm.clone());
+        // Until the node has taken up its part in the swarm, nothing would keep the last copy of an image.
+        let is_guarded = move || matches!(swarm.status().state, LocalNodeState::Inactive | LocalNodeState::Active);
+        extras.spawn(async move { skep_upkeep::keep_room(engine, &data_root, percent, is_guarded).await });
+    }
+    if let Some(address) = &config.metrics_addr {
+        extras.spawn(skep_metrics::serve(address.clone(), backend.clone()));
+    }
+    if let Some(address) = &config.console {
+        let path = |listener: &Listener| match listener {
+            Listener::Unix(unix) => Some(unix.local_addr().ok()?.as_pathname()?.display().to_string()),
+            Listener::Tcp(_) | Listener::Tls(..) => None,
+        };
+        // Only systemd's sockets know their path: ours are bound under another name and renamed.
+        let own = |host: &Host| if let Host::Unix(path) = host { Some(path.display().to_string()) } else { None };
+        let socket = config
+            .hosts
+            .iter()
+            .find_map(own)
+            .or_else(|| listeners.iter().find_map(path))
+            .context("console needs a unix socket among the hosts")?;
+        let certificate = config.console_cert.clone().unwrap_or_else(|| config.data_root.join("console.pem"));
+        let mut command = Command::new(program);
+        command.args(["--host", &format!("unix://{socket}"), "console", "--until-eof", "--listen", address]);
+        // The daemon's variables may hold the password of an HTTP proxy, which a compose file could ask for.
+        command.arg("--cert").arg(certificate).env_clear().stdin(Stdio::piped()).kill_on_drop(true);
+        extras.spawn(keep_console(command));
+    }
+    Ok(extras)
+}
+
+async fn keep_console(mut command: Command) -> Infallible {
+    let (mut backoff, ends) = (RESTART_BACKOFF, Recurring::default());
+    loop {
+        let run = async {
+            let mut console = command.spawn()?;
+            // The kernel closes this when the daemon dies, and the console ends.
+            let _life_line = console.stdin.take();
+            console.wait().await
+        };
+        let reason = run.await.map_or_else(|error| error.to_string(), |status| status.to_string());
+        if ends.failed(&reason, Instant::now()).is_some() {
+            tracing::warn!(reason, "the console has ended; starting it again");
+        }
+        tokio::time::sleep(backoff.next_delay()).await;
+    }
+}

@@ -1,0 +1,31 @@
+//! Time that this process has spent on a manager's recurring work, for metrics.
+
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
+
+/// Writes to the Raft log, each until it is on the disk.
+pub static LOG_SYNCS: Timing = Timing::new();
+/// Rounds of the planner.
+pub static PLANS: Timing = Timing::new();
+
+#[derive(Debug)]
+pub struct Timing {
+    count: AtomicU64,
+    sum_us: AtomicU64,
+}
+
+impl Timing {
+    const fn new() -> Self {
+        Self { count: AtomicU64::new(0), sum_us: AtomicU64::new(0) }
+    }
+
+    pub(crate) fn add(&self, took: Duration) {
+        self.count.fetch_add(1, Relaxed);
+        self.sum_us.fetch_add(u64::try_from(took.as_micros()).unwrap_or(0), Relaxed);
+    }
+
+    /// Returns how often it was done, and how long all of that took.
+    pub fn read(&self) -> (u64, Duration) {
+        (self.count.load(Relaxed), Duration::from_micros(self.sum_us.load(Relaxed)))
+    }
+}

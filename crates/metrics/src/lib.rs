@@ -1,0 +1,107 @@
+//! Metrics in Prometheus' format, on the daemon's `metrics-addr`.
+//!
+//! All is read when it is asked for, so nothing runs between two scrapes. The names are a promise: `docs/metrics.md`
+//! lists them, and a test holds the two together.
+
+mod node;
+mod page;
+mod swarm;
+
+use bytes::Bytes;
+use http::{HeaderValue, Method, Request, Response, StatusCode, header};
+use http_body_util::Full;
+use hyper::body::Incoming;
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioIo, TokioTimer};
+use page::Page;
+use skep_api::Backend;
+use skep_recurring::Backoff;
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::net::TcpListener;
+use tokio::sync::{Mutex, Semaphore};
+use tokio::time::Instant;
+
+/// The port takes no password, so it must not be able to use up the daemon's descriptors or processors.
+const CONNECTIONS_MAX: usize = 32;
+const CONNECTION_MAX: Duration = Duration::from_secs(30);
+const HEAD_MAX: Duration = Duration::from_secs(5);
+const PAGE_FRESH_FOR: Duration = Duration::from_millis(500);
+const BIND_BACKOFF: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(10));
+const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+
+struct Server {
+    backend: Backend,
+    port: u16,
+    last: Mutex<Option<(Instant, Bytes)>>,
+}
+
+/// Serves `/metrics` and `/targets` until it is dropped.
+pub async fn serve(address: String, backend: Backend) -> Infallible {
+    let listener = bind(&address).await;
+    let port = listener.local_addr().map_or(0, |own| own.port());
+    let server = Arc::new(Server { backend, port, last: Mutex::default() });
+    let places = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+    loop {
+        let place = places.clone().acquire_owned().await;
+        let Ok((stream, _)) = listener.accept().await else {
+            tokio::time::sleep(ACCEPT_PAUSE).await;
+            continue;
+        };
+        let server = server.clone();
+        tokio::spawn(tokio::time::timeout(CONNECTION_MAX, async move {
+            let _place = place;
+            let service = service_fn(|request| async { Ok::<_, Infallible>(server.answer(request).await) });
+            let mut builder = hyper::server::conn::http1::Builder::new();
+            builder.keep_alive(false).timer(TokioTimer::new()).header_read_timeout(HEAD_MAX);
+            builder.serve_connection(TokioIo::new(stream), service).await
+        }));
+    }
+}
+
+/// Waits for the address: it may be that of a bridge which the daemon makes later, and containers matter more.
+async fn bind(address: &str) -> TcpListener {
+    let whole = if address.starts_with(':') { format!("0.0.0.0{address}") } else { address.to_owned() };
+    let (mut backoff, mut has_told) = (BIND_BACKOFF, false);
+    loop {
+        match TcpListener::bind(&whole).await {
+            Ok(listener) => return listener,
+            Err(error) if !std::mem::replace(&mut has_told, true) => {
+                tracing::warn!(address, %error, "cannot listen on metrics-addr; trying again");
+            }
+            Err(_) => {}
+        }
+        tokio::time::sleep(backoff.next_delay()).await;
+    }
+}
+
+impl Server {
+    async fn answer(&self, request: Request<Incoming>) -> Response<Full<Bytes>> {
+        let (status, kind, body) = match (request.method(), request.uri().path()) {
+            (&Method::GET | &Method::HEAD, "/metrics") => (StatusCode::OK, prometheus::TEXT_FORMAT, self.page().await),
+            (&Method::GET, "/targets") => match self.backend.swarm.control() {
+                Ok(control) => (StatusCode::OK, "application/json", swarm::targets(&control, self.port).into()),
+                Err(_) => (StatusCode::SERVICE_UNAVAILABLE, "text/plain", "only a manager knows the nodes\n".into()),
+            },
+            _ => (StatusCode::NOT_FOUND, "text/plain", "see /metrics\n".into()),
+        };
+        let mut answer = Response::new(Full::new(body));
+        *answer.status_mut() = status;
+        answer.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(kind));
+        answer
+    }
+
+    async fn page(&self) -> Bytes {
+        let mut last = self.last.lock().await;
+        if let Some((_, text)) = last.as_ref().filter(|(at, _)| at.elapsed() < PAGE_FRESH_FOR) {
+            return text.clone();
+        }
+        let mut page = Page::default();
+        node::add(&mut page, &self.backend).await;
+        if let Ok(control) = self.backend.swarm.control() {
+            swarm::add(&mut page, &control);
+        }
+        last.insert((Instant::now(), page.text().into())).1.clone()
+    }
+}

@@ -1,0 +1,133 @@
+//! The metrics of every node: its machine, containers, ports and network.
+
+use crate::page::Page;
+use skep_api::Backend;
+use skep_engine::container::Stats;
+use skep_model::container::{ContainerInfo, ContainerStatus};
+use skep_netd::kernel::conntrack;
+use skep_netd::nft::expression::{PROTOCOL_TCP, PROTOCOL_UDP};
+use std::collections::BTreeMap;
+use std::time::Duration;
+use tokio::runtime::Handle;
+use tokio::time::timeout;
+
+/// A process that takes longer is left out, so that the rest arrives within Prometheus' 10 s.
+const ANSWER_MAX: Duration = Duration::from_secs(3);
+const NANOSECONDS: f64 = 1e9;
+
+pub(crate) async fn add(page: &mut Page, backend: &Backend) {
+    let (own, mut filled) = (backend.clone(), std::mem::take(page));
+    let of_kernel = tokio::task::spawn_blocking(move || {
+        machine(&mut filled, &own);
+        containers(&mut filled, &own);
+        ports(&mut filled);
+        filled
+    });
+    *page = of_kernel.await.unwrap_or_default();
+    network(page, backend).await;
+    https(page, backend).await;
+}
+
+fn machine(page: &mut Page, backend: &Backend) {
+    let (system, swarm) = (backend.system.borrow().clone(), backend.swarm.status());
+    let role = match (swarm.control_available, swarm.node_id.is_empty()) {
+        (true, _) => "manager",
+        (false, false) => "worker",
+        (false, true) => "none",
+    };
+    page.flag("skep_info", &[("version", env!("CARGO_PKG_VERSION")), ("node", &system.hostname), ("role", role)], true);
+    page.count("skep_images", &[], backend.engine.images().list().len() as u64);
+    let (memory, cpus) = (rustix::system::sysinfo(), std::thread::available_parallelism().map_or(1, usize::from));
+    page.count("engine_daemon_engine_cpus_cpus", &[], cpus as u64);
+    page.count("engine_daemon_engine_memory_bytes", &[], memory.totalram * u64::from(memory.mem_unit));
+    let used = rustix::time::clock_gettime(rustix::time::ClockId::ProcessCPUTime);
+    page.put("process_cpu_seconds_total", &[], used.tv_sec as f64 + used.tv_nsec as f64 / NANOSECONDS);
+    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let resident = status.lines().find_map(|line| line.strip_prefix("VmRSS:")?.split_whitespace().next()?.parse().ok());
+    page.count("process_resident_memory_bytes", &[], resident.map_or(0, |kib: u64| kib * 1024));
+    if let Ok(disk) = rustix::fs::statvfs(&system.data_root) {
+        page.count("skep_disk_used_bytes", &[], (disk.f_blocks - disk.f_bfree) * disk.f_frsize);
+        page.count("skep_disk_available_bytes", &[], disk.f_bavail * disk.f_frsize);
+    }
+}
+
+fn containers(page: &mut Page, backend: &Backend) {
+    let mut states = BTreeMap::from([("running", 0), ("paused", 0), ("stopped", 0)]);
+    for info in backend.engine.list() {
+        let state = match info.state.status {
+            ContainerStatus::Paused => "paused",
+            status if status.is_running() => "running",
+            _ => "stopped",
+        };
+        *states.entry(state).or_default() += 1;
+        if info.state.pid != 0
+            && let Ok(stats) = Handle::current().block_on(backend.engine.stats(info.id.as_str()))
+        {
+            container(page, &info, &stats);
+        }
+    }
+    for (state, count) in states {
+        page.count("engine_daemon_container_states_containers", &[("state", state)], count);
+    }
+}
+
+fn container(page: &mut Page, info: &ContainerInfo, stats: &Stats) {
+    let label = |key: &str| info.config.labels.get(key).map_or("", String::as_str);
+    // Without the task's id, so that a slot's line goes on through its tasks.
+    let slot = label("com.docker.swarm.task.name").rsplit_once('.').map_or("", |(slot, _)| slot);
+    let (service, stack) = (label("com.docker.swarm.service.name"), label("com.docker.stack.namespace"));
+    let own = [("name", info.name.as_str()), ("service", service), ("task", slot), ("stack", stack)];
+    let towards = |direction| [&own[..], &[("direction", direction)]].concat();
+    page.put("skep_container_cpu_seconds_total", &own, stats.cpu.total_ns as f64 / NANOSECONDS);
+    page.put("skep_container_cpu_throttled_seconds_total", &own, stats.cpu.throttled_ns as f64 / NANOSECONDS);
+    let memory = &stats.memory;
+    page.count("skep_container_memory_bytes", &own, memory.usage_bytes.saturating_sub(memory.inactive_file_bytes));
+    page.count("skep_container_memory_limit_bytes", &own, memory.limit_bytes);
+    page.count("skep_container_processes", &own, stats.pids);
+    let links = || stats.interfaces.values();
+    page.count("skep_container_network_bytes_total", &towards("in"), links().map(|link| link.rx_bytes).sum());
+    page.count("skep_container_network_bytes_total", &towards("out"), links().map(|link| link.tx_bytes).sum());
+    page.count("skep_container_disk_bytes_total", &towards("read"), stats.block.read_bytes);
+    page.count("skep_container_disk_bytes_total", &towards("written"), stats.block.write_bytes);
+}
+
+fn ports(page: &mut Page) {
+    let mut counts = BTreeMap::<_, [u64; 2]>::new();
+    // A kernel without connection tracking has no published ports either.
+    for flow in conntrack::to_published_ports().unwrap_or_default() {
+        counts.entry((flow.asked.port(), flow.protocol)).or_default()[usize::from(flow.is_answered())] += 1;
+    }
+    for ((port, protocol), counts) in counts {
+        let protocol = match protocol {
+            PROTOCOL_TCP => "tcp",
+            PROTOCOL_UDP => "udp",
+            _ => "sctp",
+        };
+        for (state, count) in ["unanswered", "answered"].into_iter().zip(counts) {
+            page.count(
+                "skep_port_connections",
+                &[("port", &port.to_string()), ("protocol", protocol), ("state", state)],
+                count,
+            );
+        }
+    }
+}
+
+async fn network(page: &mut Page, backend: &Backend) {
+    let status = timeout(ANSWER_MAX, backend.network.status()).await.ok().and_then(Result::ok);
+    page.flag("skep_network_up", &[], status.is_some());
+    let Some(status) = status else { return };
+    page.count("skep_network_failing_objects", &[], status.failing.len() as u64);
+    page.count("skep_network_repairs_total", &[], status.repairs);
+    page.count("skep_dns_queries_total", &[], status.counters.dns_queries);
+    page.count("skep_dns_dropped_total", &[], status.counters.dns_dropped);
+}
+
+async fn https(page: &mut Page, backend: &Backend) {
+    for (service, counts) in &backend.network.requests().await {
+        for (class, count) in (1..).zip(counts.answers) {
+            page.count("skep_https_requests_total", &[("service", service), ("status", &format!("{class}xx"))], count);
+        }
+        page.put("skep_https_wait_seconds_total", &[("service", service)], counts.waited_us as f64 / 1e6);
+    }
+}

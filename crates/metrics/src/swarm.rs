@@ -1,0 +1,131 @@
+//! The metrics of managers. Only the leader tells the swarm's state, so that a sum counts nothing twice.
+
+use crate::page::Page;
+use skep_identity::chain_validity;
+use skep_json::json;
+use skep_manager::{Control, routes, timings};
+use skep_model::Timestamp;
+use skep_model::https::{SECRET_LABEL, certificate_secret};
+use skep_model::node::{Node, NodeState};
+use skep_model::schedule::RunResult;
+use skep_model::service::{PublishMode, Service, UpdateState};
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+const DAY_S: f64 = 86_400.0;
+
+pub(crate) fn add(page: &mut Page, control: &Control) {
+    let raft = control.raft_state();
+    page.flag("skep_raft_has_leader", &[], control.leader().is_some());
+    page.flag("skep_raft_is_leader", &[], control.is_leader());
+    page.count("skep_raft_term", &[], raft.term);
+    page.count("skep_raft_voters", &[], raft.voters as u64);
+    page.count("skep_raft_applied_index", &[], raft.applied_index);
+    for (count_name, time_name, (count, time)) in [
+        ("skep_raft_syncs_total", "skep_raft_sync_seconds_total", timings::LOG_SYNCS.read()),
+        ("skep_plans_total", "skep_plan_seconds_total", timings::PLANS.read()),
+    ] {
+        page.count(count_name, &[], count);
+        page.put(time_name, &[], time.as_secs_f64());
+    }
+    if control.is_leader() {
+        nodes(page, control);
+        control.services().iter().for_each(|one| service(page, control, one));
+        certificates(page, control);
+    }
+}
+
+/// Lists the nodes for Prometheus' discovery by HTTP.
+pub(crate) fn targets(control: &Control, port: u16) -> String {
+    let target = |(name, node): (String, Arc<Node>)| {
+        let address = SocketAddr::new(node.status.address.parse().ok()?, port);
+        Some(json!({"targets": [address.to_string()], "labels": {"instance": name}}))
+    };
+    serde_json::Value::Array(named_nodes(control).into_iter().filter_map(target).collect()).to_string()
+}
+
+/// Names nodes by their hosts, with the id where two have one name: Prometheus drops a series that comes twice.
+fn named_nodes(control: &Control) -> Vec<(String, Arc<Node>)> {
+    let (nodes, mut uses) = (control.nodes(), BTreeMap::<String, usize>::new());
+    nodes.iter().for_each(|node| *uses.entry(node.description.hostname.clone()).or_default() += 1);
+    let name = |node: &Node| match &node.description.hostname {
+        host if uses[host] == 1 && !host.is_empty() => host.clone(),
+        host => format!("{host}/{}", node.id),
+    };
+    nodes.into_iter().map(|node| (name(&node), node)).collect()
+}
+
+fn days_left(page: &mut Page, kind: &str, name: &str, end: Timestamp) {
+    let left_s = end.as_secs() - skep_os::now().as_secs();
+    page.put("skep_certificate_days_left", &[("kind", kind), ("name", name)], left_s as f64 / DAY_S);
+}
+
+fn nodes(page: &mut Page, control: &Control) {
+    let lags = control.raft_lags();
+    for (name, node) in named_nodes(control) {
+        let member = ("member", name.as_str());
+        let labels =
+            [member, ("role", node.spec.role.as_str()), ("availability", &word(json!(node.spec.availability)))];
+        page.flag("skep_node_ready", &labels, node.status.state == NodeState::Ready);
+        if node.certificate.not_after.is_set() {
+            days_left(page, "node", &name, node.certificate.not_after);
+        }
+        let Some(manager) = &node.manager_status else { continue };
+        if !manager.learner {
+            page.flag("skep_raft_reachable", &[member], manager.reachable);
+        }
+        page.count("skep_raft_lag_entries", &[member], lags.get(&manager.raft_id).copied().unwrap_or(0));
+    }
+}
+
+/// Returns a variant's name as the API has it.
+fn word(variant: serde_json::Value) -> String {
+    serde_json::from_value::<String>(variant).unwrap_or_default().to_lowercase()
+}
+
+fn service(page: &mut Page, control: &Control, service: &Service) {
+    let own = ("service", service.spec.name.as_str());
+    let (running, desired) =
+        skep_api::replicas(service, control.tasks_of_service(&service.id).iter().map(|task| &**task));
+    page.count("skep_service_tasks_running", &[own], running);
+    let mode = if service.spec.mode.is_job() { "job" } else { "service" };
+    page.count("skep_service_tasks_desired", &[own, ("mode", mode)], desired);
+    let update = service.update_status.as_ref().map(|status| status.state);
+    page.flag(
+        "skep_service_update_paused",
+        &[own],
+        matches!(update, Some(UpdateState::Paused | UpdateState::RollbackPaused)),
+    );
+    page.count("skep_service_troubles", &[own], service.troubles.len() as u64);
+    for port in service.endpoint.ports.iter().filter(|port| port.publish_mode == PublishMode::Ingress) {
+        let labels = [own, ("port", &port.published_port.to_string()), ("protocol", &word(json!(port.protocol)))];
+        page.flag("skep_service_port", &labels, true);
+    }
+    let runs = service.schedule.iter().flat_map(|schedule| &schedule.runs);
+    if let Some(last) = runs.rev().find(|run| matches!(run.result, RunResult::Complete | RunResult::Failed)) {
+        page.flag("skep_job_last_run_failed", &[own], last.result == RunResult::Failed);
+    }
+    if let Some(backup) = service.backup.as_ref().filter(|backup| backup.succeeded_at.is_set()) {
+        page.count("skep_backup_age_seconds", &[own], skep_os::now().since(backup.succeeded_at).as_secs());
+    }
+}
+
+fn certificates(page: &mut Page, control: &Control) {
+    let end = |pem: &[u8]| Some(chain_validity(&String::from_utf8_lossy(pem)).ok()?.not_after);
+    if let Some(end) = control.cluster().ok().and_then(|cluster| end(cluster.root_ca.cert_pem.as_bytes())) {
+        days_left(page, "root", "", end);
+    }
+    let mut hosts = BTreeMap::new();
+    for service in control.services() {
+        let own = service.spec.labels.get(SECRET_LABEL).map(|name| name.trim()).filter(|name| !name.is_empty());
+        for route in routes(&service) {
+            let secret = match own {
+                Some(name) => control.secret_for_upkeep(name, Some(&service)),
+                None => control.secret_for_upkeep(&certificate_secret(&route.host), None),
+            };
+            hosts.extend(secret.and_then(|secret| end(&secret.spec.data)).map(|end| (route.host, end)));
+        }
+    }
+    hosts.into_iter().for_each(|(host, end)| days_left(page, "https", &host, end));
+}

@@ -1,0 +1,369 @@
+// Drives the console in Chromium, on a manager of a swarm of four that does not lead.
+// Arguments: the program, the folder for pictures, the users' password.
+
+import axe from 'axe-core';
+import assert from 'node:assert/strict';
+import {execFileSync, spawn} from 'node:child_process';
+import {randomBytes} from 'node:crypto';
+import {once} from 'node:events';
+import {readFileSync} from 'node:fs';
+import {createServer} from 'node:net';
+import {chromium} from 'playwright-core';
+
+const [program, pictures, password] = process.argv.slice(2);
+const HOSTILE = '<img src=x onerror=alert(1)>"\'</pre><script>alert(2)</script>';
+const DEADLINE_MS = 60_000;
+const DESKTOP = {width: 1180, height: 720};
+
+const skep = (words, input) => execFileSync(program, Array.isArray(words) ? words : words.split(' '), {input, encoding: 'utf8', stdio: 'pipe'}).trim();
+
+async function until(look) {
+  for (const end = Date.now() + DEADLINE_MS; ; await new Promise(resolve => setTimeout(resolve, 100))) {
+    try {
+      return await look();
+    } catch (error) {
+      if (Date.now() > end) throw error;
+    }
+  }
+}
+const becomes = (words, text) => until(() => assert.equal(skep(words), text));
+
+const server = spawn(program, ['console', '--until-eof']);
+const link = String(await once(server.stdout, 'data')).trim();
+const origin = new URL(link).origin;
+const browser = await chromium.launch({executablePath: '/usr/bin/chromium', args: ['--disable-gpu', '--disable-quic']});
+const faults = [];
+
+async function open(url) {
+  const context = await browser.newContext({viewport: DESKTOP, ignoreHTTPSErrors: true, locale: 'en-GB'});
+  context.setDefaultTimeout(DEADLINE_MS);
+  const page = await context.newPage();
+  page.on('pageerror', error => faults.push(error.stack));
+  page.on('dialog', dialog => faults.push(`a script ran: ${dialog.message()}`));
+  page.on('console', line => line.type() === 'error' && !line.text().startsWith('Failed to load') && faults.push(line.text()));
+  page.on('request', request => new URL(request.url()).origin === new URL(url).origin || faults.push(`asked ${request.url()}`));
+  await page.goto(url);
+  return page;
+}
+
+let page = await open(link);
+const see = text => page.getByText(text).first().waitFor();
+const go = name => page.getByRole('link', {name, exact: true}).first().click();
+const press = name => page.getByRole('button', {name, exact: true}).click();
+const row = text => page.getByRole('row').filter({hasText: text});
+
+/** Presses a button and answers its question, by keyboard alone. */
+async function act(name, answer) {
+  await page.getByRole('button', {name, exact: true}).press('Enter');
+  await page.getByRole('dialog').waitFor();
+  await (answer === undefined ? page.keyboard.press('Shift+Tab') : page.keyboard.type(answer));
+  await page.keyboard.press('Enter');
+}
+
+/** Checks the view in both schemes, the dark one on a phone, and may take its picture. */
+async function check(picture) {
+  await page.locator('[aria-busy]').waitFor({state: 'detached'});
+  await page.evaluate(axe.source);
+  for (const [colorScheme, size] of [['dark', {width: 360, height: 720}], ['light', DESKTOP]]) {
+    await page.emulateMedia({colorScheme});
+    await page.setViewportSize(size);
+    await until(async () => assert(await page.evaluate(() => document.documentElement.scrollWidth <= innerWidth), `${page.url()} is too wide`));
+    const {violations} = await page.evaluate(() => window.axe.run({exclude: '.xterm-rows'}, {resultTypes: ['violations'], preload: false}));
+    faults.push(...violations.map(found => `${page.url()}: ${found.id}: ${found.nodes[0].html} ${found.nodes[0].failureSummary}`));
+    await page.evaluate(() => (document.getElementById('notices').replaceChildren(), scrollTo(0, 0)));
+    if (picture && colorScheme === 'light') await page.screenshot({path: `${pictures}/${picture}.png`, caret: 'initial'});
+    if (picture === 'cluster' && colorScheme === 'dark') await page.screenshot({path: `${pictures}/phone.png`, caret: 'initial'});
+  }
+  assert.equal(await page.locator('main img, main script').count(), 0);
+}
+
+async function drop(text) {
+  const dataTransfer = await page.evaluateHandle(bytes => {
+    const transfer = new DataTransfer();
+    transfer.items.add(new File([new Uint8Array(bytes)], 'compose.yaml'));
+    return transfer;
+  }, [...text]);
+  await page.dispatchEvent('.drop', 'drop', {dataTransfer});
+}
+
+const STACK = `
+services:
+  web:
+    image: web
+    ports: ["8080:80", "shop.test:80/https"]
+    x-skep: {https-secret: shop.test}
+    environment: {DATABASE_PASSWORD: s3cret}
+    command: httpd -f -vv -h /www
+    stop_grace_period: 100ms
+    deploy: {replicas: 4, update_config: {monitor: 100ms, delay: 1s}, rollback_config: {parallelism: 0, monitor: 100ms}}
+  db:
+    image: busybox
+    command: sh -c 'while echo checkpoint $$((n += 1)) written; do sleep 1; done'
+    volumes: ["data:/data"]
+    configs: [settings]
+    stop_grace_period: 100ms
+    deploy: {placement: {constraints: [node.hostname == four]}}
+  report:
+    image: busybox
+    ports: ["8081:80"]
+    deploy: {placement: {constraints: [node.labels.disk == ssd]}}
+    command: sleep 100000
+    stop_grace_period: 100ms
+volumes: {data: {}}
+configs: {settings: {external: true}}
+`;
+
+async function stacks() {
+  skep('config create settings -', 'a=1');
+  await go('Services');
+  await go('Deploy a stack');
+  await page.getByLabel('Stack', {exact: true}).fill('shop');
+  await drop(Buffer.from('services: {web: {image: [}'));
+  await see('compose.yaml');
+  await page.locator('pre.bad').waitFor();
+  await drop(Buffer.from(`\ufeff${STACK.replaceAll('\n', '\r\n')}`, 'utf16le'));
+  await see('shop_report');
+  assert.equal(skep('service ls -q'), '');
+  await check('deploy');
+  await press('Deploy');
+  await row('shop_web').getByText('4/4').waitFor();
+  await check('services');
+}
+
+async function nodes() {
+  await go('Cluster');
+  await see('5 of 6 tasks running');
+  await row('shop_report.1').getByText('no suitable node').waitFor();
+  await see(/^\d+ %$/);
+  await page.getByRole('button', {name: 'Examine again'}).waitFor();
+  await check('cluster');
+  for (const [verb, role] of [['Promote', 'manager'], ['Demote', 'worker']]) {
+    await act(`${verb} four`);
+    await becomes('node inspect --format {{.Spec.Role}} four', role);
+  }
+  await act('Drain three');
+  await page.getByRole('region', {name: 'Node three'}).getByRole('link').waitFor({state: 'detached'});
+  await act('Activate three');
+  await becomes('node inspect --format {{.Spec.Availability}} three', 'active');
+}
+
+async function network() {
+  await go('Network');
+  await page.getByLabel('Service').selectOption({label: 'shop_report'});
+  await press('Trace');
+  await see('fails: no task takes connections');
+  const squatter = createServer().listen(8082);
+  await once(squatter, 'listening');
+  skep('service update -d --publish-add 8082:80 shop_db');
+  await page.getByLabel('Service').selectOption({label: 'shop_db'});
+  await until(async () => {
+    await press('Trace');
+    await page.getByRole('region', {name: 'Node two'}).getByText(/^fails: .*8082/).first().waitFor({timeout: 3000});
+  });
+  await check('network');
+  squatter.close();
+}
+
+async function service() {
+  await go('Services');
+  await go('shop_report');
+  await page.locator('p.bad').filter({hasText: 'disk'}).first().waitFor();
+  await go('Cluster');
+  await act('Label one', 'disk=ssd');
+  await page.getByRole('region', {name: 'Node one'}).getByText('shop_report.1', {exact: true}).waitFor();
+  await go('Services');
+  await go('shop_web');
+  const load = spawn('curl', ['-sk', '--rate', '20/s', '--resolve', 'shop.test:443:127.0.0.1', 'https://shop.test/?[1-2000]'], {stdio: 'ignore'});
+  await act('Scale shop_web', '3');
+  await see('3/3');
+  await act('Update shop_web', 'web:2');
+  await page.getByRole('progressbar').waitFor();
+  await see('update completed');
+  await see(/HTTPS requests a second: [1-9]/);
+  await see(/Memory: [\d.]+ [KM]iB/);
+  await check('service');
+  load.kill();
+  await act('Roll back shop_web');
+  await see('rollback completed');
+  assert.equal(skep('exec shop_web.1 cat /www/index.html'), 'first');
+  await go('Logs');
+  await see('response:200');
+  await go('Events');
+  await see('replicas.new=3');
+  await check();
+  await go('Settings');
+  await see('DATABASE_PASSWORD=(hidden)');
+  await press('Show hidden values');
+  await see('DATABASE_PASSWORD=s3cret');
+  await check();
+}
+
+async function task() {
+  await go('Cluster');
+  await go('shop_db.1');
+  await see('checkpoint 12 written');
+  const count = await page.getByRole('log').locator('div').count();
+  await see(`checkpoint ${count + 2} written`);
+  await check('task');
+  await page.getByLabel('Search').fill('POINT 12 ');
+  assert.equal(await page.getByRole('log').locator('div:visible').count(), 1);
+  await page.getByLabel('To', {exact: true}).fill('2001-01-01T00:00');
+  await see('end of the log');
+  assert.equal(await page.getByRole('log').locator('div').count(), 0);
+
+  await go('Terminal');
+  await see('/ #');
+  await page.keyboard.type('ls /; echo $((6 * 7))$(stty size | grep -vc "^\\(0\\|24 80\\)"); sleep 4321\n');
+  await see(/^421\s*$/);
+  await check('terminal');
+  await page.keyboard.press('Shift+Tab');
+  assert.equal(await page.evaluate(() => document.activeElement.textContent), 'Settings');
+  await go('Files');
+  // Nothing stays of a terminal that was left.
+  await until(() => assert.doesNotMatch(skep('top shop_db.1'), /sleep 4321| sh$/m));
+  const [name, buffer] = [`${HOSTILE.replaceAll('/', '')} ${'é'.repeat(50)}`, randomBytes(3_000_001)];
+  await page.getByLabel('Files').setInputFiles({name, buffer, mimeType: 'application/octet-stream'});
+  await press('Upload into the container');
+  await see('is now in /tmp');
+  for (const [path, isRight] of [[`/tmp/${name}`, got => got.equals(buffer)], ['/tmp', got => got.includes(buffer) && got.length % 512 === 0]]) {
+    await page.getByLabel('File or folder').fill(path);
+    const [download] = await Promise.all([page.waitForEvent('download'), press('Download from the container')]);
+    assert(isRight(readFileSync(await download.path())), path);
+  }
+  await check();
+  await go('Load');
+  await see(/Memory: [\d.]+ [KM]iB/);
+  await go('Events');
+  await row('running').waitFor();
+  await go('Settings');
+  await see('"Mounts"');
+}
+
+async function storage() {
+  skep('secret create old-key -', 'x');
+  skep('config create old-settings -', 'x');
+  skep('volume create old-data');
+  skep('import - old-image', execFileSync('tar', ['-c', 'check.sh']));
+  for (const [view, used, user, unused] of [
+    ['Images', 'web:latest', 'shop_web', 'old-image:latest'],
+    ['Volumes', 'shop_data', 'shop_db', 'old-data'],
+    ['Secrets', 'shop.test', 'shop_web', 'old-key'],
+    ['Configs', /^settings/, 'shop_db', 'old-settings'],
+  ]) {
+    await go(view);
+    await row(unused).waitFor();
+    await row(used).filter({hasText: user}).waitFor();
+    await check(view === 'Images' && 'images');
+    await act(`Remove ${unused}`);
+    await row(unused).waitFor({state: 'detached'});
+  }
+}
+
+/** Everything that takes free text gets markup. Names of objects have a narrow alphabet; the rest of them has not. */
+async function hostile() {
+  await go('Cluster');
+  await act('Label four', `${HOSTILE.replaceAll('=', '')}=${HOSTILE}`);
+  await see(HOSTILE);
+  const marked = ['--label', `com.docker.stack.namespace=${HOSTILE}`, '-e', `A=${HOSTILE}`, '--stop-grace-period', '100ms'];
+  skep(['service', 'create', '-d', '--name', 'odd', ...marked, '--restart-condition', 'none', 'busybox', HOSTILE]);
+  await go('Services');
+  await see(`Stack ${HOSTILE}`);
+  await check();
+  await go('odd');
+  await row('odd.1').filter({hasText: '<img src=x'}).waitFor();
+  await act('Update odd', HOSTILE);
+  await page.locator('#notices .bad').waitFor();
+  await check();
+  await act('Remove odd');
+  await becomes('service ls -q --filter name=odd', '');
+
+  skep(['run', '-d', '--name', 'lone', '--stop-timeout', '0', '-t', '--label', `k=${HOSTILE}`, 'web', 'sh', '-c', 'echo "$0"; sleep 100000', HOSTILE]);
+  await go('Containers');
+  await check('containers');
+  await go('lone');
+  await page.getByRole('log').getByText(HOSTILE).waitFor();
+  await press('Stop lone');
+  await press('Start lone');
+  await press('Restart lone');
+  for (const [tab, text] of [['Events', `k=${HOSTILE}`], ['Settings', '<script>alert(2)']]) {
+    await go(tab);
+    await see(text);
+    await check();
+  }
+  await page.goto(`${origin}/#/task/${encodeURIComponent(HOSTILE)}`);
+  await see('This cannot be shown');
+  await check();
+}
+
+async function manyTasks() {
+  skep('service create -d --name many --replicas 1000 --constraint node.labels.none==1 busybox');
+  await go('Cluster');
+  await see('And 950 more.');
+  const times = [];
+  for (let round = 0; round < 5; round++) {
+    await page.reload();
+    await see('And 950 more.');
+    times.push(Math.round(await page.evaluate(() => performance.getEntriesByName('first view')[0].startTime)));
+    await page.getByRole('button', {name: 'Examine again'}).waitFor();
+  }
+  console.log(`measured: the first view of 1,000 tasks after ${times.join(', ')} ms`);
+  await go('Services');
+  await go('many');
+  await row('many.1000').waitFor();
+  await act('Remove many');
+  await becomes('service ls -q --filter name=many', '');
+}
+
+async function logins() {
+  const first = page;
+  page = await open(link);
+  await see('this link was used already');
+  page = await open('https://127.0.0.1:8443/');
+  await page.getByLabel('Name').fill('look');
+  await page.getByLabel('Password').fill('wrong');
+  await press('Log in');
+  await see('the name or the password is wrong');
+  await check();
+  await page.getByLabel('Password').fill(password);
+  await press('Log in');
+  await go('shop_db.1');
+  await see('checkpoint');
+  await go('shop_db');
+  await see('1/1');
+  assert.deepEqual(await page.getByRole('button').allTextContents(), ['Log out']);
+  await press('Log out');
+  await page.getByLabel('Password').waitFor();
+  page = first;
+  await page.bringToFront();
+}
+
+async function killedDaemons() {
+  await go('Cluster');
+  await see('4 of 4 nodes ready');
+  const leader = await page.locator('.card').filter({hasText: 'leader'}).getAttribute('aria-label');
+  assert.notEqual(leader, 'Node two');
+  console.log('kill this daemon');
+  await see(/may be old/);
+  console.log('start this daemon');
+  await page.getByText(/may be old/).waitFor({state: 'detached'});
+  await see('4 of 4 nodes ready');
+  console.log('kill the leader');
+  await see('3 of 4 nodes ready');
+  await page.getByRole('region', {name: leader}).getByText('down').waitFor();
+  await page.locator('.card').filter({hasText: 'leader'}).waitFor();
+  await go('Services');
+  await act('Remove stack shop');
+  await see('No services.');
+}
+
+try {
+  for (const part of [stacks, nodes, network, service, task, storage, hostile, manyTasks, logins, killedDaemons]) await part();
+  assert.deepEqual(faults, []);
+  console.log('done');
+} catch (error) {
+  console.log(error, faults, page.url(), (await page.locator('body').innerText()).slice(0, 3000));
+} finally {
+  await browser.close();
+  server.kill();
+  process.exit();
+}

@@ -1,0 +1,184 @@
+//! The web console, by `curl` and in Chromium, and `skep top`.
+
+use crate::everyday::common::{becomes, build, configure, create, form, holds, own, run, shell};
+use crate::everyday::https::own_certificate;
+use crate::swarm::{leader, settled};
+use crate::{Scenario, say};
+use anyhow::{Context, Result, bail, ensure};
+use serde_json::{Value, json};
+use skep_conformance::terminal::Terminal;
+use skep_conformance::{Ending, Lab, Node, Options, client, wait};
+use std::io::{BufRead, BufReader};
+
+pub(crate) const SCENARIOS: &[Scenario] = &[
+    Scenario {
+        name: "console_users_and_top",
+        options: || Options::for_test(2),
+        run: |lab| users_and_top(lab),
+        every_client: false,
+    },
+    Scenario {
+        name: "console_in_chromium",
+        options: || Options::for_test(4).hosts(&["one", "two", "three", "four"]),
+        run: |lab| in_chromium(lab),
+        every_client: false,
+    },
+];
+
+const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
+const PASSWORD: &str = "a long password";
+
+/// Starts the daemon's console, with a user of each role and named as it.
+fn serve_users(node: &Node) -> Result<()> {
+    let skep = client::environment("SKEP_TEST_SKEP").display().to_string();
+    for role in ["look", "change"] {
+        shell(node, &format!("echo {PASSWORD} | {skep} console adduser --role {role} {role}"))?;
+    }
+    configure(node, r#"{"console": ":8443"}"#)
+}
+
+/// Returns the answer's text and, behind a blank, its status.
+fn ask(node: &Node, token: &str, request: &str, more: &[&str]) -> Result<String> {
+    let (method, path) = request.split_once(' ').context("no path")?;
+    let (proof, url) = (format!("Authorization: Bearer {token}"), format!("https://127.0.0.1:8443{path}"));
+    node.inside_ok(
+        &[
+            &[
+                "curl",
+                "-sSk",
+                "--http1.1",
+                "--path-as-is",
+                "-m",
+                "30",
+                "-w",
+                " %{http_code}",
+                "-X",
+                method,
+                "-H",
+                &proof,
+                &url,
+            ],
+            more,
+        ]
+        .concat(),
+    )
+}
+
+fn log_in(node: &Node, user: &str, password: &str) -> Result<String> {
+    let said = ask(node, "", "POST /session", &["-d", &json!({"user": user, "password": password}).to_string()])?;
+    let answer: Value = serde_json::from_str(said.strip_suffix(" 200").with_context(|| said.clone())?)?;
+    Ok(answer["token"].as_str().context("no token")?.to_owned())
+}
+
+fn users_and_top(lab: &Lab) -> Result<()> {
+    let manager = lab.node(1);
+    serve_users(manager)?;
+    form(lab, 1)?;
+    let script = "echo logged; exec sleep 100000";
+    let flags = ["service", "create", "-d", "--name", "web", "-e", "KEY=s3cret", "--constraint", "node.role==worker"];
+    manager.ok(&[&flags[..], &["busybox", "sh", "-c", script]].concat())?;
+    let task = settled(manager, "web", 1)?.remove(0);
+    top(manager)?;
+
+    let (look, change) =
+        (wait::until("the console", || log_in(manager, "look", PASSWORD))?, log_in(manager, "change", PASSWORD)?);
+    let inspect = format!("GET /api/containers/{}/json", task.id);
+    for request in ["GET /api/services", "GET /api/tasks", &inspect] {
+        let (hidden, shown) = (ask(manager, &look, request, &[])?, ask(manager, &change, request, &[])?);
+        ensure!(
+            hidden.contains("KEY=(hidden)") && !hidden.contains("s3cret") && shown.contains("KEY=s3cret"),
+            "{hidden}"
+        );
+        ensure!(ask(manager, "guessed", request, &[])?.ends_with(" 401"));
+        ensure!(ask(manager, &change, request, &["-H", "Origin: https://other.example"])?.ends_with(" 403"));
+    }
+    let (terminal, file) = (
+        format!("POST /terminal/{}", task.id),
+        format!("GET /api/containers/{}/archive?path=/proc/1/environ", task.id),
+    );
+    for request in [
+        "GET /api/swarm",
+        "GET /api/nodes/../swarm",
+        "DELETE /api/services/web",
+        "POST /run/diff",
+        "PUT /upload/x",
+        &terminal,
+        &file,
+    ] {
+        ensure!(ask(manager, &look, request, &["-d", "{}"])?.ends_with(" 403"), "{request}");
+    }
+    ensure!(ask(manager, &change, "DELETE /api/services/web", &[])?.ends_with("200"));
+    ensure!(manager.log().contains("change from 127.0.0.1: DELETE /api/services/web"));
+    ensure!(!lab.logs().contains(PASSWORD) && !lab.logs().contains(&change));
+
+    shell(manager, &format!("{} console rmuser change", client::environment("SKEP_TEST_SKEP").display()))?;
+    becomes(" 401", || ask(manager, &change, "GET /api/info", &[]))?;
+    ensure!(ask(manager, &look, "GET /api/info", &[])?.ends_with(" 200"));
+    ensure!((0..10).all(|_| log_in(manager, "look", "wrong").is_err()));
+    ensure!(format!("{:?}", log_in(manager, "look", PASSWORD)).contains("wait five minutes"));
+
+    // It ends with a daemon that is killed, and comes back with the next, and after its own end.
+    manager.kill_daemon()?;
+    wait::until("the console's end", || holds(ask(manager, "", "GET /session", &[]).is_err()))?;
+    manager.start_daemon()?;
+    wait::until("the next console", || log_in(manager, "look", PASSWORD))?;
+    shell(manager, "pkill -9 -f 'console --until-[e]of'")?;
+    wait::until("a third console", || log_in(manager, "look", PASSWORD)).map(drop)
+}
+
+fn top(manager: &Node) -> Result<()> {
+    let skep = own(manager);
+    create(&skep, "zulu", "--constraint node.labels.none==1 busybox")?;
+    let tables = becomes("no suitable node", || run(&skep, "top"))?;
+    let names: Vec<&str> = tables.lines().filter_map(|line| line.split(' ').next()).collect();
+    ensure!(names[3..] == ["", "SERVICE", "zulu", "web", "", "TASK", "zulu.1", "web.1"], "{tables}");
+    let mut terminal = Terminal::start(&skep.command(&["top"]), 24, 120)?;
+    terminal.expect("[Services 2, 1 in trouble]")?;
+    for (keys, shown) in
+        [("3\x1b[Bl", "| logged"), ("\x03", "[Tasks 2"), ("s", "/ #"), ("echo $((6 * 7))$KEY; exit\n", "42s3cret")]
+    {
+        terminal.shown.clear();
+        terminal.send(keys)?;
+        terminal.expect(shown)?;
+    }
+    terminal.expect("[Tasks 2")?;
+    terminal.send("q")?;
+    ensure!(terminal.finish()?.ends_with("\x1b[?1049l"), "the screen was not given back");
+    Ok(())
+}
+
+/// `browser.js` has the steps, and says on its output when the leader is to die.
+fn in_chromium(lab: &Lab) -> Result<()> {
+    let (home, folder) = (lab.node(2), lab.node(2).scratch().join("browser").display().to_string());
+    let modules = client::environment("SKEP_TEST_CONSOLE_MODULES").display().to_string();
+    let files = format!("{ROOT}/tests/conformance/tests/cluster/console/*.* {ROOT}/crates/console/web");
+    shell(
+        home,
+        &format!("mkdir {folder}; cd {folder}; cp -r {files} .; cp -r {modules} node_modules; sh check.sh >&2"),
+    )?;
+    serve_users(home)?;
+    form(lab, 3)?;
+    build(lab.node(1), "web", "first")?;
+    build(lab.node(1), "web:2", "second")?;
+    own_certificate(home, "shop.test")?;
+    let skep = client::environment("SKEP_TEST_SKEP").display().to_string();
+    let pictures = if std::env::var_os("SKEP_TEST_WRITE_PICTURES").is_some() {
+        format!("{ROOT}/docs/pictures")
+    } else {
+        folder.clone()
+    };
+    let script = format!("cd {folder}; exec node browser.js {skep} {pictures} '{PASSWORD}' 2>&1");
+    let mut browser = Ending(home.spawn_inside(&["sh", "-c", &script])?);
+    let mut said = Vec::new();
+    for line in BufReader::new(browser.0.stdout.take().context("no output")?).lines() {
+        match line?.as_str() {
+            "kill the leader" => leader(lab, home)?.kill_daemon()?,
+            "kill this daemon" => home.kill_daemon()?,
+            "start this daemon" => home.start_daemon()?,
+            "done" => return Ok(()),
+            figure if figure.starts_with("measured: ") => say(figure),
+            other => said.push(other.to_owned()),
+        }
+    }
+    bail!("{}", said.join("\n"))
+}
