@@ -5,7 +5,7 @@ use crate::fixtures::{self, Fixtures};
 use crate::sh::{cmd, output, say, target};
 use crate::times::Times;
 use crate::{programs, release, released, sdk, setup, vm};
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use std::time::Duration;
 
 /// Seeds of the simulation in a whole run; a normal one has those of its own tests.
@@ -69,19 +69,22 @@ exit $code";
 pub(crate) fn run(filter: Option<&str>, all: bool) -> Result<()> {
     let mut times = Times::default();
     times.measure("build and fixtures", prepare)?;
-    times.measure("units", || units(filter, all, UNITS_AT_ONCE))?;
+    // A part that fails stops no other, so that one run shows all that is wrong.
+    let mut results = vec![times.measure("units", || units(filter, all, UNITS_AT_ONCE))];
     if filter.is_none() && all {
-        times.measure("simulation", || simulation(1, SIMULATION_SEEDS))?;
-        times.measure("simulated network", || {
+        results.push(times.measure("simulation", || simulation(1, SIMULATION_SEEDS)));
+        results.push(times.measure("simulated network", || {
             turmoil(&["--seeds", TURMOIL_SEEDS])?;
             turmoil(&["--twice", "--from", "500", "--seeds", TURMOIL_TWICE_SEEDS])
-        })?;
+        }));
     }
-    times.measure("clients", || clients(filter, all))?;
-    times.measure("clusters", || clusters(filter, all))?;
-    times.measure("stock kernel", || on_stock_kernel(filter, all))?;
-    say("all tests passed");
+    results.push(times.measure("clients", || clients(filter, all)));
+    results.push(times.measure("clusters", || clusters(filter, all)));
+    results.push(times.measure("stock kernel", || on_stock_kernel(filter, all)));
     times.print();
+    let failures: Vec<_> = results.into_iter().filter_map(Result::err).map(|error| format!("{error:#}")).collect();
+    ensure!(failures.is_empty(), "{}", failures.join("\n"));
+    say("all tests passed");
     Ok(())
 }
 

@@ -11,9 +11,9 @@ pub(crate) struct Times(Vec<(&'static str, f64, f64)>);
 impl Times {
     pub(crate) fn measure(&mut self, name: &'static str, part: impl FnOnce() -> Result<()>) -> Result<()> {
         let (begin, idle) = (Instant::now(), idle_seconds()?);
-        part()?;
+        let result = part();
         self.0.push((name, begin.elapsed().as_secs_f64(), idle_seconds()? - idle));
-        Ok(())
+        result.context(name)
     }
 
     pub(crate) fn print(&self) {

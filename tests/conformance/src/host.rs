@@ -301,8 +301,7 @@ impl Host {
         for entry in fs::read_dir("/proc")? {
             let name = entry?.file_name();
             let Some(pid) = name.to_str().and_then(|text| text.parse::<u32>().ok()) else { continue };
-            let Ok(line) = fs::read(format!("/proc/{pid}/cmdline")) else { continue };
-            let words: Vec<String> = line.split(|b| *b == 0).map(|w| String::from_utf8_lossy(w).into_owned()).collect();
+            let words = skep_lab::command_line(pid);
             if words.get(1).is_some_and(|w| w == role)
                 && words.iter().any(|w| Path::new(w).starts_with(&self.exec_root))
             {

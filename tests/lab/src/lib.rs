@@ -19,6 +19,7 @@ mod inside;
 mod lab;
 mod network;
 mod node;
+mod process;
 pub mod sweep;
 pub mod wait;
 
@@ -31,3 +32,4 @@ pub use ending::Ending;
 pub use lab::{Lab, Options};
 pub use network::{OUTSIDE_ADDRESS, OUTSIDE_ADDRESS_IPV6, SWITCH_SUFFIX, address, address_ipv6};
 pub use node::Node;
+pub use process::command_line;

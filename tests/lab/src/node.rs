@@ -358,8 +358,7 @@ impl Node {
         for pid in cgroups::processes(&self.group()) {
             // One that ends while we look has no namespace any more.
             let same = fs::read_link(format!("/proc/{pid}/ns/pid")).is_ok_and(|link| link == namespace);
-            let line = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
-            if same && line.split(|byte| *byte == 0).nth(1) == Some(role.as_bytes()) {
+            if same && crate::command_line(pid).get(1).is_some_and(|word| word == role) {
                 pids.push(pid);
             }
         }

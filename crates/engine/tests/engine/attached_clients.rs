@@ -1,6 +1,6 @@
 //! Clients that are attached to a container and do not read, or have left.
 
-use crate::machine::{Machine, processes_with, shell, spec, until};
+use crate::machine::{Machine, shell, spec, until};
 use skep_engine::container::{AttachOptions, RemoveOptions};
 use skep_model::id::ContainerId;
 use std::cell::Cell;
@@ -18,9 +18,7 @@ fn all() -> AttachOptions {
 
 /// Descriptors of the container's shim.
 fn descriptors(machine: &Machine, id: &ContainerId) -> usize {
-    let pid = machine.engine.inspect(&id.0).unwrap().state.pid;
-    let shim = processes_with(&id.0[..16]).into_iter().find(|&found| found != pid).unwrap();
-    std::fs::read_dir(format!("/proc/{shim}/fd")).unwrap().count()
+    std::fs::read_dir(format!("/proc/{}/fd", machine.shim_of(id))).unwrap().count()
 }
 
 #[tokio::test(flavor = "multi_thread")]

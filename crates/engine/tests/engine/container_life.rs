@@ -227,12 +227,8 @@ async fn a_container_whose_shim_is_killed_ends_with_all_its_processes() {
     machine.close().await;
 }
 
-/// Kills the shim of a container that runs one process of its name.
 fn kill_shim_of(machine: &Machine, id: &ContainerId) {
-    let pid = machine.engine.inspect(&id.0).unwrap().state.pid;
-    let shim = processes_with(&id.0[..16]).into_iter().find(|&found| found != pid).unwrap();
-    nix::sys::signal::kill(nix::unistd::Pid::from_raw(i32::try_from(shim).unwrap()), nix::sys::signal::Signal::SIGKILL)
-        .unwrap();
+    nix::sys::signal::kill(nix::unistd::Pid::from_raw(machine.shim_of(id)), nix::sys::signal::Signal::SIGKILL).unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -398,12 +394,7 @@ async fn the_network_is_attached_before_and_detached_after() {
         error.message
     );
     assert!(machine.engine.network_inspect("bridge").unwrap().containers.is_empty());
-    assert!(
-        processes_with(&id.0[..16]).is_empty() || {
-            until(|| processes_with(&id.0[..16]).is_empty()).await;
-            true
-        }
-    );
+    until(|| processes_with(&id.0[..16]).is_empty()).await;
     machine.close().await;
 }
 

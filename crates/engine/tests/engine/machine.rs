@@ -218,6 +218,13 @@ impl Machine {
         drop(self.root.take());
     }
 
+    /// The pid of a started container's shim. No search of command lines: a shim has none while it executes the
+    /// monitor.
+    pub(crate) fn shim_of(&self, id: &ContainerId) -> i32 {
+        let started = std::fs::read(self.run_dir(id).join("started.json")).unwrap();
+        serde_json::from_slice::<skep_model::shim::Started>(&started).unwrap().shim_pid.try_into().unwrap()
+    }
+
     pub(crate) async fn nothing_remains(&self, id: &ContainerId) {
         assert!(!self.run_dir(id).exists(), "run directory");
         for dir in ["containers", "overlay"] {

@@ -2,17 +2,11 @@
 
 use crate::machine::{Machine, shell, spec, until};
 use skep_engine::container::AttachOptions;
-use skep_model::id::ContainerId;
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 
 /// Memory of a waiting shim's own. It has about half of this; with the pages of `skep` it has twice as much.
 const OWN_KIB_MAX: u64 = 160;
-
-fn shim_of(machine: &Machine, id: &ContainerId) -> String {
-    let started = fs::read(machine.run_dir(id).join("started.json")).unwrap();
-    format!("/proc/{}", serde_json::from_slice::<skep_model::shim::Started>(&started).unwrap().shim_pid)
-}
 
 #[tokio::test(flavor = "multi_thread")]
 async fn shims_of_running_containers_share_one_small_program() {
@@ -20,7 +14,7 @@ async fn shims_of_running_containers_share_one_small_program() {
     let mut programs = Vec::new();
     for _ in 0..2 {
         let id = machine.start(spec(&["sleep", "1000"])).await;
-        let shim = shim_of(&machine, &id);
+        let shim = format!("/proc/{}", machine.shim_of(&id));
         let read = |name: &str| fs::read_to_string(format!("{shim}/{name}")).unwrap();
         until(|| read("maps").contains("memfd:skep-monitor") && read("comm") == "skep-shim\n").await;
         let maps = read("maps");

@@ -1,0 +1,21 @@
+//! Reads processes in `/proc`.
+
+use std::fs;
+use std::time::{Duration, Instant};
+
+/// A process without a command line for longer has given it up.
+const EXEC_MAX: Duration = Duration::from_secs(2);
+
+/// Returns the words of a process's command line; none if it has ended or is the kernel's.
+#[must_use]
+pub fn command_line(pid: u32) -> Vec<String> {
+    let begin = Instant::now();
+    loop {
+        let line = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
+        // In the middle of execve(2), as when a shim becomes the monitor, there is a program but no line yet.
+        if !line.is_empty() || fs::read_link(format!("/proc/{pid}/exe")).is_err() || begin.elapsed() > EXEC_MAX {
+            return String::from_utf8_lossy(&line).split_terminator('\0').map(str::to_owned).collect();
+        }
+        std::thread::yield_now();
+    }
+}
