@@ -26,14 +26,15 @@ pub(super) fn containers(host: &mut Host) -> Result<()> {
     ensure!(stopped.lines().count() == 4, "{stopped}");
     let shown = desk.types("docker container ps -a")?;
     ensure!(shown.matches("Exited (").count() == 4 && !shown.contains("80/tcp"), "{shown}");
-    let short: Vec<String> = desk.types("docker container ps -aq")?.lines().map(|id| id[..5].to_owned()).collect();
+    let all = desk.types("docker container ps -aq")?;
+    let short: Vec<&str> = all.lines().map(|id| unique_start(id, &all)).collect();
     let gone = desk.types(&format!("docker container rm {}", short.join(" ")))?;
     ensure!(gone.lines().collect::<Vec<_>>() == short, "{gone}");
     // 2.5
     let shown = desk.at_a_terminal("docker container run -it busybox sh", &[("#", "ls\n"), ("bin", "exit\n")])?;
     ensure!(shown.contains("proc"), "{shown}");
     let id = desk.types("docker container run -d busybox sleep 1000")?;
-    let line = format!("docker exec -it {} sh", &id[..3]);
+    let line = format!("docker exec -it {} sh", unique_start(&id, &desk.types("docker container ps -aq")?));
     desk.at_a_terminal(&line, &[("#", "hostname; exit\n")])?;
     // 2.7
     desk.types("docker container run -d --publish 80:80 --name webhost nginx")?;
@@ -43,6 +44,12 @@ pub(super) fn containers(host: &mut Host) -> Result<()> {
     desk.types("docker container rm -f $(docker container ps -aq)")?;
     ensure!(desk.types("docker ps -aq")?.is_empty());
     Ok(())
+}
+
+/// Shortens an id as people do: to three digits, or more if another of `all` begins alike.
+fn unique_start<'a>(id: &'a str, all: &str) -> &'a str {
+    let mut starts = (3..id.len()).map(|length| &id[..length]);
+    starts.find(|start| all.lines().filter(|other| other.starts_with(start)).count() == 1).unwrap_or(id)
 }
 
 pub(super) fn images(host: &mut Host) -> Result<()> {
