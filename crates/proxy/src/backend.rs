@@ -1,6 +1,7 @@
 //! A task of this node, or the proxy of another, with the connections to it.
 
 use crate::body::Upload;
+use crate::workers;
 use http::{Request, Response};
 use hyper::body::Incoming;
 use hyper::client::conn::{http1, http2};
@@ -12,7 +13,7 @@ use skep_model::id::TaskId;
 use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 use std::time::{Duration, Instant};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
@@ -22,7 +23,7 @@ use tokio_rustls::TlsConnector;
 const CONNECT_MAX: Duration = Duration::from_secs(3);
 /// A backend that could not be reached gets no request for so long, unless all are like it.
 const FAILED_FOR: Duration = Duration::from_secs(5);
-/// Idle connections kept to one backend.
+/// Idle connections that a worker keeps to one backend.
 const IDLE_MAX: usize = 256;
 /// Below the time after which most servers close an idle connection, which could cross a request.
 const IDLE_FOR: Duration = Duration::from_millis(1900);
@@ -46,7 +47,9 @@ pub(crate) struct Backend {
     /// For HTTP/1.1 and HTTP/2 to a node.
     tls: [Arc<ClientConfig>; 2],
     in_use: InUse,
-    pool: Mutex<Pool>,
+    /// One for each worker.
+    pools: Vec<Mutex<Pool>>,
+    failed_at: RwLock<Option<Instant>>,
 }
 
 #[derive(Default)]
@@ -54,7 +57,6 @@ struct Pool {
     /// Each with the end of its last answer, newest last.
     idle: Vec<(http1::SendRequest<Upload>, Instant)>,
     shared: Option<http2::SendRequest<Upload>>,
-    failed_at: Option<Instant>,
 }
 
 /// A request that got no answer.
@@ -91,15 +93,21 @@ impl Backend {
         if let Place::Task(task, _) = &place {
             in_use.send_modify(|in_use| *in_use.entry(task.clone()).or_default() += 1);
         }
-        Self { place, tls, in_use, pool: Mutex::default() }
+        Self {
+            place,
+            tls,
+            in_use,
+            pools: (0..*workers::COUNT).map(|_| Mutex::default()).collect(),
+            failed_at: RwLock::default(),
+        }
     }
 
     fn pool(&self) -> MutexGuard<'_, Pool> {
-        self.pool.lock().unwrap_or_else(PoisonError::into_inner)
+        self.pools[workers::number()].lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(crate) fn has_failed(&self) -> bool {
-        self.pool().failed_at.is_some_and(|at| at.elapsed() < FAILED_FOR)
+        self.failed_at.read().unwrap_or_else(PoisonError::into_inner).is_some_and(|at| at.elapsed() < FAILED_FOR)
     }
 
     /// Sends a request by HTTP/1.1, or with `is_grpc` by HTTP/2.
@@ -109,7 +117,7 @@ impl Backend {
         is_grpc: bool,
     ) -> Result<(Response<Incoming>, Lease), Box<Failure>> {
         let unreached = |request, error: io::Error| {
-            self.pool().failed_at = Some(Instant::now());
+            *self.failed_at.write().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
             Box::new(Failure { unsent: Some(request), was_reused: false, reason: error.to_string() })
         };
         let (answer, connection, was_reused) = if is_grpc {

@@ -13,6 +13,7 @@ mod headers;
 mod listen;
 mod state;
 mod table;
+mod workers;
 
 use nix::unistd::{Gid, Uid};
 use skep_model::https::{HTTP_PORT, HTTPS_PORT, ProxyStatus, ProxyTable};
@@ -40,13 +41,14 @@ pub fn main(socket: &Path, replaces: bool) -> io::Result<()> {
     let said = prepared.as_ref().map_or_else(ToString::to_string, |_| READY.to_owned());
     writeln!(io::stdout(), "{said}")?;
     let (http, https, control) = prepared?;
-    tokio::runtime::Runtime::new()?.block_on(async {
+    let workers = workers::Workers::start()?;
+    workers::runtime()?.block_on(async {
         let state = Arc::new(State::default());
         tokio::spawn(obey(state.clone(), UnixListener::from_std(control)?));
         // Until then, clients wait in the kernel's backlog.
         let mut table = state.table.subscribe();
         drop(tokio::time::timeout(FIRST_TABLE_MAX, table.wait_for(Option::is_some)).await?);
-        tokio::try_join!(listen::serve(&state, http, false), listen::serve(&state, https, true))?;
+        tokio::try_join!(listen::serve(&state, &workers, http, false), listen::serve(&state, &workers, https, true))?;
         state.connections.close();
         let _late = tokio::time::timeout(RETIRE_MAX, state.connections.wait()).await;
         Ok(())

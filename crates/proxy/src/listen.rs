@@ -4,6 +4,7 @@ use crate::forward::{self, Answer};
 use crate::headers::{Caller, host_name};
 use crate::state::State;
 use crate::table::ALPN_H2;
+use crate::workers::Workers;
 use hyper::server::conn::{http1, http2};
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
@@ -60,7 +61,12 @@ pub(crate) fn bind(port: u16, replaces: bool) -> io::Result<std::net::TcpListene
 }
 
 /// Serves a port until the proxy is retired.
-pub(crate) async fn serve(state: &Arc<State>, listener: std::net::TcpListener, is_tls: bool) -> io::Result<()> {
+pub(crate) async fn serve(
+    state: &Arc<State>,
+    workers: &Workers,
+    listener: std::net::TcpListener,
+    is_tls: bool,
+) -> io::Result<()> {
     let (listener, places) = (TcpListener::from_std(listener)?, Arc::new(Semaphore::new(CONNECTIONS_MAX)));
     loop {
         let next = async { (places.clone().acquire_owned().await, listener.accept().await) };
@@ -76,17 +82,19 @@ pub(crate) async fn serve(state: &Arc<State>, listener: std::net::TcpListener, i
             },
             () = state.retired.cancelled() => return Ok(()),
         };
-        let shared = state.clone();
-        state.connections.spawn(async move {
+        let (shared, stream) = (state.clone(), stream.into_std());
+        let connection = async move {
             let _place = place;
-            let served = match is_tls {
-                true => Box::pin(secure(shared, stream, from.ip().to_canonical())).await,
-                false => Box::pin(plain(shared, stream)).await,
+            let served = match stream.and_then(TcpStream::from_std) {
+                Ok(stream) if is_tls => Box::pin(secure(shared, stream, from.ip().to_canonical())).await,
+                Ok(stream) => Box::pin(plain(shared, stream)).await,
+                Err(error) => Err(error),
             };
             if let Err(error) = served {
                 tracing::debug!(%from, %error, "a connection ended early");
             }
-        });
+        };
+        state.connections.spawn_on(connection, workers.next());
     }
 }
 

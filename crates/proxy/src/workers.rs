@@ -1,0 +1,52 @@
+//! One thread for each processor, each with a runtime of its own.
+//!
+//! A client's connection, its streams and its connections to tasks stay on one thread. On a runtime that moves
+//! tasks, the streams of HTTP/2 contend for their connection's lock, and each answer leaves in a write of its own.
+
+use std::cell::Cell;
+use std::io;
+use std::sync::LazyLock;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use tokio::runtime::{Builder, Handle, Runtime};
+
+pub(crate) static COUNT: LazyLock<usize> =
+    LazyLock::new(|| std::thread::available_parallelism().map_or(1, usize::from));
+
+thread_local! {
+    static NUMBER: Cell<usize> = const { Cell::new(0) };
+}
+
+/// Returns the number of the calling worker, below [`COUNT`].
+pub(crate) fn number() -> usize {
+    NUMBER.get()
+}
+
+pub(crate) fn runtime() -> io::Result<Runtime> {
+    Builder::new_current_thread().enable_all().build()
+}
+
+pub(crate) struct Workers {
+    handles: Vec<Handle>,
+    turn: AtomicUsize,
+}
+
+impl Workers {
+    /// They run until the process ends.
+    pub(crate) fn start() -> io::Result<Self> {
+        let start = |number| {
+            let runtime = runtime()?;
+            let handle = runtime.handle().clone();
+            std::thread::Builder::new().name("proxy-worker".into()).spawn(move || {
+                NUMBER.set(number);
+                runtime.block_on(std::future::pending::<()>());
+            })?;
+            Ok(handle)
+        };
+        Ok(Self { handles: (0..*COUNT).map(start).collect::<io::Result<_>>()?, turn: AtomicUsize::default() })
+    }
+
+    /// Returns the worker for the next connection.
+    pub(crate) fn next(&self) -> &Handle {
+        &self.handles[self.turn.fetch_add(1, Ordering::Relaxed) % self.handles.len()]
+    }
+}
