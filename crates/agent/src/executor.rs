@@ -13,6 +13,7 @@ use async_trait::async_trait;
 use skep_engine::Engine;
 use skep_engine::container::{RemoveOptions, WaitCondition};
 use skep_engine::events::Event;
+use skep_engine::image::Granted;
 use skep_engine::network::{GATEWAY_NETWORK, dns_names};
 use skep_identity::Identity;
 use skep_model::container::{ContainerInfo, ContainerStatus, EndpointInfo, HealthStatus, InjectedFile, MountKind};
@@ -85,7 +86,7 @@ pub trait Executor: Send + Sync + 'static {
     fn want_proxy(&self, _table: &Arc<ProxyTable>) {}
 
     /// Sends an image to the node at the other end of a tunnel; the leader has checked that it may have it.
-    async fn send_image(&self, _id: &str, _receiver: NodeId, _tunnel: DuplexStream) {}
+    async fn send_image(&self, _granted: Granted<'_>, _receiver: NodeId, _tunnel: DuplexStream) {}
 
     /// Does the executor's own lasting work, until it is dropped.
     async fn run(&self, _view: watch::Receiver<SwarmView>) {}
@@ -334,9 +335,9 @@ impl Executor for EngineExecutor {
         self.proxy.want(table);
     }
 
-    async fn send_image(&self, id: &str, receiver: NodeId, tunnel: DuplexStream) {
+    async fn send_image(&self, granted: Granted<'_>, receiver: NodeId, tunnel: DuplexStream) {
         if let Some(sharing) = &self.images.sharing {
-            sharing.send(id, receiver, tunnel).await;
+            sharing.send(granted, receiver, tunnel).await;
         }
     }
 

@@ -1,8 +1,9 @@
 //! Brings the images of a task to this node: from another node if one has them, else from their registry.
 
-use crate::sharing::{Fetched, Sharing};
+use crate::sharing::{Fetched, Sharing, SwarmLayers};
 use skep_engine::Engine;
-use skep_engine::image::RegistryAuth;
+use skep_engine::image::{LayerSource, RegistryAuth};
+use skep_engine::progress::Progress;
 use skep_model::image::Reference;
 use skep_model::inventory::ImagePin;
 use skep_model::service::PullAuth;
@@ -99,12 +100,12 @@ impl Images {
         if local.is_some() && reference.digest.as_ref().is_none_or(is_current) {
             return Ok(());
         }
-        let Some(sharing) = &self.sharing else { return self.pull(image, auth).await };
+        let Some(sharing) = &self.sharing else { return self.pull(image, None, auth).await };
         let exact = reference.familiar();
         let is_here = || images.resolve(&exact).is_ok();
         if reference.digest.is_none() {
             // Its registry may only be slow; then it knows better than any node what the tag means.
-            let Err(error) = self.pull(image, auth).await else { return Ok(()) };
+            let Err(error) = self.pull(image, None, auth).await else { return Ok(()) };
             return match sharing.fetch(task, &exact, None, false, &is_here).await {
                 Fetched::Here => Ok(()),
                 _ => Err(error),
@@ -118,19 +119,27 @@ impl Images {
             }
             Fetched::Here => Ok(()),
             Fetched::Pull(_turn) => {
-                self.pull(image, auth).await?;
+                let layers = SwarmLayers::new(sharing, task, &exact);
+                self.pull(image, (!is_tag).then_some(&layers), auth).await?;
                 // Before the turn ends, or the next node would pull too.
                 sharing.report_now().await;
                 Ok(())
             }
-            Fetched::OldLeader | Fetched::Failed(_) => self.pull(image, auth).await,
+            Fetched::OldLeader | Fetched::Failed(_) => self.pull(image, None, auth).await,
         }
     }
 
-    async fn pull(&self, image: &str, auth: Option<RegistryAuth>) -> Result<()> {
+    async fn pull(&self, image: &str, nearer: Option<&dyn LayerSource>, auth: Option<RegistryAuth>) -> Result<()> {
         let (sender, mut progress) = mpsc::channel(PULL_PROGRESS_QUEUE);
-        let drain = async move { while progress.recv().await.is_some() {} };
-        tokio::join!(self.engine.images().pull(image, None, auth, sender), drain).0.map(drop)
+        let drain = async move {
+            while let Some(step) = progress.recv().await {
+                let is_unpacked = matches!(step, Progress::Status { status, .. } if status == "Pull complete");
+                if let Some(sharing) = self.sharing.as_ref().filter(|_| is_unpacked) {
+                    sharing.layer_came.notify_one();
+                }
+            }
+        };
+        tokio::join!(self.engine.images().pull_rest(image, nearer, auth, sender), drain).0.map(drop)
     }
 }
 

@@ -4,6 +4,7 @@
 use crate::dial::Dial;
 use crate::executor::Executor;
 use async_trait::async_trait;
+use skep_engine::image::Granted;
 use skep_model::Error;
 use skep_proto::dispatcher::dispatcher_client::DispatcherClient;
 use skep_proto::dispatcher::{TunnelPiece, TunnelRequest};
@@ -89,9 +90,11 @@ async fn tunnel(
     let late = |_| Error::unavailable("the manager does not answer");
     let incoming = tokio::time::timeout(OPEN_MAX, opened).await.map_err(late)??.into_inner();
     let (served, tunnels) = buffer();
-    let serving = match request.image_id.as_str() {
-        "" => api.serve(served),
-        image => executor.send_image(image, request.receiver.into(), served),
+    // A tunnel that ends at another node never carries this node's HTTP.
+    let serving = match (request.receiver.as_str(), request.layers_of.as_str()) {
+        ("", _) => api.serve(served),
+        (receiver, "") => executor.send_image(Granted::Image(&request.image_id), receiver.into(), served),
+        (receiver, digest) => executor.send_image(Granted::LayersOf(digest), receiver.into(), served),
     };
     let (carried, ()) = tokio::join!(carry(tunnels, incoming, outgoing, |piece| piece), serving);
     carried.map_err(Error::from)

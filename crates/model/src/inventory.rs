@@ -17,7 +17,11 @@ pub struct Inventory {
     pub images: Vec<HeldImage>,
     /// Named volumes whose content is on the node's own disk.
     pub volumes: BTreeSet<String>,
+    pub layers: BTreeSet<LayerKey>,
 }
+
+/// The first eight bytes of a layer's chain id: enough to find a node that has it. Its receiver checks the whole.
+pub type LayerKey = u64;
 
 /// An image that a node has.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -96,6 +100,8 @@ pub struct ImageWish {
     pub failed: BTreeSet<NodeId>,
     /// The node would pull the image if no other has it.
     pub may_pull: bool,
+    /// If not empty, the node pulls the image, and asks only for these layers that it lacks, bottom first.
+    pub layers: Vec<LayerKey>,
 }
 
 /// The leader's answer to an [`ImageWish`].
@@ -108,6 +114,8 @@ pub struct ImageSource {
     pub image_id: String,
     /// A manager's word on which image a digest means needs no proof.
     pub is_manager: bool,
+    /// The topmost of the wish's layers that the node has.
+    pub layer: LayerKey,
 }
 
 #[cfg(test)]

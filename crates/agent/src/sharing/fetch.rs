@@ -1,7 +1,7 @@
 //! Fetches an image from the nodes that the leader names, one after the other.
 
 use super::{Sharing, in_time};
-use skep_engine::image::Offered;
+use skep_engine::image::{Described, Duplex, Offered};
 use skep_model::inventory::{ImagePin, ImageSource, ImageWish, held_name};
 use skep_model::task::Task;
 use skep_model::{Error, Result};
@@ -16,7 +16,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status, Streaming};
 
 /// Senders that one attempt tries. If so many fail, the cause is probably here, such as a full disk.
-const SENDERS_MAX: usize = 5;
+pub(super) const SENDERS_MAX: usize = 5;
 /// Time that a change of leader may take.
 const LEADER_WAIT_MAX: Duration = Duration::from_secs(20);
 const ASK_AGAIN_PAUSE: Duration = Duration::from_millis(250);
@@ -70,7 +70,7 @@ impl Sharing {
                     break Fetched::Failed(failure.clone().unwrap_or_else(|| Error::not_found(status.message())));
                 }
             };
-            let Err(error) = self.receive(&source, name, call).await else { break Fetched::Here };
+            let Err(error) = self.receive(&source, name, None, call).await else { break Fetched::Here };
             tracing::warn!(image = name, node = %source.node, %error, "an image did not come from a node");
             let error = Error::internal(format!("from {}: {}", source.address, error.message));
             wish.failed.insert(source.node);
@@ -96,7 +96,7 @@ impl Sharing {
     }
 
     /// Asks for a source; through a change of leader, if need be.
-    async fn ask_patiently(&self, wish: &ImageWish) -> Result<(ImageSource, Call), Status> {
+    pub(super) async fn ask_patiently(&self, wish: &ImageWish) -> Result<(ImageSource, Call), Status> {
         let mut give_up = None;
         loop {
             match self.ask(wish).await {
@@ -124,17 +124,30 @@ impl Sharing {
         Ok((decode(&first.data)?, Call { incoming, outgoing }))
     }
 
-    async fn receive(&self, source: &ImageSource, name: &str, Call { incoming, outgoing }: Call) -> Result<()> {
+    /// Receives the image `name`, or with `pulled` only layers of it.
+    pub(super) async fn receive(
+        &self,
+        source: &ImageSource,
+        name: &str,
+        pulled: Option<&Described>,
+        Call { incoming, outgoing }: Call,
+    ) -> Result<()> {
         let (mut tunnel, far_end) = buffer();
         let offered = Offered { id: source.image_id.clone(), name: name.to_owned(), is_trusted: source.is_manager };
         let received = async {
             let direct = self.door.accept_offer(source, &mut tunnel).await?;
             let way = if direct.is_some() { "directly" } else { "through the leader" };
-            match direct {
-                Some(direct) => self.engine.images().receive(offered, direct).await?,
-                None => self.engine.images().receive(offered, tunnel).await?,
-            }
-            tracing::info!(image = name, node = %source.node, "an image came from another node {way}");
+            // The tunnel stays open beside a direct connection: by it the leader counts the sender as busy.
+            let (stream, _tunnel): (Box<dyn Duplex>, _) = match direct {
+                Some(direct) => (Box::new(direct), Some(tunnel)),
+                None => (Box::new(tunnel), None),
+            };
+            let images = self.engine.images();
+            let what = match pulled {
+                Some(image) => images.receive_layers(image, source.layer, stream).await.map(|()| "layers")?,
+                None => images.receive(offered, stream).await.map(|()| "an image")?,
+            };
+            tracing::info!(image = name, node = %source.node, "{what} came from another node {way}");
             self.report_now().await;
             Ok(())
         };

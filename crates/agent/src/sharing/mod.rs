@@ -3,11 +3,14 @@
 
 mod door;
 mod fetch;
+mod layers;
 
 use crate::swarm_view::SwarmView;
 use async_trait::async_trait;
 use door::Door;
 pub(crate) use fetch::Fetched;
+pub(crate) use layers::SwarmLayers;
+use skep_engine::image::Granted;
 use skep_engine::{Engine, ImageGuard};
 use skep_identity::Identity;
 use skep_model::id::NodeId;
@@ -22,7 +25,7 @@ use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::time::Duration;
 use tokio::io::DuplexStream;
 use tokio::sync::broadcast::error::RecvError;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tokio::time::timeout;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
@@ -35,6 +38,7 @@ const LOOK_PERIOD: Duration = Duration::from_secs(20);
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
 /// Images in a report, those with names first; a message has 4 MiB at most.
 const IMAGES_MAX: usize = 5_000;
+const LAYERS_MAX: usize = 50_000;
 
 pub(crate) struct Sharing {
     engine: Engine,
@@ -46,6 +50,8 @@ pub(crate) struct Sharing {
     reported: tokio::sync::Mutex<Option<(u64, Inventory)>>,
     /// One lock for each image that is being fetched: many tasks wait for one transfer.
     fetches: Mutex<BTreeMap<String, Weak<tokio::sync::Mutex<()>>>>,
+    /// Told of each layer that a pull has unpacked, which no event tells and other nodes may wait for.
+    pub(crate) layer_came: Notify,
 }
 
 impl Sharing {
@@ -59,6 +65,7 @@ impl Sharing {
             view: OnceLock::new(),
             reported: Default::default(),
             fetches: Mutex::default(),
+            layer_came: Notify::new(),
         });
         sharing.engine.guard_images(Arc::<Self>::downgrade(&sharing));
         sharing
@@ -94,6 +101,7 @@ impl Sharing {
             };
             tokio::select! {
                 () = changed => events = events.resubscribe(),
+                () = self.layer_came.notified() => {}
                 () = tokio::time::sleep(pause) => {}
                 Ok(_) = view.wait_for(|view| view.connected && (view.sessions != session || !is_connected)) => {}
             }
@@ -113,7 +121,8 @@ impl Sharing {
         images.truncate(IMAGES_MAX);
         let named =
             self.engine.volume_list().into_iter().filter(|volume| !volume.anonymous && volume.is_on_this_disk());
-        let present = (session, Inventory { images, volumes: named.map(|volume| volume.name).collect() });
+        let layers = self.engine.images().layer_keys().into_iter().take(LAYERS_MAX).collect();
+        let present = (session, Inventory { images, volumes: named.map(|volume| volume.name).collect(), layers });
         if reported.as_ref() == Some(&present) {
             return Ok(());
         }
@@ -138,15 +147,15 @@ impl Sharing {
     }
 
     /// Sends an image to the node at the other end of `tunnel`: directly if that node can connect, else through it.
-    pub(crate) async fn send(&self, id: &str, receiver: NodeId, tunnel: DuplexStream) {
+    pub(crate) async fn send(&self, granted: Granted<'_>, receiver: NodeId, tunnel: DuplexStream) {
         let sent = match self.door.offer(&receiver, tunnel).await {
             // The tunnel stays open meanwhile: by it the leader counts this node as busy.
-            Ok((Some(direct), _tunnel)) => self.engine.images().send(id, direct).await,
-            Ok((None, tunnel)) => self.engine.images().send(id, tunnel).await,
+            Ok((Some(direct), _tunnel)) => self.engine.images().send(granted, Box::new(direct)).await,
+            Ok((None, tunnel)) => self.engine.images().send(granted, Box::new(tunnel)).await,
             Err(error) => Err(error.into()),
         };
         if let Err(error) = sent {
-            tracing::warn!(image = id, node = %receiver, %error, "sending an image failed");
+            tracing::warn!(?granted, node = %receiver, %error, "sending an image failed");
         }
     }
 }

@@ -1,8 +1,8 @@
 //! SHA-256 digests: a checked type, and readers and writers that hash what passes.
 
 use super::error::{ImageError, ImageResult};
+use ring::digest::{Context, SHA256, digest};
 use serde::{Deserialize, Serialize};
-use sha2::{Digest as _, Sha256};
 use std::fmt;
 use std::io::{self, Read, Write};
 
@@ -27,7 +27,7 @@ impl Digest {
 
     /// Hashes bytes in memory.
     pub(crate) fn of(bytes: &[u8]) -> Self {
-        Self(hex::encode(Sha256::digest(bytes)))
+        Self(hex::encode(digest(&SHA256, bytes)))
     }
 
     /// The 64 digits.
@@ -81,13 +81,14 @@ pub(crate) fn chain_ids(diff_ids: &[Digest]) -> Vec<Digest> {
 /// Hashes and counts what is read or written through it.
 pub(crate) struct Hashing<T> {
     inner: T,
-    hasher: Sha256,
+    /// Of `ring`, whose assembly is twice as fast as `sha2` on a processor without instructions for SHA-256.
+    hasher: Context,
     bytes: u64,
 }
 
 impl<T> Hashing<T> {
     pub(crate) fn new(inner: T) -> Self {
-        Self { inner, hasher: Sha256::new(), bytes: 0 }
+        Self { inner, hasher: Context::new(&SHA256), bytes: 0 }
     }
 
     /// How many bytes passed so far.
@@ -102,7 +103,7 @@ impl<T> Hashing<T> {
 
     /// The inner stream, the digest and the number of bytes that passed.
     pub(crate) fn finish(self) -> (T, Digest, u64) {
-        (self.inner, Digest(hex::encode(self.hasher.finalize())), self.bytes)
+        (self.inner, Digest(hex::encode(self.hasher.finish())), self.bytes)
     }
 
     fn record(&mut self, data: &[u8]) {

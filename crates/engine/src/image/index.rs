@@ -138,6 +138,10 @@ impl Index {
 
     // --- layers ---
 
+    pub(crate) fn chain_ids(&self) -> impl Iterator<Item = &Digest> {
+        self.layers.keys()
+    }
+
     pub(crate) fn layer(&self, chain_id: &Digest) -> Option<&Arc<LayerRecord>> {
         self.layers.get(chain_id)
     }

@@ -201,7 +201,12 @@ impl Store {
 
     /// Writes the uncompressed tar of a layer: `tar_size` bytes. Blocking.
     pub(crate) fn write_tar(&self, layer: &LayerRecord, out: impl Write) -> ImageResult<()> {
-        let mut out = Hashing::new(out);
+        let (_, diff_id, _) = self.write_unchecked_tar(layer, Hashing::new(out))?.finish();
+        check_unchanged(layer, diff_id)
+    }
+
+    /// [`Store::write_tar`] for a reader that checks the digest itself. Blocking.
+    pub(crate) fn write_unchecked_tar<W: Write>(&self, layer: &LayerRecord, mut out: W) -> ImageResult<W> {
         match &layer.blob {
             _ if layer.tar_split => {
                 let path = self.layer_path(&layer.chain_id);
@@ -216,8 +221,7 @@ impl Store {
                 io::copy(&mut content, &mut out).map_err(ImageError::file("reading", &path))?;
             }
         }
-        let (_, diff_id, _) = out.finish();
-        check_unchanged(layer, diff_id)
+        Ok(out)
     }
 }
 

@@ -44,7 +44,7 @@ pub use files::ImageFiles;
 pub use manifest::is_for;
 pub(crate) use manifest::{Platform, foreign_platform};
 pub(crate) use pack::is_opaque;
-pub use peer::Offered;
+pub use peer::{Described, Duplex, Granted, LayerSource, Offered};
 use registry::Registries;
 pub(crate) use registry::plugin::PulledPlugin;
 pub use remove::InUse;
@@ -212,7 +212,18 @@ impl ImageStore {
         auth: Option<RegistryAuth>,
         progress: ProgressSender,
     ) -> Result<ImageInfo> {
-        self.pull_as(reference, platform, true, auth, progress).await
+        self.pull_as(reference, platform, true, None, auth, progress).await
+    }
+
+    /// [`ImageStore::pull`], of only those layers that `nearer` does not bring.
+    pub async fn pull_rest(
+        &self,
+        reference: &str,
+        nearer: Option<&dyn LayerSource>,
+        auth: Option<RegistryAuth>,
+        progress: ProgressSender,
+    ) -> Result<ImageInfo> {
+        self.pull_as(reference, None, true, nearer, auth, progress).await
     }
 
     /// [`ImageStore::pull`]; unless `is_named`, the reference stays with the image that has it here.
@@ -221,13 +232,21 @@ impl ImageStore {
         reference: &str,
         platform: Option<&str>,
         is_named: bool,
+        nearer: Option<&dyn LayerSource>,
         auth: Option<RegistryAuth>,
         progress: ProgressSender,
     ) -> Result<ImageInfo> {
         let reference = &Reference::parse(reference)?.with_default_tag();
         let platform = platform.filter(|text| !text.is_empty()).map(Platform::parse).transpose()?;
-        let pull =
-            registry::Pull { store: &self.store, reference, platform, is_named, progress: &progress, now: now() };
+        let pull = registry::Pull {
+            store: &self.store,
+            reference,
+            platform,
+            is_named,
+            nearer,
+            progress: &progress,
+            now: now(),
+        };
         let id = registry::pull(pull, &self.registries(), auth.as_ref()).await?;
         self.resolve(&id.to_string())
     }

@@ -3,6 +3,9 @@
 //! The sender begins with the image's config and the manifests that it was pulled by. The receiver then asks for
 //! each layer that it lacks by its number, and gets it compressed. It believes nothing: the config must have the
 //! image's id, each layer the digest in the config, and the manifests must lead from a registry's digest to that id.
+//!
+//! A node that pulls an image takes the layers that another has as part of a different one. Then it is the receiver
+//! who begins with config and manifests, to prove that the layers belong to the image that it may have.
 
 use super::config::ImageConfig;
 use super::digest::{Digest, chain_ids};
@@ -13,8 +16,9 @@ use super::manifest::{self, Document, Platform};
 use super::store::{JSON_BYTES_MAX, Store};
 use super::{ImageStore, PLUGIN_COMMENT, compress, for_client, frames, save};
 use crate::patient::Patient;
+use async_trait::async_trait;
 use skep_model::image::Reference;
-use skep_model::inventory::HeldImage;
+use skep_model::inventory::{HeldImage, LayerKey};
 use skep_model::{Result, Timestamp};
 use std::fs::File;
 use std::io::{self, BufReader, BufWriter, Read, Write};
@@ -30,6 +34,11 @@ const MANIFESTS_MAX: usize = 16;
 /// A sender reads its own disk, and has no reason to pause for longer.
 const SENDER_SILENCE_MAX: Duration = Duration::from_secs(15);
 
+/// A connection to another node.
+pub trait Duplex: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> Duplex for T {}
+
 /// An image that another node offers.
 #[derive(Debug, Clone)]
 pub struct Offered {
@@ -39,7 +48,42 @@ pub struct Offered {
     pub is_trusted: bool,
 }
 
+/// The part of a store that another node may have.
+#[derive(Debug, Clone, Copy)]
+pub enum Granted<'a> {
+    /// By its id.
+    Image(&'a str),
+    /// By the image's digest in a registry.
+    LayersOf(&'a str),
+}
+
+/// An image that is being pulled, as its registry describes it.
+#[derive(Debug, Clone)]
+pub struct Described {
+    pub(super) config: Vec<u8>,
+    pub(super) manifests: Vec<Vec<u8>>,
+    pub(super) diff_ids: Vec<Digest>,
+}
+
+/// A source of layers that is nearer than the registry.
+#[async_trait]
+pub trait LayerSource: Send + Sync {
+    /// Brings the layers that it can by [`ImageStore::receive_layers`]; the pull then downloads the rest.
+    async fn bring(&self, image: &Described);
+}
+
 impl ImageStore {
+    /// Lists all layers, those of pulls under way included.
+    pub fn layer_keys(&self) -> Vec<LayerKey> {
+        self.store.index().chain_ids().map(key).collect()
+    }
+
+    /// Lists the layers of an image that are not here, bottom first.
+    pub fn missing_layers(&self, image: &Described) -> Vec<LayerKey> {
+        let index = self.store.index();
+        chain_ids(&image.diff_ids).iter().filter(|chain_id| index.layer(chain_id).is_none()).map(key).collect()
+    }
+
     /// Lists the images that containers can be made of, as the swarm's leader is told them.
     pub fn inventory(&self) -> Vec<HeldImage> {
         let index = self.store.index();
@@ -58,30 +102,36 @@ impl ImageStore {
         held.collect()
     }
 
-    /// Serves one image, and no other, until the receiver ends the stream.
-    pub async fn send(&self, id: &str, stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static) -> Result<()> {
-        let (store, id) = (Arc::clone(&self.store), Digest::parse(id)?);
-        let pinned = save::plan(&store, &[id.to_string()])?;
+    /// Serves what is granted, and nothing else, until the receiver ends the stream.
+    pub async fn send(&self, granted: Granted<'_>, stream: Box<dyn Duplex>) -> Result<()> {
+        let (Granted::Image(digest) | Granted::LayersOf(digest)) = granted;
+        let (store, digest) = (Arc::clone(&self.store), Digest::parse(digest)?);
+        let is_whole = matches!(granted, Granted::Image(_));
+        let pinned = is_whole.then(|| save::plan(&store, &[digest.to_string()])).transpose()?;
         let mut stream = Patient::new(stream);
         let _cancel = stream.cancel.clone().drop_guard();
-        for_client(move || {
-            let _pinned = pinned;
-            send(&store, &id, &mut stream)
+        for_client(move || match pinned {
+            Some(_pinned) => send(&store, &digest, &mut stream),
+            None => send_layers_of(&store, &digest, &mut stream),
         })
         .await
     }
 
     /// Takes an image from [`ImageStore::send`]. Whole layers of a transfer that fails stay for the next sender,
     /// until [`ImageStore::collect`].
-    pub async fn receive(
-        &self,
-        offered: Offered,
-        stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
-    ) -> Result<()> {
+    pub async fn receive(&self, offered: Offered, stream: Box<dyn Duplex>) -> Result<()> {
         let (store, mut stream) = (Arc::clone(&self.store), Patient::new(stream));
         stream.silence_max = SENDER_SILENCE_MAX;
         let _cancel = stream.cancel.clone().drop_guard();
         for_client(move || receive(&store, &offered, stream)).await
+    }
+
+    /// Takes the layers of an image up to `top` from [`ImageStore::send`].
+    pub async fn receive_layers(&self, image: &Described, top: LayerKey, stream: Box<dyn Duplex>) -> Result<()> {
+        let (store, image, mut stream) = (Arc::clone(&self.store), image.clone(), Patient::new(stream));
+        stream.silence_max = SENDER_SILENCE_MAX;
+        let _cancel = stream.cancel.clone().drop_guard();
+        for_client(move || receive_layers(&store, &image, top, stream)).await
     }
 
     /// Removes the layers that no image uses.
@@ -95,16 +145,54 @@ fn broken(error: io::Error) -> ImageError {
     ImageError::Io { what: "the transfer broke off", source: error }
 }
 
+fn key(chain_id: &Digest) -> LayerKey {
+    LayerKey::from_str_radix(&chain_id.hex()[..16], 16).expect("a digest is hexadecimal")
+}
+
+fn write_description(stream: &mut impl Write, config: &[u8], manifests: &[Vec<u8>]) -> ImageResult<()> {
+    let mut documents = [config].into_iter().chain(manifests.iter().take(MANIFESTS_MAX).map(Vec::as_slice));
+    let written = documents.try_for_each(|document| frames::write(stream, document));
+    written.and_then(|()| frames::write(stream, &[])).and_then(|()| stream.flush()).map_err(broken)
+}
+
+/// Reads a config, and the manifests that lead to it; others are dropped.
+fn read_description(stream: &mut impl Read) -> ImageResult<(Vec<u8>, Vec<Vec<u8>>)> {
+    let config = frames::read(stream, JSON_BYTES_MAX).map_err(broken)?;
+    let documents = std::iter::repeat_with(|| frames::read(stream, JSON_BYTES_MAX).map_err(broken));
+    let documents = documents.take(MANIFESTS_MAX + 1).take_while(|read| !read.as_ref().is_ok_and(Vec::is_empty));
+    let (all, id): (Vec<Vec<u8>>, _) = (documents.collect::<ImageResult<_>>()?, Digest::of(&config));
+    Ok((config, all.iter().filter(|body| leads_to(&all, &Digest::of(body), &id)).cloned().collect()))
+}
+
+/// Checks that `digest` is that of one of the manifests that [`read_description`] has left.
+fn prove(digest: &Digest, config: &[u8], manifests: &[Vec<u8>]) -> ImageResult<()> {
+    if manifests.iter().any(|body| Digest::of(body) == *digest) {
+        return Ok(());
+    }
+    Err(ImageError::Config(format!("the node has no manifest that leads from {digest} to {}", Digest::of(config))))
+}
+
 fn send(store: &Store, id: &Digest, stream: &mut (impl Read + Write)) -> ImageResult<()> {
     let index = store.index();
     let image = index.find(&id.to_string())?;
     let manifests = image.record.manifests.iter().filter_map(|digest| store.read_json_blob(digest).ok());
-    let documents = [store.read_json_blob(id)?].into_iter().chain(manifests.take(MANIFESTS_MAX)).chain([Vec::new()]);
-    documents.into_iter().try_for_each(|document| frames::write(stream, &document)).map_err(broken)?;
-    stream.flush().map_err(broken)?;
+    write_description(stream, &store.read_json_blob(id)?, &manifests.collect::<Vec<_>>())?;
+    serve_layers(store, &image.chain, stream)
+}
+
+fn send_layers_of(store: &Arc<Store>, digest: &Digest, stream: &mut (impl Read + Write)) -> ImageResult<()> {
+    let (config, manifests) = read_description(stream)?;
+    prove(digest, &config, &manifests)?;
+    let chain = chain_ids(&ImageConfig::parse(&config)?.rootfs.diff_ids);
+    let _pins: Vec<_> = chain.iter().map(|chain_id| store.pin(chain_id)).collect();
+    serve_layers(store, &chain, stream)
+}
+
+fn serve_layers(store: &Store, chain: &[Digest], stream: &mut (impl Read + Write)) -> ImageResult<()> {
+    let index = store.index();
     // The stream's end is the receiver's way to say that it has all.
     while let Ok(number) = frames::read_number(stream) {
-        let layer = image.chain.get(number as usize).and_then(|chain_id| index.layer(chain_id));
+        let layer = chain.get(number as usize).and_then(|chain_id| index.layer(chain_id));
         let layer = layer.ok_or_else(|| ImageError::Config(format!("there is no layer {number}")))?;
         let mut out = BufWriter::with_capacity(BUFFER_BYTES, frames::Writer(&mut *stream));
         write_layer(store, layer, &mut out)?;
@@ -122,46 +210,56 @@ fn write_layer(store: &Store, layer: &LayerRecord, out: &mut impl Write) -> Imag
         return io::copy(&mut file, out).map(drop).map_err(broken);
     }
     let mut encoder = zstd::stream::write::Encoder::new(out, ZSTD_LEVEL).map_err(broken)?;
-    store.write_tar(layer, BufWriter::with_capacity(BUFFER_BYTES, &mut encoder))?;
+    store.write_unchecked_tar(layer, BufWriter::with_capacity(BUFFER_BYTES, &mut encoder))?.flush().map_err(broken)?;
     encoder.finish().map(drop).map_err(broken)
 }
 
 fn receive(store: &Arc<Store>, offered: &Offered, stream: impl Read + Write) -> ImageResult<()> {
     let mut stream = BufReader::with_capacity(BUFFER_BYTES, stream);
     let (id, name) = (Digest::parse(&offered.id)?, Reference::parse(&offered.name)?.with_default_tag());
-    let blob = frames::read(&mut stream, JSON_BYTES_MAX).map_err(broken)?;
-    if Digest::of(&blob) != id {
-        return Err(ImageError::DigestMismatch { expected: id.to_string(), actual: Digest::of(&blob).to_string() });
+    let (config, manifests) = read_description(&mut stream)?;
+    if Digest::of(&config) != id {
+        return Err(ImageError::DigestMismatch { expected: id.to_string(), actual: Digest::of(&config).to_string() });
     }
-    let documents = std::iter::repeat_with(|| frames::read(&mut stream, JSON_BYTES_MAX).map_err(broken));
-    let documents = documents.take(MANIFESTS_MAX + 1).take_while(|read| !read.as_ref().is_ok_and(Vec::is_empty));
-    let mut manifests: Vec<Vec<u8>> = documents.collect::<ImageResult<_>>()?;
-    let proven: Vec<Digest> =
-        manifests.iter().map(|body| Digest::of(body)).filter(|top| leads_to(&manifests, top, &id)).collect();
-    manifests.retain(|body| proven.contains(&Digest::of(body)));
-    if let Some(digest) = name.digest.as_deref().filter(|_| !offered.is_trusted)
-        && !proven.contains(&Digest::parse(digest)?)
-    {
-        return Err(ImageError::Config(format!("the sender has no manifest that leads from {digest} to {id}")));
+    if let Some(digest) = name.digest.as_deref().filter(|_| !offered.is_trusted) {
+        prove(&Digest::parse(digest)?, &config, &manifests)?;
     }
+    let diff_ids = ImageConfig::parse(&config)?.rootfs.diff_ids;
+    let _pins: Vec<_> = chain_ids(&diff_ids).iter().map(|chain_id| store.pin(chain_id)).collect();
+    take_layers(store, &diff_ids, &mut stream)?;
+    store.add_image(&config, None, Vec::new(), Timestamp::NEVER)?;
+    store.keep_manifests(&id, &manifests, |index| name_copy(index, &id, name))
+}
 
-    let diff_ids = ImageConfig::parse(&blob)?.rootfs.diff_ids;
-    let chain = chain_ids(&diff_ids);
-    let _pins: Vec<_> = chain.iter().map(|chain_id| store.pin(chain_id)).collect();
-    for (number, (chain_id, diff_id)) in chain.iter().zip(&diff_ids).enumerate() {
+/// The pull has pinned the layers.
+fn receive_layers(
+    store: &Arc<Store>,
+    image: &Described,
+    top: LayerKey,
+    mut stream: impl Read + Write,
+) -> ImageResult<()> {
+    write_description(&mut stream, &image.config, &image.manifests)?;
+    let end = chain_ids(&image.diff_ids).iter().position(|chain_id| key(chain_id) == top);
+    let end = end.ok_or_else(|| ImageError::Config("the sender's layer is none of this image".into()))?;
+    take_layers(store, &image.diff_ids[..=end], &mut BufReader::with_capacity(BUFFER_BYTES, stream))
+}
+
+/// Asks for each of these layers that is not here.
+fn take_layers(store: &Arc<Store>, diff_ids: &[Digest], stream: &mut BufReader<impl Read + Write>) -> ImageResult<()> {
+    let chain = chain_ids(diff_ids);
+    for (number, (chain_id, diff_id)) in chain.iter().zip(diff_ids).enumerate() {
         if store.index().layer(chain_id).is_some() {
             continue;
         }
         let asked = stream.get_mut().write_all(&(number as u32).to_be_bytes());
         asked.and_then(|()| stream.get_mut().flush()).map_err(broken)?;
-        let mut layer = frames::Reader::new(&mut stream);
+        let mut layer = frames::Reader::new(&mut *stream);
         let (compression, compressed) = compress::detect(&mut layer)?;
         let below = number.checked_sub(1).map(|below| &chain[below]);
         store.add_tar(compress::decoder(compression, compressed)?, below, Some(diff_id), Keep::Split)?;
         io::copy(&mut layer, &mut io::sink()).map_err(broken)?;
     }
-    store.add_image(&blob, None, Vec::new(), Timestamp::NEVER)?;
-    store.keep_manifests(&id, &manifests, |index| name_copy(index, &id, name))
+    Ok(())
 }
 
 /// Whether the manifest or list `top` means the image `id` on this machine.

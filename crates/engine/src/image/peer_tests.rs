@@ -110,3 +110,27 @@ fn changed_or_missing_bytes_never_become_another_image() {
     }
     assert!(refused > 20, "{refused}");
 }
+
+#[test]
+fn layers_go_only_to_a_node_that_proves_them_to_be_of_its_image() {
+    let ((holder, _holders), (puller, _pullers)) = (store(), store());
+    let id = import(&holder, b"content");
+    let config = holder.read_json_blob(&id).unwrap();
+    let (media_type, layers) = (OCI_MANIFEST.into(), Vec::new());
+    let manifest = Manifest { schema_version: 2, media_type, config: descriptor(OCI_CONFIG, &id, 1), layers };
+    let (manifest, diff_ids) =
+        (serde_json::to_vec(&manifest).unwrap(), ImageConfig::parse(&config).unwrap().rootfs.diff_ids);
+    let (digest, top) = (Digest::of(&manifest), key(&diff_ids[0]));
+    let image = Described { config, manifests: vec![manifest], diff_ids };
+    let mut asking = hearing(&[]);
+    assert!(receive_layers(&puller, &image, top, &mut asking).is_err());
+
+    let mut refusing = hearing(&asking.said);
+    let refusal = send_layers_of(&holder, &Digest::of(b"the task's manifest"), &mut refusing).unwrap_err();
+    assert!(refusal.to_string().contains("no manifest that leads") && refusing.said.is_empty());
+
+    let mut serving = hearing(&asking.said);
+    send_layers_of(&holder, &digest, &mut serving).unwrap();
+    receive_layers(&puller, &image, top, hearing(&serving.said)).unwrap();
+    assert_eq!(std::fs::read(puller.diff_path(&image.diff_ids[0]).join("file")).unwrap(), b"content");
+}

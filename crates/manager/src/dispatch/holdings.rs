@@ -5,11 +5,12 @@ use skep_cluster::Store;
 use skep_model::container::MountKind;
 use skep_model::id::NodeId;
 use skep_model::image::Reference;
-use skep_model::inventory::{HeldImage, Holdings, ImagePin, ImageSource, ImageWish, held_name};
+use skep_model::inventory::{HeldImage, Holdings, ImagePin, ImageSource, ImageWish, LayerKey, held_name};
 use skep_model::level::Level;
 use skep_model::node::{Node, NodeState, Role};
 use skep_model::service::TaskContainer;
 use skep_model::{Error, Result};
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -28,6 +29,9 @@ pub(super) struct Known {
     sending: BTreeMap<NodeId, usize>,
     /// Pulls under way, by the image's name.
     pulling: BTreeMap<String, usize>,
+    pub(super) layers: BTreeMap<NodeId, BTreeSet<LayerKey>>,
+    /// The layers that those pulls download.
+    downloading: Vec<(NodeId, Vec<LayerKey>)>,
 }
 
 /// The answer to a wish, at one moment.
@@ -54,7 +58,11 @@ pub(super) fn authorise(store: &Store, node: &NodeId, wish: &ImageWish) -> Resul
     let asked = Reference::parse(&wish.image)?.with_default_tag();
     let is_it = |image: &str| {
         let own = Reference::parse(image).map(Reference::with_default_tag);
-        own.is_ok_and(|own| own == asked || own == Reference { digest: None, ..asked.clone() })
+        // For a bare tag the node names the digest itself, and could make up an image of any layers.
+        own.is_ok_and(|own| match wish.layers.is_empty() {
+            true => own == asked || own == Reference { digest: None, ..asked.clone() },
+            false => own == asked && own.digest.is_some(),
+        })
     };
     let found = task.and_then(|task| images(&task.spec.container).find(|(image, _)| is_it(image)));
     found.map(|(_, pin)| pin.cloned()).ok_or_else(|| Error::forbidden("that is no image of a task of this node"))
@@ -72,6 +80,7 @@ impl Known {
         });
         self.holdings.insert(node.clone(), images);
         self.holdings.retain(|node, _| store.node(node.as_str()).is_some());
+        self.layers.retain(|node, _| store.node(node.as_str()).is_some());
     }
 
     /// Lists the other nodes that are up and have an image, each with its copy.
@@ -99,6 +108,9 @@ impl Known {
         (wish, pin): (&ImageWish, Option<&ImagePin>),
         is_patient: bool,
     ) -> Turn {
+        if !wish.layers.is_empty() {
+            return self.begin_layers(store, node, wish, is_patient);
+        }
         let mut holders = self.holders(store, node, &wish.image, pin);
         holders.retain(|(holder, _)| !wish.failed.contains(&holder.id));
         // The receiver can check only an id or a digest. Of equal content or an equal tag, managers know best.
@@ -113,7 +125,8 @@ impl Known {
             Some((holder, _)) if sends(holder) >= SENDS_MAX => Turn::AwaitSender,
             Some((holder, held)) => {
                 let (address, is_manager) = (holder.status.address.clone(), holder.role == Role::Manager);
-                let source = ImageSource { node: holder.id.clone(), address, image_id: held.id.clone(), is_manager };
+                let source =
+                    ImageSource { node: holder.id.clone(), address, image_id: held.id.clone(), is_manager, layer: 0 };
                 *self.sending.entry(source.node.clone()).or_default() += 1;
                 Turn::Take(source)
             }
@@ -128,7 +141,38 @@ impl Known {
         }
     }
 
-    pub(super) fn end(&mut self, wish: &ImageWish, source: &ImageSource) {
+    /// Decides where a node that pulls gets the lowest layers that it lacks: from the node that has most of them.
+    /// Only a node that downloads is waited for, and that one waits for nobody.
+    fn begin_layers(&mut self, store: &Store, node: &NodeId, wish: &ImageWish, is_patient: bool) -> Turn {
+        let others = self.layers.iter().filter(|(other, _)| *other != node && !wish.failed.contains(*other));
+        let holders = others.filter_map(|(other, own)| {
+            let top = wish.layers.iter().take_while(|layer| own.contains(layer)).count().checked_sub(1)?;
+            let sends = self.sending.get(other).copied().unwrap_or(0);
+            Some((store.node(other.as_str()).filter(|other| can_send(other))?, top, sends))
+        });
+        let is_coming = |(other, layers): &(NodeId, Vec<LayerKey>)| {
+            other != node && !wish.failed.contains(other) && layers.contains(&wish.layers[0])
+        };
+        match holders.max_by_key(|&(_, top, sends)| (sends < SENDS_MAX, top, Reverse(sends))) {
+            Some((_, _, SENDS_MAX..)) => Turn::AwaitSender,
+            Some((holder, top, _)) => {
+                *self.sending.entry(holder.id.clone()).or_default() += 1;
+                let (node, address) = (holder.id.clone(), holder.status.address.clone());
+                Turn::Take(ImageSource { node, address, layer: wish.layers[top], ..ImageSource::default() })
+            }
+            None if is_patient && self.downloading.iter().any(is_coming) => Turn::AwaitPull,
+            None => {
+                self.downloading.push((node.clone(), wish.layers.clone()));
+                Turn::Take(ImageSource::default())
+            }
+        }
+    }
+
+    pub(super) fn end(&mut self, node: &NodeId, wish: &ImageWish, source: &ImageSource) {
+        if source.node.is_empty() && !wish.layers.is_empty() {
+            let own = self.downloading.iter().position(|(of, layers)| of == node && *layers == wish.layers);
+            return drop(own.map(|at| self.downloading.swap_remove(at)));
+        }
         let count = match source.node.is_empty() {
             true => held_name(&wish.image).and_then(|name| self.pulling.get_mut(&name)),
             false => self.sending.get_mut(&source.node),
@@ -227,14 +271,35 @@ mod tests {
         known.report(&store, &"n6".into(), vec![image()], Instant::now());
         assert_eq!((begin(&mut known), begin(&mut known)), (Turn::Take(ImageSource::default()), Turn::AwaitPull));
         known.report(&store, &"n1".into(), vec![image()], Instant::now());
-        known.end(&wish, &ImageSource::default());
+        known.end(&"n5".into(), &wish, &ImageSource::default());
         let Turn::Take(source) = begin(&mut known) else { panic!("n1 is free") };
         assert_eq!((begin(&mut known), begin(&mut known)), (Turn::Take(source.clone()), Turn::AwaitSender));
-        known.end(&wish, &source);
+        known.end(&"n5".into(), &wish, &source);
         known.report(&store, &"n2".into(), vec![image()], Instant::now());
         assert!(matches!(begin(&mut known), Turn::Take(source) if source.node.as_str() == "n2"));
         let hopeless = ImageWish { failed: ["n1".into(), "n2".into()].into(), may_pull: false, ..wish.clone() };
         assert_eq!(known.begin(&store, &"n5".into(), (&hopeless, None), true), Turn::Nowhere);
+    }
+
+    #[test]
+    fn a_layer_that_two_images_share_is_downloaded_once() {
+        let (store, mut known) = (swarm(), Known::default());
+        let of = |layers: &[LayerKey]| ImageWish { layers: layers.to_vec(), ..wish("web") };
+        let begin =
+            |known: &mut Known, node: &str, layers| known.begin(&store, &node.into(), (&of(layers), None), true);
+        let download = || Turn::Take(ImageSource::default());
+        known.layers.insert("n6".into(), [1, 2, 3].into());
+        assert_eq!(begin(&mut known, "n1", &[1, 2, 3]), download());
+        assert_eq!(begin(&mut known, "n2", &[1, 2, 4]), Turn::AwaitPull);
+        assert_eq!(begin(&mut known, "n3", &[9]), download());
+        known.layers.extend([("n1".into(), [1, 2].into()), ("n3".into(), [1].into())]);
+        let Turn::Take(source) = begin(&mut known, "n2", &[1, 2, 4]) else { panic!("n1 has two of them") };
+        assert_eq!((source.node.as_str(), source.layer), ("n1", 2));
+        assert_eq!((begin(&mut known, "n2", &[4]), begin(&mut known, "n4", &[3])), (download(), Turn::AwaitPull));
+        known.end(&"n1".into(), &of(&[1, 2, 3]), &ImageSource::default());
+        assert_eq!(begin(&mut known, "n4", &[3]), download());
+        let made_up = ImageWish { image: format!("web:latest@sha256:{}", "a".repeat(64)), ..of(&[1]) };
+        assert!([made_up, of(&[1])].iter().all(|wish| authorise(&store, &"n5".into(), wish).is_err()));
     }
 
     #[test]

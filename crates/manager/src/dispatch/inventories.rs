@@ -9,6 +9,7 @@ use skep_cluster::edit::node_volumes;
 use skep_cluster::levels;
 use skep_identity::Identity;
 use skep_model::id::NodeId;
+use skep_model::image::Reference;
 use skep_model::inventory::{Holdings, ImageSource, ImageWish, Inventory, held_name};
 use skep_model::level::Level;
 use skep_model::node::NodeState;
@@ -52,13 +53,14 @@ pub(crate) struct Inventories {
 /// Counts a transfer or pull as under way while it lives.
 struct Lease<'a> {
     known: &'a watch::Sender<Known>,
+    node: &'a NodeId,
     wish: &'a ImageWish,
     source: ImageSource,
 }
 
 impl Drop for Lease<'_> {
     fn drop(&mut self) {
-        self.known.send_modify(|known| known.end(self.wish, &self.source));
+        self.known.send_modify(|known| known.end(self.node, self.wish, &self.source));
     }
 }
 
@@ -123,7 +125,7 @@ impl Inventories {
     }
 
     /// Waits until a node can get an image from somewhere.
-    async fn await_turn<'a>(&'a self, node: &NodeId, wish: &'a ImageWish) -> Result<Lease<'a>, Status> {
+    async fn await_turn<'a>(&'a self, node: &'a NodeId, wish: &'a ImageWish) -> Result<Lease<'a>, Status> {
         self.await_first_reports().await;
         let (mut changes, patient_until) = (self.known.subscribe(), Instant::now() + PULL_WAIT_MAX);
         loop {
@@ -136,7 +138,7 @@ impl Inventories {
             });
             drop(store);
             match turn {
-                Turn::Take(source) => return Ok(Lease { known: &self.known, wish, source }),
+                Turn::Take(source) => return Ok(Lease { known: &self.known, node, wish, source }),
                 Turn::Nowhere => return Err(Status::not_found("no node that is up has it")),
                 Turn::AwaitSender | Turn::AwaitPull => drop(timeout(LOOK_AGAIN, changes.changed()).await),
             }
@@ -159,7 +161,10 @@ impl Inventories {
         if source.node.is_empty() {
             return incoming.message().await.map(drop);
         }
-        let purpose = TunnelRequest { image_id: source.image_id.clone(), receiver: node.0, ..TunnelRequest::default() };
+        let digest = Reference::parse(&wish.image).ok().and_then(|image| image.digest);
+        let (image_id, layers_of) =
+            (source.image_id.clone(), digest.filter(|_| !wish.layers.is_empty()).unwrap_or_default());
+        let purpose = TunnelRequest { image_id, layers_of, receiver: node.to_string(), ..TunnelRequest::default() };
         let tunnel = self.tunnels.ask(&source.node, purpose).await.map_err(status_of)?;
         carry(tunnel, incoming, outgoing, Ok).await.map_err(|error| Status::aborted(error.to_string()))
     }
@@ -172,9 +177,12 @@ impl inventories_server::Inventories for Inventories {
     async fn report(&self, request: Request<Encoded>) -> Result<Response<Encoded>, Status> {
         self.check_leader()?;
         let (node, _) = caller_of(&request)?;
-        let Inventory { images, volumes } = decode(&request.into_inner().value)?;
+        let Inventory { images, volumes, layers } = decode(&request.into_inner().value)?;
         let store = self.replicator.store().snapshot();
-        self.known.send_modify(|known| known.report(&store, &node, images, Instant::now()));
+        self.known.send_modify(|known| {
+            known.layers.insert(node.clone(), layers);
+            known.report(&store, &node, images, Instant::now());
+        });
         // A manager of 0.1 would drop the field, and its store differ from the others'.
         let is_stored = levels::of_swarm(&store) >= Level::INVENTORIES;
         let volumes = volumes.into_iter().take(VOLUMES_MAX).collect();

@@ -33,7 +33,7 @@ impl StageBuilder<'_> {
         let platform = (!platform.is_empty()).then_some(platform);
         let pulled = self.output.pulling(|progress| async {
             tokio::select! {
-                pulled = images.pull_as(&name, platform, is_named, auth, progress) => Some(pulled),
+                pulled = images.pull_as(&name, platform, is_named, None, auth, progress) => Some(pulled),
                 () = self.build.stopped.cancelled() => None,
             }
         });

@@ -51,7 +51,7 @@ pub(crate) async fn pull(
     progress: &ProgressSender,
     now: Timestamp,
 ) -> Result<PulledPlugin> {
-    let pull = Pull { store, reference, platform: None, is_named: false, progress, now };
+    let pull = Pull { store, reference, platform: None, is_named: false, nearer: None, progress, now };
     let bring = async {
         let client = Arc::new(Client::open(&registries.origin(reference).await, reference, auth, Access::Pull).await?);
         let word = wanted(reference);

@@ -6,6 +6,7 @@ use super::super::digest::{self, Digest};
 use super::super::error::ImageError;
 use super::super::index;
 use super::super::manifest::{self, Descriptor, Document, Manifest, Platform};
+use super::super::peer::{Described, LayerSource};
 use super::super::store::{Pin, Store};
 use super::client::{Access, Client, Found};
 use super::download::download;
@@ -30,6 +31,7 @@ pub(crate) struct Pull<'a> {
     pub(crate) platform: Option<Platform>,
     /// The image takes the reference over from what has it here.
     pub(crate) is_named: bool,
+    pub(crate) nearer: Option<&'a dyn LayerSource>,
     pub(crate) progress: &'a ProgressSender,
     pub(crate) now: Timestamp,
 }
@@ -76,7 +78,7 @@ impl Pull<'_> {
         let manifest = self.image_manifest(&client, found, &mut bodies).await?;
         let id = manifest.config.digest.clone();
         if self.store.index().whole_image(&id).is_none() {
-            self.content(&client, &manifest).await?;
+            self.content(&client, &manifest, &bodies).await?;
         }
         let is_news = !self.is_named || self.give_names(&id, &top, bodies).await?;
         let name = self.reference.familiar();
@@ -115,7 +117,7 @@ impl Pull<'_> {
     }
 
     /// Brings config and layers into the store and makes the image known.
-    async fn content(&self, client: &Arc<Client>, manifest: &Manifest) -> Attempt<()> {
+    async fn content(&self, client: &Arc<Client>, manifest: &Manifest, bodies: &[Vec<u8>]) -> Attempt<()> {
         let blob = client.small_blob(&manifest.config).await?;
         let config = ImageConfig::parse(&blob)?;
         self.check_platform(&config)?;
@@ -127,6 +129,12 @@ impl Pull<'_> {
                 manifest.layers.len()
             ))
             .into());
+        }
+        let _brought: Vec<Pin> = digest::chain_ids(diff_ids).iter().map(|chain_id| self.store.pin(chain_id)).collect();
+        if let Some(nearer) = self.nearer {
+            nearer
+                .bring(&Described { config: blob.clone(), manifests: bodies.to_vec(), diff_ids: diff_ids.clone() })
+                .await;
         }
         let _pins = self.layers(client, &manifest.layers, diff_ids).await?;
         let (store, now) = (Arc::clone(self.store), self.now);

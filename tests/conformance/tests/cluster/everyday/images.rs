@@ -80,17 +80,40 @@ pub(super) fn of_a_registry(lab: &Lab) -> Result<()> {
     };
     let version = |text: &str| format!("RUN mkdir /www && echo {text} >/www/index.html\nCMD [\"sleep\", \"100000\"]");
 
-    push(&version("first"))?;
+    // Of its two large layers, the manager has that of busybox.
+    push(&format!("RUN head -c 3000000 /dev/urandom >/large\n{}", version("first")))?;
     let layer = run(manager, "inspect --format {{.Size}} busybox")?.parse::<u64>()? / 4;
     let flags = "--replicas 2 --constraint node.role==worker --update-parallelism 0 --rollback-parallelism 0 --update-monitor 1s";
     create(manager, "web", &format!("{flags} {image}"))?;
     all_have(manager, 2, "first")?;
     let is_layer = |line: &&str| {
-        line.contains("\"GET /v2/web/blobs/")
+        line.contains("\"GET /v2/")
+            && line.contains("/blobs/")
             && line.split(' ').nth(9).and_then(|bytes| bytes.parse().ok()) > Some(layer)
     };
     let asked = fs::read_to_string(&log)?;
     ensure!(asked.lines().filter(is_layer).count() == 1, "{asked}");
+
+    // Two other images on one new base, each for another node, at the same time.
+    build_with(manager, "base", "RUN head -c 3000000 /dev/urandom >/shared")?;
+    let twins = [("left", "h2"), ("right", "h3")];
+    for (name, _) in twins {
+        let twin = format!("{registry}/{name}");
+        build_with(manager, &twin, &format!("FROM base\nRUN echo {name} >/own\nCMD [\"sleep\", \"100000\"]"))?;
+        run(manager, &format!("push {twin}"))?;
+        run(manager, &format!("rmi {twin}"))?;
+    }
+    run(manager, "rmi base")?;
+    for (name, node) in twins {
+        create(manager, name, &format!("--constraint node.hostname=={node} {registry}/{name}"))?;
+    }
+    for (name, _) in twins {
+        let task = settled(manager, name, 1)?.remove(0);
+        ensure!(skep.ok(&["exec", &task.id, "sh", "-c", "cat /own; wc -c </shared"])? == format!("{name}\n3000000"));
+    }
+    let asked = fs::read_to_string(&log)?;
+    ensure!(asked.lines().filter(is_layer).count() == 2, "{asked}");
+    run(manager, "service rm left right")?;
 
     run(manager, "service update -d --label-add skep.follow-tag=1s web")?;
     push(&version("second"))?;

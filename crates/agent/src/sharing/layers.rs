@@ -1,0 +1,50 @@
+//! Spares a pull the layers that other nodes have, or download just now, as part of other images.
+
+use super::Sharing;
+use super::fetch::{Call, SENDERS_MAX};
+use async_trait::async_trait;
+use skep_engine::image::{Described, LayerSource};
+use skep_model::inventory::ImageWish;
+use skep_model::task::Task;
+use tokio::sync::Mutex;
+
+/// The swarm as a source of the layers of one image.
+pub(crate) struct SwarmLayers<'a> {
+    sharing: &'a Sharing,
+    wish: ImageWish,
+    /// This node's turn to download the rest; others that need those layers wait while it lives.
+    turn: Mutex<Option<Call>>,
+}
+
+impl<'a> SwarmLayers<'a> {
+    /// `image` must have a digest, as the task names it.
+    pub(crate) fn new(sharing: &'a Sharing, task: &Task, image: &str) -> Self {
+        let wish = ImageWish { task: task.id.clone(), image: image.to_owned(), may_pull: true, ..ImageWish::default() };
+        Self { sharing, wish, turn: Mutex::default() }
+    }
+}
+
+#[async_trait]
+impl LayerSource for SwarmLayers<'_> {
+    async fn bring(&self, image: &Described) {
+        let (mut wish, mut turn) = (self.wish.clone(), self.turn.lock().await);
+        // A mirror has failed in the middle: whoever holds a turn must wait for nobody.
+        *turn = None;
+        while wish.failed.len() < SENDERS_MAX {
+            wish.layers = self.sharing.engine.images().missing_layers(image);
+            if wish.layers.is_empty() {
+                return;
+            }
+            // Without the leader, the registry has them all.
+            let Ok((source, call)) = self.sharing.ask_patiently(&wish).await else { return };
+            if source.node.is_empty() {
+                *turn = Some(call);
+                return;
+            }
+            if let Err(error) = self.sharing.receive(&source, &wish.image, Some(image), call).await {
+                tracing::warn!(image = wish.image, node = %source.node, %error, "layers did not come from a node");
+                wish.failed.insert(source.node);
+            }
+        }
+    }
+}
