@@ -9,11 +9,13 @@ use skep_model::id::NodeId;
 use skep_model::node::NodeState;
 use skep_model::volume::{MovePhase, VolumeMove};
 use skep_model::{Error, ErrorKind, Result};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// Tries of a pass, each after a longer pause: together they outlast a restart of a daemon.
 const ATTEMPTS: u32 = 4;
-const STORE_PAUSE: Duration = Duration::from_millis(50);
+/// A volume that is still listed after so long was made anew, or its node is gone.
+const REPORT_MAX: Duration = Duration::from_secs(30);
 const CLEAN_PAUSE: Duration = Duration::from_secs(5);
 
 /// Does the present phase of the move `id`, and stores the next.
@@ -28,9 +30,10 @@ pub(crate) async fn advance(context: &Context, from: &NodeId, id: &str) {
         MovePhase::Copying => copy(control, from, &moving, false).await.map(|()| Some(MovePhase::Stopping)),
         MovePhase::Stopping => finish(control, from, &moving).await.map(|()| Some(MovePhase::Removing)),
         MovePhase::Removing => {
-            clean(control, from, &moving, (Method::POST, "moved")).await;
-            // The node's report ends the move; the copy must not count until then. One that stays is in use again.
-            tokio::time::sleep(CLEAN_PAUSE * 6).await;
+            let removed = clean(control, from, &moving, (Method::POST, "moved")).await;
+            // A removed copy must not count until its node has reported it gone. One that stays is in use again.
+            let is_reported = || Ok(control.node(from.as_str())?.volumes.is_disjoint(&removed));
+            drop(tokio::time::timeout(REPORT_MAX, wait(control, &[], is_reported)).await);
             Ok(None)
         }
         MovePhase::Failed => {
@@ -53,14 +56,15 @@ async fn finish(control: &Control, from: &NodeId, moving: &VolumeMove) -> Result
             .iter()
             .any(|task| !task.status.state.is_terminal() && volumes::is_leaving(task, &node)))
     };
-    wait(control, [from, &moving.to], have_stopped).await?;
+    wait(control, &[from, &moving.to], have_stopped).await?;
     copy(control, from, moving, true).await?;
     // The scheduler must know of the new copy before the old one stops counting.
-    wait(control, [&moving.to; 2], || Ok(moving.volumes.is_subset(&control.node(moving.to.as_str())?.volumes))).await
+    wait(control, &[&moving.to], || Ok(moving.volumes.is_subset(&control.node(moving.to.as_str())?.volumes))).await
 }
 
-/// Waits for a fact of the store, while neither of two nodes is down.
-async fn wait(control: &Control, nodes: [&NodeId; 2], holds: impl Fn() -> Result<bool>) -> Result<()> {
+/// Waits for a fact of the store, while none of the `nodes` is down.
+async fn wait(control: &Control, nodes: &[&NodeId], holds: impl Fn() -> Result<bool>) -> Result<()> {
+    let mut changes = control.version();
     while !holds()? {
         for id in nodes {
             let node = control.node(id.as_str())?;
@@ -68,7 +72,7 @@ async fn wait(control: &Control, nodes: [&NodeId; 2], holds: impl Fn() -> Result
                 return Err(Error::unavailable(format!("node {} is down", node.description.hostname)));
             }
         }
-        tokio::time::sleep(STORE_PAUSE).await;
+        changes.changed().await.map_err(|_| Error::unavailable("the manager has stopped"))?;
     }
     Ok(())
 }
@@ -101,16 +105,24 @@ async fn copy(control: &Control, from: &NodeId, moving: &VolumeMove, is_last: bo
     Ok(())
 }
 
-/// Has a node remove its copy of each volume, as soon as it can be asked.
-async fn clean(control: &Control, node: &NodeId, moving: &VolumeMove, (method, verb): (Method, &str)) {
+/// Has a node remove its copy of each volume, as soon as it can be asked. Returns those that are gone.
+async fn clean(
+    control: &Control,
+    node: &NodeId,
+    moving: &VolumeMove,
+    (method, verb): (Method, &str),
+) -> BTreeSet<String> {
+    let mut removed = moving.volumes.clone();
     for volume in &moving.volumes {
         let path = path(&format!("/skep/volumes/{volume}/{verb}"), &[("move", &moving.id)]);
         while let Err(error) = ask_node(control, node, method.clone(), &path, Body::empty()).await {
             if error.kind != ErrorKind::Unavailable || control.node(node.as_str()).is_err() {
                 tracing::warn!(volume, %node, %error, "a copy that a move has left stays");
+                removed.remove(volume);
                 break;
             }
             tokio::time::sleep(CLEAN_PAUSE).await;
         }
     }
+    removed
 }
