@@ -78,6 +78,7 @@ fn container_paths() -> Router<Backend> {
         .route("/containers/{name}/attach", post(streams::attach))
         .route("/containers/{name}/wait", post(streams::wait))
         .route("/containers/{name}/archive", get(files::get).head(files::stat).put(files::put))
+        .route("/containers/{name}/events", get(events::of_container))
         .route("/containers/{name}/changes", get(files::changes))
         .route("/containers/{name}/export", get(files::export))
         .route("/containers/{name}/stats", get(files::stats))

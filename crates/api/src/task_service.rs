@@ -1,5 +1,6 @@
 //! The node's end of tunnels: this engine's API for the containers of tasks, whether the
-//! node's network is as wanted and the paths in it, its load, copies of volumes, and prunes; nothing else.
+//! node's network is as wanted and the paths in it, its load, copies of volumes, and removal of what
+//! is unused; nothing else.
 //! No call looks into, or stops, another container of this node.
 
 use crate::backend::{Backend, InitRequest, JoinRequest, NodeNetwork, Swarm, SwarmStatus, SystemInfo};
@@ -8,8 +9,8 @@ use crate::error::ApiError;
 use crate::reach::call::Call;
 use crate::reach::is_task;
 use crate::route::{
-    build, containers, exec, files, images, live, networks, networks_trace, networks_verify, streams, volume_copies,
-    volumes,
+    build, containers, events, exec, files, images, live, networks, networks_trace, networks_verify, streams,
+    volume_copies, volumes,
 };
 use crate::upload::to_the_end;
 use crate::version::{Versioned, page_not_found};
@@ -18,7 +19,7 @@ use axum::Router;
 use axum::extract::{DefaultBodyLimit, Request, State};
 use axum::middleware::{Next, from_fn_with_state, map_request};
 use axum::response::{IntoResponse, Response};
-use axum::routing::{get, post};
+use axum::routing::{delete, get, post};
 use http::Method;
 use hyper_util::rt::TokioIo;
 use hyper_util::service::TowerToHyperService;
@@ -47,6 +48,7 @@ impl TaskService {
             .route("/containers/{name}/json", get(containers::inspect))
             .route("/containers/{name}/logs", get(streams::logs))
             .route("/containers/{name}/log-lines", get(crate::reach::lines::serve))
+            .route("/containers/{name}/events", get(events::of_container))
             .route("/containers/{name}/top", get(containers::top))
             .route("/containers/{name}/stats", get(files::stats))
             .route("/containers/{name}/changes", get(files::changes))
@@ -62,6 +64,8 @@ impl TaskService {
             .route("/networks/prune", post(networks::prune))
             .route("/volumes/prune", post(volumes::prune))
             .route("/images/prune", post(images::prune))
+            .route("/images/{*name}", delete(images::remove))
+            .route("/volumes/{name}", delete(volumes::remove))
             .route("/build/prune", post(build::prune))
             .merge(volume_copies::paths())
             .merge(volume_copies::leader_paths())
@@ -95,7 +99,9 @@ async fn only_tasks(State(backend): State<Backend>, request: Request, next: Next
 
 fn check(engine: &Engine, method: &Method, path: &str) -> Result<bool> {
     let is_prune = path.ends_with("/prune") && path.matches('/').count() == 2;
+    let is_removal = method == Method::DELETE && ["/images/", "/volumes/"].iter().any(|kind| path.starts_with(kind));
     if is_prune
+        || is_removal
         || path.starts_with(volume_copies::PREFIX)
         || [live::LOAD_PATH, networks_trace::PATH, networks_verify::PATH].contains(&path)
     {

@@ -4,7 +4,7 @@ use http::{HeaderMap, Method, header};
 use serde_json::Value;
 
 /// All that the role `look` may ask of the API; `*` is one name. It gets no token, file or terminal.
-const LOOKS: [&str; 23] = [
+const LOOKS: [&str; 24] = [
     "info",
     "events",
     "nodes",
@@ -18,6 +18,7 @@ const LOOKS: [&str; 23] = [
     "tasks/*/logs",
     "containers/json",
     "containers/*/json",
+    "containers/*/events",
     "containers/*/logs",
     "containers/*/stats",
     "images/json",

@@ -141,8 +141,14 @@ export function bytes(count) {
   return `${Number((count / 1024 ** power).toPrecision(3))} ${['B', 'KiB', 'MiB', 'GiB', 'TiB'][power]}`;
 }
 
+/** Made once: `toLocaleString` makes one for each call, which takes longer than drawing the row. */
+const MOMENTS = new Intl.DateTimeFormat([], {dateStyle: 'short', timeStyle: 'medium'});
+
 /** @param {string | number} at */
-export const moment = at => new Date(at).toLocaleString([], {dateStyle: 'short', timeStyle: 'medium'});
+export function moment(at) {
+  const date = new Date(at);
+  return Number.isNaN(date.getTime()) ? '' : MOMENTS.format(date);
+}
 
 /** @type {(a: string, b: string) => number} */
 export const byText = new Intl.Collator([], {numeric: true}).compare;

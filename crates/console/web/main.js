@@ -4,19 +4,27 @@ import {send, session} from './api.js';
 import {address, h, reason, show} from './dom.js';
 import {listen, news} from './live.js';
 import {cluster} from './views/cluster.js';
-import {container, containers, task} from './views/container.js';
-import {deploy} from './views/deploy.js';
-import {network} from './views/network.js';
-import {service, services} from './views/services.js';
-import {configs, images, secrets, volumes} from './views/storage.js';
 
 /**
  * Fills `root`, and keeps it up to date until `signal`; `words` are the rest of the address.
  * @typedef {(root: HTMLElement, signal: AbortSignal, words: string[]) => Promise<void>} View
  */
 
-/** @type {Map<string, View>} */
-const VIEWS = new Map(Object.entries({cluster, services, service, deploy, task, containers, container, network, images, volumes, secrets, configs}));
+/** The other views' files are fetched when they are first shown. @type {Map<string, () => Promise<View>>} */
+const VIEWS = new Map(Object.entries({
+  cluster: async () => cluster,
+  services: async () => (await import('./views/services.js')).services,
+  service: async () => (await import('./views/services.js')).service,
+  deploy: async () => (await import('./views/deploy.js')).deploy,
+  task: async () => (await import('./views/container.js')).task,
+  containers: async () => (await import('./views/container.js')).containers,
+  container: async () => (await import('./views/container.js')).container,
+  network: async () => (await import('./views/network.js')).network,
+  images: async () => (await import('./views/storage.js')).images,
+  volumes: async () => (await import('./views/storage.js')).volumes,
+  secrets: async () => (await import('./views/storage.js')).secrets,
+  configs: async () => (await import('./views/storage.js')).configs,
+}));
 const MENU = ['Cluster', 'Services', 'Containers', 'Network', 'Images', 'Volumes', 'Secrets', 'Configs'];
 const SECTIONS = new Map([['service', 'services'], ['deploy', 'services'], ['task', 'services'], ['container', 'containers']]);
 
@@ -36,7 +44,8 @@ async function navigate(takesFocus) {
   main.replaceChildren(trouble, root);
   show(trouble);
   try {
-    await VIEWS.get(chosen)?.(root, signal, words.map(decodeURIComponent));
+    const view = await VIEWS.get(chosen)?.();
+    if (!signal.aborted) await view?.(root, signal, words.map(decodeURIComponent));
   } catch (error) {
     const elsewhere = /not a swarm manager/.test(reason(error)) && h('p', {}, h('a', {href: address('containers')}, 'See its containers'));
     root.replaceChildren(h('h1', {}, 'This cannot be shown'), h('p', {class: 'bad'}, reason(error)), elsewhere || '');

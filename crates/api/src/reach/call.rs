@@ -4,9 +4,10 @@
 use http::Method;
 
 /// Calls about a container: method and what follows its name in the path.
-const CONTAINER_CALLS: [(Method, &str); 12] = [
+const CONTAINER_CALLS: [(Method, &str); 13] = [
     (Method::GET, "json"),
     (Method::GET, "logs"),
+    (Method::GET, "events"),
     (Method::GET, "top"),
     (Method::GET, "stats"),
     (Method::GET, "changes"),

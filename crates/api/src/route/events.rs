@@ -1,10 +1,10 @@
 //! `GET /events`: what the engine's event bus tells, on a manager also of the swarm.
 
 use crate::backend::Backend;
-use crate::error::Reply;
+use crate::error::{Reply, ok};
 use crate::filters::Filters;
 use crate::json::event::{FILTERS, Line, matches};
-use crate::request::Query;
+use crate::request::{Name, Query};
 use crate::stream::streamed;
 use axum::extract::State;
 use bytes::Bytes;
@@ -31,6 +31,13 @@ pub(crate) async fn events(State(backend): State<Backend>, query: Query) -> Repl
         let _ = feed.run(history, live).await;
     });
     Ok(streamed("application/json", ReceiverStream::new(body)))
+}
+
+/// Our own addition: lists the past events of one container, so that a manager can ask a task's node for them.
+pub(crate) async fn of_container(State(backend): State<Backend>, Name(name): Name) -> Reply {
+    let id = backend.engine.inspect(&name)?.id.to_string();
+    let (history, _) = backend.engine.events().subscribe(Some(Timestamp(1)));
+    ok(&history.iter().filter(|event| event.kind == "container" && event.id == id).map(Line::of).collect::<Vec<_>>())
 }
 
 struct Feed {

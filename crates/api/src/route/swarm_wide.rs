@@ -33,7 +33,7 @@ pub(crate) async fn images(State(backend): State<Backend>) -> Reply {
                 _ => None,
             });
             let users: Vec<String> = users.collect();
-            copies.push(json!({"Id": held.id, "Names": held.names, "Size": held.size, "Node": hostname(&control, &node), "Services": users}));
+            copies.push(json!({"Id": held.id, "Names": held.names, "Size": held.size, "NodeID": node, "Node": hostname(&control, &node), "Services": users}));
         }
     }
     ok(&copies)

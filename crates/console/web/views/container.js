@@ -1,11 +1,11 @@
 // This node's containers, and one container or task, on whichever node it runs.
 
 import {action, get, path, pause, send, session} from '../api.js';
-import {byText, bytes, h, link, moment, show, table, tabs, toned} from '../dom.js';
+import {byText, bytes, h, link, moment, reason, show, table, tabs, toned} from '../dom.js';
 import {follow} from '../live.js';
 import {byId, hostOf, imageOf, taskName, taskState, taskTable, taskTone, tasksWith} from '../swarm.js';
 import {files, terminal} from './inside.js';
-import {events, logs, settings} from './panes.js';
+import {eventTable, logs, settings} from './panes.js';
 import {plots} from './plots.js';
 
 /** @import {Item} from '../api.js' */
@@ -45,7 +45,7 @@ export async function container(root, signal, [id, tab = 'logs']) {
     const state = toned(one.State.Running ? 'good' : 'soft', one.State.Status);
     show(head, h('div', {class: 'bar'}, h('h1', {}, name), buttons), h('p', {}, state, ` · ${one.Config.Image}`));
   });
-  if (tab === 'events') return events(pane, signal, {container: [id]});
+  if (tab === 'events') return follow(signal, async () => show(pane, eventTable(await get(path`/containers/${id}/events`))));
   return inside(pane, signal, id, tab);
 }
 
@@ -65,12 +65,13 @@ export async function task(root, signal, [id, tab = 'logs']) {
     const node = nodes.get(one.NodeID);
     const facts = [toned(taskTone(one), taskState(one)), node && ` on ${hostOf(node)}`, ` · ${imageOf(one.Spec)} · `, link(service.Spec.Name, 'service', service.ID)];
     show(head, h('h1', {}, taskName(one, service, node)), h('p', {}, facts), h('p', {class: 'bad'}, one.Status.Err));
-    if (tab === 'events') {
-      // A container's events stay on its node; the slot's tasks are what the managers know.
-      const slot = (await tasksWith({service: [service.ID]})).filter(other => other.Slot === one.Slot && (one.Slot || other.NodeID === one.NodeID));
-      return show(pane, taskTable('Tasks of this slot', slot, byId([service]), nodes));
-    }
     const own = one.Status.ContainerStatus?.ContainerID;
+    if (tab === 'events') {
+      // Its node may be down, or of a version without this request.
+      const told = own && (await get(path`/containers/${own}/events`).then(eventTable, error => h('p', {class: 'soft'}, `No events: ${reason(error)}`)));
+      const slot = (await tasksWith({service: [service.ID]})).filter(other => other.Slot === one.Slot && (one.Slot || other.NodeID === one.NodeID));
+      return show(pane, told, h('h2', {}, 'Tasks of this slot'), taskTable('Tasks of this slot', slot, byId([service]), nodes));
+    }
     if (isOpen) return;
     if (!own) return tab === 'settings' ? settings(pane, path`/tasks/${id}`) : show(pane, h('p', {}, 'This task has no container.'));
     show(pane);

@@ -2,7 +2,8 @@
 
 import {get, path, pause, pieces, request, session} from '../api.js';
 import {h, moment, reason, show, table} from '../dom.js';
-import {follow} from '../live.js';
+
+/** @import {Item} from '../api.js' */
 
 const LINES_FIRST = 500;
 const LINES_MAX = 5000;
@@ -86,19 +87,21 @@ export async function logs(pane, signal, url) {
   read();
 }
 
-/** @param {HTMLElement} pane @param {AbortSignal} signal @param {Record<string, string[]>} filters */
-export async function events(pane, signal, filters) {
-  await follow(signal, async () => {
-    // The daemon's clock: with the browser's, the answer might wait for a time that has not come there.
-    const now = Date.parse((await get('/info')).SystemTime) / 1000;
-    const text = await (await request(path`/api/events?since=${now - 24 * HOUR_S}&until=${now}&filters=${JSON.stringify(filters)}`)).text();
-    const all = text.split('\n').filter(Boolean).slice(-EVENTS_MAX).reverse().map(line => JSON.parse(line));
-    const rows = all.map(event => {
-      const details = Object.entries(event.Actor.Attributes).filter(([key]) => !key.startsWith('com.docker.'));
-      return {key: `${event.timeNano} ${event.Action}`, cells: [moment(event.timeNano / 1e6), event.Action, details.map(pair => pair.join('=')).join(', ')]};
-    });
-    show(pane, table('Events', ['Time', 'Event', 'Details'], rows));
+/** @param {string} id @returns {Promise<Item[]>} */
+export async function eventsOfService(id) {
+  // The daemon's clock: with the browser's, the answer might wait for a time that has not come there.
+  const now = Date.parse((await get('/info')).SystemTime) / 1000;
+  const text = await (await request(path`/api/events?since=${now - 24 * HOUR_S}&until=${now}&filters=${JSON.stringify({service: [id]})}`)).text();
+  return text.split('\n').filter(Boolean).map(line => JSON.parse(line));
+}
+
+/** @param {Item[]} all Oldest first. */
+export function eventTable(all) {
+  const rows = all.slice(-EVENTS_MAX).reverse().map(event => {
+    const details = Object.entries(event.Actor.Attributes).filter(([key]) => !key.startsWith('com.docker.'));
+    return {key: `${event.timeNano} ${event.Action}`, cells: [moment(event.timeNano / 1e6), event.Action, details.map(pair => pair.join('=')).join(', ')]};
   });
+  return table('Events', ['Time', 'Event', 'Details'], rows);
 }
 
 /** @param {HTMLElement} pane @param {string} url */

@@ -4,7 +4,7 @@ import {action, edit, get, path, run, send, session} from '../api.js';
 import {address, ask, byText, bytes, h, link, show, table, tabs} from '../dom.js';
 import {follow, followLoad} from '../live.js';
 import {STACK_LABEL, byId, imageOf, replicas, taskTable, taskTone, tasksWith, updateState} from '../swarm.js';
-import {events, logs, settings} from './panes.js';
+import {eventTable, eventsOfService, logs, settings} from './panes.js';
 import {plots} from './plots.js';
 
 /** @import {Item} from '../api.js' */
@@ -53,7 +53,7 @@ export async function service(root, signal, [name, tab = 'tasks']) {
     show(head, one ? heading(one) : [h('h1', {}, spec.Name), h('p', {}, 'This service was removed.')]);
   });
   if (tab === 'logs') return logs(pane, signal, path`/services/${id}`);
-  if (tab === 'events') return events(pane, signal, {service: [id]});
+  if (tab === 'events') return follow(signal, async () => show(pane, eventTable(await eventsOfService(id))));
   if (tab === 'settings') return settings(pane, path`/services/${id}`);
   return tasks(pane, signal, id, spec);
 }

@@ -13,24 +13,27 @@ import {follow} from '../live.js';
  * @property {string} name
  * @property {string[]} facts
  * @property {string[]} users
- * @property {string} [url] Removes it, where this node can.
+ * @property {string[]} urls Each removes one copy.
  */
 
 /** Asks for the whole swarm's; a node that is no manager has none. @param {string} url @returns {Promise<Item[]>} */
 const ofSwarm = url => get(url).catch(error => (error instanceof Refusal && error.status === 503 ? [] : Promise.reject(error)));
+
+/** Returns the start of the paths that a node answers. @param {string} node @param {Item} info This node's. */
+const on = (node, info) => (node === info.Swarm.NodeID ? '' : path`/skep/nodes/${node}`);
 
 /** @param {Item} container @returns {string} */
 const userOf = container => container.Labels['com.docker.swarm.service.name'] ?? container.Names[0].slice(1);
 
 /** @param {string} title @param {string[]} head @param {() => Promise<Entry[]>} list @param {string} note @returns {View} */
 function listing(title, head, list, note) {
-  const row = (/** @type {Entry} */ {key, name, facts, users, url}) => {
+  const row = (/** @type {Entry} */ {key, name, facts, users, urls}) => {
     const remove = action('Remove', name, async () => {
-      if ((await ask(`Remove ${name} for good?`, 'Remove')) === null) return;
-      await send('DELETE', `/api${url}`);
+      if ((await ask(`Remove ${name} for good${urls.length > 1 ? ` from ${urls.length} nodes` : ''}?`, 'Remove')) === null) return;
+      for (const url of urls) await send('DELETE', `/api${url}`);
       return `${name} is removed.`;
     });
-    return {key, cells: [name, ...facts, users.length ? [...new Set(users)].join(', ') : [toned('busy', 'unused'), ' ', url && remove]]};
+    return {key, cells: [name, ...facts, users.length ? [...new Set(users)].join(', ') : [toned('busy', 'unused'), ' ', remove]]};
   };
   return async (root, signal) => {
     const place = h('div');
@@ -42,11 +45,11 @@ function listing(title, head, list, note) {
   };
 }
 
-const OTHER_NODES = 'Of other nodes only the uses by services are known; skep system prune --all-nodes removes there.';
+const OTHER_NODES = 'Of other nodes only the uses by services are known; they refuse to remove what a container uses.';
 
 export const images = listing('Images', ['Nodes', 'Size'], async () => {
-  const [copies, own, containers, {Name: here}] = await Promise.all([ofSwarm('/skep/images'), get('/images/json'), get('/containers/json?all=1'), get('/info')]);
-  const local = own.map((/** @type {Item} */ one) => ({Id: one.Id, Names: one.RepoTags ?? [], Size: one.Size, Node: here, Services: [], isHere: true}));
+  const [copies, own, containers, info] = await Promise.all([ofSwarm('/skep/images'), get('/images/json'), get('/containers/json?all=1'), get('/info')]);
+  const local = own.map((/** @type {Item} */ one) => ({Id: one.Id, Names: one.RepoTags ?? [], Size: one.Size, Node: info.Name, NodeID: info.Swarm.NodeID, Services: [], isHere: true}));
   return [...Map.groupBy([...local, ...copies], copy => copy.Id)].flatMap(([id, all]) => {
     const names = [...new Set(all.flatMap(copy => copy.Names).filter(name => !/@|<none>/.test(name)))];
     const users = [...all.flatMap(copy => copy.Services), ...containers.filter((/** @type {Item} */ one) => one.ImageID === id).map(userOf)];
@@ -54,8 +57,9 @@ export const images = listing('Images', ['Nodes', 'Size'], async () => {
     if (!names.length && !users.length && !all[0].isHere) return [];
     const facts = [[...new Set(all.map(copy => copy.Node))].sort(byText).join(', '), bytes(all[0].Size)];
     const entry = (/** @type {string} */ name) => {
-      const isHere = all[0].isHere && (!name || all[0].Names.includes(name));
-      return {key: id + name, name: name || id.slice(7, 19), facts, users, url: isHere ? path`/images/${name || id}` : undefined};
+      const holders = all.filter(copy => !name || copy.Names.includes(name));
+      const urls = [...new Set(holders.map(copy => on(copy.NodeID, info) + path`/images/${name || id}`))];
+      return {key: id + name, name: name || id.slice(7, 19), facts, users, urls};
     };
     return (names.length ? names : ['']).map(entry);
   });
@@ -74,8 +78,8 @@ export const volumes = listing('Volumes', ['Node', 'State'], async () => {
     const named = services.filter(one => mounts(one.Spec.TaskTemplate.ContainerSpec.Mounts, 'Source')).map(one => one.Spec.Name);
     const mounted = containers.filter((/** @type {Item} */ one) => isHere(copy) && mounts(one.Mounts, 'Name')).map(userOf);
     const state = copy.Move ? `move to ${copy.Move.To}: ${copy.Move.Error || copy.Move.Phase}` : copy.NodeState === 'down' ? 'its node is down' : '';
-    const url = isHere(copy) ? path`/volumes/${copy.Name}` : undefined;
-    return {key: `${copy.NodeID} ${copy.Name}`, name: copy.Name, facts: [copy.Node, state], users: [...copy.Services, ...named, ...mounted], url};
+    const urls = [on(copy.NodeID, info) + path`/volumes/${copy.Name}`];
+    return {key: `${copy.NodeID} ${copy.Name}`, name: copy.Name, facts: [copy.Node, state], users: [...copy.Services, ...named, ...mounted], urls};
   });
 }, OTHER_NODES);
 
@@ -90,7 +94,7 @@ async function given(kind) {
     const names = (/** @type {Item} */ labels = {}) =>
       kind === 'Secret' && [labels['skep.https-secret'], labels['skep.backup-secret']].some(own => own && [own, `${labels['com.docker.stack.namespace']}_${own}`].includes(name));
     const users = services.flatMap(one => (mounts(one.Spec) || names(one.Spec.Labels) ? [one.Spec.Name] : mounts(one.PreviousSpec) ? [`${one.Spec.Name} (previous)`] : []));
-    return {key: id, name, facts: [moment(at)], users: kind === 'Secret' && name.startsWith('skep.https') ? ['the HTTPS proxy'] : users, url: `${url}/${id}`};
+    return {key: id, name, facts: [moment(at)], users: kind === 'Secret' && name.startsWith('skep.https') ? ['the HTTPS proxy'] : users, urls: [`${url}/${id}`]};
   });
 }
 

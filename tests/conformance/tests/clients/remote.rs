@@ -68,6 +68,11 @@ fn over_tls(host: &mut Host) -> Result<()> {
     other.stop()
 }
 
+/// Reads the console's link, logs in and lists the images; its end closes the console's input, the pipe `open`.
+const BROWSE: &str = r#"{ exec 3>open; read -r link
+  token=$(curl -sS -d "{\"key\": \"${link#*key=}\"}" "${link%#*}session" | cut -d '"' -f 4)
+  curl -sS -H "Authorization: Bearer $token" "${link%#*}api/images/json"; }"#;
+
 fn over_ssh(host: &mut Host) -> Result<()> {
     host.import_busybox()?;
     let folder = host.scratch().join("ssh");
@@ -110,6 +115,10 @@ fn over_ssh(host: &mut Host) -> Result<()> {
     }
     let by_path = format!("timeout 60 CLIENT -H {address}{socket} images -q");
     ensure!(!typed(&Client::skep(), &by_path)?.is_empty(), "no image");
+    let console =
+        format!("cd {}; mkfifo open; timeout 60 CLIENT -H {address} console --until-eof <open | {BROWSE}", at(""));
+    let listed = typed(&Client::skep(), &console)?;
+    ensure!(listed.contains("busybox:latest"), "{listed}");
     let refused = typed(&Client::skep(), "timeout 60 CLIENT -H ssh://root@127.0.0.1:2223 ps 2>&1; test $? = 1")?;
     ensure!(refused.contains("Connection refused") && refused.contains("ssh ended"), "{refused}");
     Ok(())

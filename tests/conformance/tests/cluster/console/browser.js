@@ -235,6 +235,8 @@ async function task() {
   await see(/Memory: [\d.]+ [KM]iB/);
   await go('Events');
   await row('running').waitFor();
+  await row('exec_start').first().waitFor();
+  await check();
   await go('Settings');
   await see('"Mounts"');
 }
@@ -253,9 +255,15 @@ async function storage() {
     await go(view);
     await row(unused).waitFor();
     await row(used).filter({hasText: user}).waitFor();
-    await check(view === 'Images' && 'images');
+    await check(view.toLowerCase());
     await act(`Remove ${unused}`);
     await row(unused).waitFor({state: 'detached'});
+  }
+  for (const [view, name] of [['Images', 'far-image:latest'], ['Volumes', 'far-data']]) {
+    await go(view);
+    await row(name).filter({hasText: 'four'}).waitFor();
+    await act(`Remove ${name}`);
+    await row(name).waitFor({state: 'detached'});
   }
 }
 
@@ -323,7 +331,7 @@ async function logins() {
   await page.getByLabel('Password').fill('wrong');
   await press('Log in');
   await see('the name or the password is wrong');
-  await check();
+  await check('login');
   await page.getByLabel('Password').fill(password);
   await press('Log in');
   await go('shop_db.1');
@@ -333,6 +341,24 @@ async function logins() {
   assert.deepEqual(await page.getByRole('button').allTextContents(), ['Log out']);
   await press('Log out');
   await page.getByLabel('Password').waitFor();
+  page = first;
+  await page.bringToFront();
+}
+
+async function onAWorker() {
+  const first = page;
+  page = await open(`https://${skep('node inspect --format {{.Status.Addr}} four')}:8443/`);
+  await page.getByLabel('Name').fill('look');
+  await page.getByLabel('Password').fill(password);
+  await press('Log in');
+  await go('See its containers');
+  await row('shop_db.1').getByRole('link').first().click();
+  await see('checkpoint');
+  for (const [view, name] of [['Images', 'busybox'], ['Volumes', 'shop_data']]) {
+    await go(view);
+    await row(name).filter({hasText: 'shop_db'}).waitFor();
+  }
+  await page.close();
   page = first;
   await page.bringToFront();
 }
@@ -357,7 +383,7 @@ async function killedDaemons() {
 }
 
 try {
-  for (const part of [stacks, nodes, network, service, task, storage, hostile, manyTasks, logins, killedDaemons]) await part();
+  for (const part of [stacks, nodes, network, service, task, storage, hostile, manyTasks, logins, onAWorker, killedDaemons]) await part();
   assert.deepEqual(faults, []);
   console.log('done');
 } catch (error) {

@@ -123,7 +123,20 @@ fn users_and_top(lab: &Lab) -> Result<()> {
     manager.start_daemon()?;
     wait::until("the next console", || log_in(manager, "look", PASSWORD))?;
     shell(manager, "pkill -9 -f 'console --until-[e]of'")?;
-    wait::until("a third console", || log_in(manager, "look", PASSWORD)).map(drop)
+    wait::until("a third console", || log_in(manager, "look", PASSWORD))?;
+    renewed_certificate(manager)
+}
+
+fn renewed_certificate(node: &Node) -> Result<()> {
+    let kind = "-x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=console -addext subjectAltName=IP:127.0.0.1";
+    let renew = || shell(node, &format!("cd /etc/skep; openssl req {kind} -keyout - >new.pem; mv new.pem own.pem"));
+    let verified = || shell(node, "curl -sS --cacert /etc/skep/own.pem https://127.0.0.1:8443/session");
+    renew()?;
+    ensure!(verified().is_err(), "the self-signed certificate was taken for the given one");
+    configure(node, r#"{"console": ":8443", "console-cert": "/etc/skep/own.pem"}"#)?;
+    becomes("hasUsers", verified)?;
+    renew()?;
+    becomes("hasUsers", verified).map(drop)
 }
 
 fn top(manager: &Node) -> Result<()> {
@@ -156,8 +169,14 @@ fn in_chromium(lab: &Lab) -> Result<()> {
         home,
         &format!("mkdir {folder}; cd {folder}; cp -r {files} .; cp -r {modules} node_modules; sh check.sh >&2"),
     )?;
-    serve_users(home)?;
+    let worker = lab.node(4);
+    [home, worker].into_iter().try_for_each(serve_users)?;
     form(lab, 3)?;
+    run(worker, "volume create far-data")?;
+    shell(
+        worker,
+        &format!("tar -c /etc/hostname | {} import - far-image", client::environment("SKEP_TEST_SKEP").display()),
+    )?;
     build(lab.node(1), "web", "first")?;
     build(lab.node(1), "web:2", "second")?;
     own_certificate(home, "shop.test")?;
