@@ -1,4 +1,4 @@
-//! The HTTPS proxy beside nginx, and an image from node to node beside one pull from a registry.
+//! The HTTPS proxy beside nginx, an image from node to node beside one pull from a registry, and the cost of metrics.
 
 use super::network::{by_turns, lab};
 use super::table::{Measured, number, plain};
@@ -15,6 +15,8 @@ const TOOLS: [(&str, &str); 2] = [("nginx-light", "/usr/sbin/nginx"), ("nghttp2-
 const RECEIVERS: usize = 10;
 /// Layers of 100 MB.
 const LAYERS: usize = 5;
+/// Prometheus' in the example.
+const SCRAPE_PERIOD: Duration = Duration::from_secs(15);
 const SPREAD_MAX: Duration = Duration::from_secs(600);
 /// Does what the proxy does, and no more: no access log, kept connections to the task, the same headers.
 const NGINX: &str = "daemon off; worker_processes auto; pid /run/nginx.pid; error_log stderr; events {}
@@ -31,6 +33,7 @@ pub(super) fn measure(skep: &Path) -> Result<String> {
     setup::install(&TOOLS)?;
     let mut rows = proxy(&lab(skep, 1)?)?;
     rows.extend(spread(&lab(skep, 1 + RECEIVERS)?)?);
+    rows.push(metrics(&lab(skep, 1)?)?);
     Ok(plain(&["scenario", "skep", "beside it", "ratio", "must"].map(str::to_owned), &rows))
 }
 
@@ -150,4 +153,26 @@ fn pull(node: &Node) -> Result<Measured> {
 fn peak_memory(node: &Node) -> Result<Measured> {
     let script = "awk '/^VmHWM:/ {print $2 / 1024}' /proc/$(pgrep -of '[s]kep daemon')/status";
     Ok(Measured::once(shell(node, script)?.parse()?, "MiB"))
+}
+
+/// Measures the whole daemon's processor time over two scrapes.
+fn metrics(lab: &Lab) -> Result<Vec<String>> {
+    say("an idle manager that is asked for its metrics");
+    let node = lab.node(1);
+    shell(node, r#"mkdir -p /etc/skep; echo '{"metrics-addr": "127.0.0.1:9323"}' >/etc/skep/daemon.json"#)?;
+    node.stop_daemon()?;
+    node.start_daemon()?;
+    lab.form_swarm(1, &[])?;
+    node.ok(&["import", &images::busybox_tar()?.to_string_lossy(), "busybox"])?;
+    node.ok(&["service", "create", "--name", "idle", "--replicas", "20", "-p", "80:80", "busybox", "sleep", "1000"])?;
+    let script = "curl -sS 127.0.0.1:9323/metrics | awk '/^process_cpu_seconds_total/ {print $2}'";
+    let mut used = Vec::new();
+    for _ in 0..3 {
+        std::thread::sleep(SCRAPE_PERIOD);
+        used.push(shell(node, script)?.parse::<f64>()?);
+    }
+    let share = Measured::once(100.0 * (used[2] - used[0]) / (2 * SCRAPE_PERIOD).as_secs_f64(), "%");
+    Ok(["idle manager with 20 tasks, scraped every 15 s: share of a core", &share.show(), "-", "-", "< 1 %"]
+        .map(str::to_owned)
+        .into())
 }
