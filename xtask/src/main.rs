@@ -161,7 +161,7 @@ fn run(command: Command) -> Result<ExitCode> {
         Command::Units { filter, at_once } => test::units(filter.as_deref(), true, at_once.get()),
         Command::Clients { filter } => test::clients(filter.as_deref(), true),
         Command::Clusters { filter } => test::clusters(filter.as_deref(), true),
-        Command::StockKernel { filter } => test::on_stock_kernel(filter.as_deref(), true),
+        Command::StockKernel { filter } => test::on_stock_kernel(filter.as_deref()),
         Command::Tidy => tidy::run(),
         Command::Lint => lint::run(),
         Command::Release(options) => release::run_with(&options),

@@ -1,5 +1,5 @@
 //! `cargo xtask test`: unit and integration tests, the simulation, stock clients against
-//! a running daemon, clusters of machines, and Debian's stock kernel.
+//! a running daemon, clusters of machines, and with `--all` Debian's stock kernel.
 
 use crate::fixtures::{self, Fixtures};
 use crate::sh::{cmd, output, say, target};
@@ -42,9 +42,7 @@ const OWN_PACKAGES: [(&str, &[(&str, &str)]); 3] = [
     ),
     ("docker_20_10::monitoring_by_prometheus", &[("prometheus", "/usr/bin/promtool")]),
 ];
-/// Containers on cgroup v2 and a service balanced by IPVS.
-const STOCK_KERNEL_SHORT_SCRIPT: &str = "exec \"$@\"";
-/// The same, encryption, then IPVS: netd's own tests on one host and on several, the take-over from Docker,
+/// Containers on cgroup v2, encryption, then IPVS: netd's own tests on one host and on several, the take-over from Docker,
 /// and clusters. `$6` is the filter.
 const STOCK_KERNEL_SCRIPT: &str = "code=0
 \"$1\" ${6:+\"$6\"} || code=1
@@ -80,7 +78,9 @@ pub(crate) fn run(filter: Option<&str>, all: bool) -> Result<()> {
     }
     results.push(times.measure("clients", || clients(filter, all)));
     results.push(times.measure("clusters", || clusters(filter, all)));
-    results.push(times.measure("stock kernel", || on_stock_kernel(filter, all)));
+    if all {
+        results.push(times.measure("stock kernel", || on_stock_kernel(filter)));
+    }
     times.print();
     let failures: Vec<_> = results.into_iter().filter_map(Result::err).map(|error| format!("{error:#}")).collect();
     ensure!(failures.is_empty(), "{}", failures.join("\n"));
@@ -194,21 +194,16 @@ fn with_skep(build: Build) -> Result<Fixtures> {
 }
 
 /// Runs the tests for Debian's own kernel, in a virtual machine.
-pub(crate) fn on_stock_kernel(filter: Option<&str>, all: bool) -> Result<()> {
+pub(crate) fn on_stock_kernel(filter: Option<&str>) -> Result<()> {
     if let Err(error) = vm::prepare() {
         say(&format!("SKIPPED: tests on Debian's stock kernel, for want of a virtual machine: {error:#}"));
         return Ok(());
     }
     let mut fixtures = with_skep(Build::Debug)?;
     fixtures.push(("SKEP_TEST_SCRATCH", vm::SCRATCH.into()));
-    let mut script: Vec<String> = ["sh", "-c", STOCK_KERNEL_SHORT_SCRIPT, "sh"].map(str::to_owned).into();
-    script.push(test_program("stock_kernel")?);
-    if all {
-        STOCK_KERNEL_SCRIPT.clone_into(&mut script[2]);
-        for name in ["encrypted", "swarm", "hosts"] {
-            script.push(test_program(name)?);
-        }
-        script.push(test_program("cluster")?);
+    let mut script: Vec<String> = ["sh", "-c", STOCK_KERNEL_SCRIPT, "sh"].map(str::to_owned).into();
+    for name in ["stock_kernel", "encrypted", "swarm", "hosts", "cluster"] {
+        script.push(test_program(name)?);
     }
     say("tests on Debian's stock kernel");
     let mut environment: Vec<_> =

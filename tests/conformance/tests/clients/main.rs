@@ -54,13 +54,19 @@ pub(crate) type Scenario = (&'static str, fn(&mut Host) -> Result<()>);
 
 /// Scenarios that run with `cargo xtask test --all` or when they are named.
 const LONG: &[&str] = &[
+    "a_damaged_file_of_the_swarm_costs_nothing_else",
     "a_netd_that_hangs_is_replaced",
+    "a_pull_killed_with_its_daemon_goes_on",
+    "changed_projects_are_replaced_where_they_changed",
     "compose_v1",
+    "course_4_flask_and_users",
     "course_7_compose",
     "course_7_health",
     "kills_at_random_moments_leave_no_half_state",
     "many_containers_leave_nothing",
+    "nginx_and_redis_under_load",
     "postgresql_keeps_its_word",
+    "sdk_for_node",
     "twenty_projects_are_replaced_where_they_changed",
 ];
 
