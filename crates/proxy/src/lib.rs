@@ -9,6 +9,8 @@ mod body;
 pub mod control;
 mod counts;
 mod forward;
+#[cfg(any(test, fuzzing))]
+pub mod fuzzing;
 mod headers;
 mod listen;
 mod state;

@@ -208,7 +208,7 @@ fn change_set(set: &mut Assignments, change: &AssignmentChange) -> Result<(), St
             set.network.change(&decode(bytes)?).map_err(|error| Status::internal(error.message))?;
         }
         // It did not say that it asks for contents.
-        Some(Item::SecretContent(_) | Item::ConfigContent(_)) | None => {}
+        Some(Item::SecretContent(_) | Item::ConfigContent(_) | Item::ProxyTable(_)) | None => {}
     }
     Ok(())
 }

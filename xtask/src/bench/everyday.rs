@@ -60,7 +60,9 @@ fn proxy(lab: &Lab) -> Result<Rows> {
     let config = node.scratch().join("nginx.conf");
     fs::write(&config, NGINX.replace("TASK", &task))?;
     shell(node, "mkdir -p /var/lib/nginx")?;
-    let _nginx = Ending(node.spawn_inside(&["nginx", "-c", &config.to_string_lossy()])?);
+    // In the proxy's control groups: outside of the machine's, nginx would get another share of the processors.
+    let join = "for procs in /sys/fs/cgroup/*/cgroup.procs; do case $procs in */skep/*) ;; *) echo 0 >$procs;; esac; done";
+    let _nginx = Ending(node.spawn_inside(&["sh", "-c", &format!("{join}; exec nginx -c {}", config.display())])?);
 
     let mut rows = Vec::new();
     for (title, options) in

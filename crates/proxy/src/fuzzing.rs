@@ -1,0 +1,50 @@
+//! Entry point for fuzzers: the head of a client's request.
+
+use crate::headers::{Caller, authority, rewrite};
+use http::{HeaderName, HeaderValue, Request, Version};
+use std::net::Ipv4Addr;
+
+/// Rewrites a head of a target and lines `name:value`.
+///
+/// # Panics
+/// A task would hear the client's own word on who it is, or get a body of two lengths.
+pub fn request_head(is_http2: bool, text: &str) {
+    let mut lines = text.lines();
+    let request = Request::get(lines.next().unwrap_or("/"));
+    let Ok(request) = request.version(if is_http2 { Version::HTTP_2 } else { Version::HTTP_11 }).body(()) else {
+        return;
+    };
+    let (mut head, ()) = request.into_parts();
+    for (name, value) in lines.filter_map(|line| line.split_once(':')) {
+        if let (Ok(name), Ok(value)) = (name.parse::<HeaderName>(), HeaderValue::from_str(value)) {
+            head.headers.append(name, value);
+        }
+    }
+    let caller = Caller { address: Ipv4Addr::new(192, 0, 2, 7).into(), is_peer: false };
+    let Some(facts) = authority(&head).and_then(|authority| rewrite(&mut head, authority, caller)) else { return };
+    assert_eq!((facts.client, facts.hops), (caller.address, 0));
+    for (name, value) in &head.headers {
+        match name.as_str().replace('_', "-").as_str() {
+            "x-forwarded-for" | "x-real-ip" => assert_eq!(value, "192.0.2.7"),
+            "x-forwarded-proto" => assert_eq!(value, "https"),
+            "forwarded" | "skep-hops" => panic!("{name} has passed"),
+            _ if name == "upgrade" => assert!(value.as_bytes().eq_ignore_ascii_case(b"websocket")),
+            _ => assert_ne!(name, "transfer-encoding"),
+        }
+    }
+    assert!(head.headers.contains_key("x-forwarded-for"));
+}
+
+#[cfg(test)]
+mod tests {
+    const HEAD: &str = "(https://a)?/[a-z?]{0,3}\nhost:a\n(\
+        (x[-_]forwarded[-_](for|proto)|X[-_]Real[-_]IP|forwarded|skep[-_]hops|connection|upgrade|transfer-encoding|content-type):\
+        (websocket|h2c|chunked|application/grpc|x-forwarded-for, upgrade|10\\.0\\.0\\.1|1|[ -~]{0,4})\n){0,8}";
+
+    proptest::proptest! {
+        #[test]
+        fn no_head_lets_a_client_speak_for_the_proxy(is_http2: bool, text in HEAD) {
+            super::request_head(is_http2, &text);
+        }
+    }
+}
