@@ -61,7 +61,8 @@ fn proxy(lab: &Lab) -> Result<Rows> {
     fs::write(&config, NGINX.replace("TASK", &task))?;
     shell(node, "mkdir -p /var/lib/nginx")?;
     // In the proxy's control groups: outside of the machine's, nginx would get another share of the processors.
-    let join = "for procs in /sys/fs/cgroup/*/cgroup.procs; do case $procs in */skep/*) ;; *) echo 0 >$procs;; esac; done";
+    let join =
+        "for procs in /sys/fs/cgroup/*/cgroup.procs; do case $procs in */skep/*) ;; *) echo 0 >$procs;; esac; done";
     let _nginx = Ending(node.spawn_inside(&["sh", "-c", &format!("{join}; exec nginx -c {}", config.display())])?);
 
     let mut rows = Vec::new();
