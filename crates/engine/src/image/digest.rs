@@ -81,7 +81,7 @@ pub(crate) fn chain_ids(diff_ids: &[Digest]) -> Vec<Digest> {
 /// Hashes and counts what is read or written through it.
 pub(crate) struct Hashing<T> {
     inner: T,
-    /// Of `ring`, whose assembly is twice as fast as `sha2` on a processor without instructions for SHA-256.
+    /// The assembly of `ring` is twice as fast as `sha2` on a processor without instructions for SHA-256.
     hasher: Context,
     bytes: u64,
 }
