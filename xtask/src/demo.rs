@@ -18,7 +18,7 @@ const START_DEADLINE: Duration = Duration::from_secs(30);
 const ANSWER_DEADLINE: Duration = Duration::from_secs(60);
 const CALL_MAX: Duration = Duration::from_secs(5);
 const POLL: Duration = Duration::from_millis(50);
-const BUILD_TIME: &str = "6 to 11 minutes";
+const BUILD_TIME: &str = "6 to 13 minutes";
 /// Sockets want short paths, so the run directory is not below `target/`.
 const EXEC_ROOT: &str = "/run/skep-demo";
 
