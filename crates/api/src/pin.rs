@@ -31,7 +31,7 @@ pub async fn pin_image(engine: &Engine, control: &Control, container: &TaskConta
     }
     let mut holdings = Box::pin(control.holdings(image)).await.unwrap_or_default();
     // The report of a build that has just ended here may be on its way.
-    holdings.insert(control.node_id().clone(), engine.images().inventory());
+    holdings.insert(control.node_id().clone(), engine.images().inventory_of(image));
     let is_manager = |node: &NodeId| control.node(node.as_str()).is_ok_and(|node| node.role == Role::Manager);
     let Some((node, held)) = newest_named(&holdings, image, is_manager) else { return Pinned::Nowhere };
     if held.is_in_registry_of(image) {

@@ -278,7 +278,7 @@ impl Index {
         }
     }
 
-    fn find_reference(&self, name: &str) -> Option<&Arc<Image>> {
+    pub(super) fn find_reference(&self, name: &str) -> Option<&Arc<Image>> {
         let reference = stored_form(Reference::parse(name).ok()?);
         self.images.get(self.references.get(&reference)?)
     }

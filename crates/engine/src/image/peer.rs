@@ -10,7 +10,7 @@
 use super::config::ImageConfig;
 use super::digest::{Digest, chain_ids};
 use super::error::{ImageError, ImageResult};
-use super::index::{Index, LayerRecord, stored_form};
+use super::index::{Image, Index, LayerRecord, stored_form};
 use super::layer::Keep;
 use super::manifest::{self, Document, Platform};
 use super::store::{JSON_BYTES_MAX, Store};
@@ -21,7 +21,7 @@ use skep_model::image::Reference;
 use skep_model::inventory::{HeldImage, LayerKey};
 use skep_model::{Result, Timestamp};
 use std::fs::File;
-use std::io::{self, BufReader, BufWriter, Read, Write};
+use std::io::{self, BufWriter, Read, Write};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -87,19 +87,13 @@ impl ImageStore {
     /// Lists the images that containers can be made of, as the swarm's leader is told them.
     pub fn inventory(&self) -> Vec<HeldImage> {
         let index = self.store.index();
-        let images = index.images().filter(|image| image.config.comment != PLUGIN_COMMENT);
-        let held = images.filter(|image| index.whole_image(&image.id).is_some()).map(|image| {
-            let config = &image.config;
-            let content = serde_json::to_vec(&(&config.architecture, &config.rootfs.diff_ids, &config.config));
-            HeldImage {
-                id: image.id.to_string(),
-                content: content.map_or_else(|_| image.id.clone(), |content| Digest::of(&content)).to_string(),
-                names: image.names.iter().map(Reference::familiar).collect(),
-                named_at: image.record.last_tag_time,
-                size: image.chain.iter().filter_map(|id| index.layer(id)).map(|layer| layer.size).sum(),
-            }
-        });
-        held.collect()
+        held(&index, index.images())
+    }
+
+    /// Returns the part of the [inventory](Self::inventory) that `name` means.
+    pub fn inventory_of(&self, name: &str) -> Vec<HeldImage> {
+        let index = self.store.index();
+        held(&index, index.find_reference(name).into_iter())
     }
 
     /// Serves what is granted, and nothing else, until the receiver ends the stream.
@@ -139,6 +133,22 @@ impl ImageStore {
         let store = Arc::clone(&self.store);
         for_client(move || store.collect().map(drop)).await
     }
+}
+
+fn held<'a>(index: &Index, images: impl Iterator<Item = &'a Arc<Image>>) -> Vec<HeldImage> {
+    let images = images.filter(|image| image.config.comment != PLUGIN_COMMENT);
+    let held = images.filter(|image| index.whole_image(&image.id).is_some()).map(|image| {
+        let config = &image.config;
+        let content = serde_json::to_vec(&(&config.architecture, &config.rootfs.diff_ids, &config.config));
+        HeldImage {
+            id: image.id.to_string(),
+            content: content.map_or_else(|_| image.id.clone(), |content| Digest::of(&content)).to_string(),
+            names: image.names.iter().map(Reference::familiar).collect(),
+            named_at: image.record.last_tag_time,
+            size: image.chain.iter().filter_map(|id| index.layer(id)).map(|layer| layer.size).sum(),
+        }
+    });
+    held.collect()
 }
 
 fn broken(error: io::Error) -> ImageError {
@@ -214,8 +224,7 @@ fn write_layer(store: &Store, layer: &LayerRecord, out: &mut impl Write) -> Imag
     encoder.finish().map(drop).map_err(broken)
 }
 
-fn receive(store: &Arc<Store>, offered: &Offered, stream: impl Read + Write) -> ImageResult<()> {
-    let mut stream = BufReader::with_capacity(BUFFER_BYTES, stream);
+fn receive(store: &Arc<Store>, offered: &Offered, mut stream: impl Read + Write) -> ImageResult<()> {
     let (id, name) = (Digest::parse(&offered.id)?, Reference::parse(&offered.name)?.with_default_tag());
     let (config, manifests) = read_description(&mut stream)?;
     if Digest::of(&config) != id {
@@ -241,18 +250,18 @@ fn receive_layers(
     write_description(&mut stream, &image.config, &image.manifests)?;
     let end = chain_ids(&image.diff_ids).iter().position(|chain_id| key(chain_id) == top);
     let end = end.ok_or_else(|| ImageError::Config("the sender's layer is none of this image".into()))?;
-    take_layers(store, &image.diff_ids[..=end], &mut BufReader::with_capacity(BUFFER_BYTES, stream))
+    take_layers(store, &image.diff_ids[..=end], &mut stream)
 }
 
 /// Asks for each of these layers that is not here.
-fn take_layers(store: &Arc<Store>, diff_ids: &[Digest], stream: &mut BufReader<impl Read + Write>) -> ImageResult<()> {
+fn take_layers(store: &Arc<Store>, diff_ids: &[Digest], stream: &mut (impl Read + Write)) -> ImageResult<()> {
     let chain = chain_ids(diff_ids);
     for (number, (chain_id, diff_id)) in chain.iter().zip(diff_ids).enumerate() {
         if store.index().layer(chain_id).is_some() {
             continue;
         }
-        let asked = stream.get_mut().write_all(&(number as u32).to_be_bytes());
-        asked.and_then(|()| stream.get_mut().flush()).map_err(broken)?;
+        let asked = stream.write_all(&(number as u32).to_be_bytes());
+        asked.and_then(|()| stream.flush()).map_err(broken)?;
         let mut layer = frames::Reader::new(&mut *stream);
         let (compression, compressed) = compress::detect(&mut layer)?;
         let below = number.checked_sub(1).map(|below| &chain[below]);

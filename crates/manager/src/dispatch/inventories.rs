@@ -79,18 +79,32 @@ impl Inventories {
         if self.replicator.is_leader() {
             return Ok(self.own_holdings(image).await);
         }
+        let mut leadership = self.replicator.leadership();
+        leadership.mark_unchanged();
         let leader = self
             .replicator
             .leader()
             .ok_or_else(|| Error::unavailable("the swarm does not have a leader at present"))?;
+        let network = self.replicator.network();
         let asked = async {
-            let client = InventoriesClient::new(self.identity.connect(&leader.address).await?);
+            // Each new service asks for a name, and a handshake takes as long as its write. The whole list is large,
+            // and writes must not wait behind it.
+            let client = InventoriesClient::new(match image.is_empty() {
+                true => self.identity.connect(&leader.address).await?,
+                false => network.leader_channel(&leader.address)?,
+            });
             let answer = client.max_decoding_message_size(LIST_BYTES_MAX).list(Encoded { value: encode(&image) }).await;
             let answer = answer
                 .map_err(|status| Error::unavailable(format!("the leader lists no images: {}", status.message())))?;
             decode(&answer.into_inner().value).map_err(|error| Error::internal(error.to_string()))
         };
-        timeout(CALL_MAX, Box::pin(asked)).await.map_err(|_| Error::unavailable("the leader does not answer"))?
+        let answer = tokio::select! {
+            answer = timeout(CALL_MAX, Box::pin(asked)) => answer.ok(),
+            // A leader without power never answers.
+            _ = leadership.changed() => None,
+        };
+        let answer = answer.unwrap_or_else(|| Err(Error::unavailable("the leader does not answer")));
+        answer.inspect_err(|_| network.drop_leader_channel())
     }
 
     async fn own_holdings(&self, image: &str) -> Holdings {

@@ -35,7 +35,7 @@ use epoch::Epoch;
 use futures_util::future::BoxFuture;
 use leadership::{Contact, Won, nobody};
 use machine::{Machine, RaftHandle};
-use network::{Network, answer_of};
+use network::{Network, answer_of, raft_client};
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{ClientWriteError, RaftError};
 use openraft::storage::RaftStateMachine;
@@ -215,6 +215,10 @@ impl Replicator {
         self.network.failure_of(member)
     }
 
+    pub(crate) fn network(&self) -> &Network {
+        &self.network
+    }
+
     pub(crate) fn store(&self) -> &StoreHandle {
         &self.store
     }
@@ -306,7 +310,7 @@ impl Replicator {
 
     /// `None`: it did not take it, or did not answer.
     async fn forward(&self, leader: &Member, command: &Arc<Command>) -> Option<Outcome> {
-        let client = self.network.shared_client(&leader.address).ok()?;
+        let client = raft_client(self.network.leader_channel(&leader.address).ok()?);
         #[cfg(skep_simulated)]
         let command = &crate::Sabotage::rename(command);
         let target = self.raft_id_of(leader);
@@ -316,7 +320,7 @@ impl Replicator {
         let answer =
             answer.inspect_err(|status| tracing::debug!(leader = %leader.node_id, %status, "forwarding failed"));
         if answer.is_err() {
-            self.network.drop_shared_client();
+            self.network.drop_leader_channel();
         }
         let proposed: Proposed = skep_proto::codec::decode(&answer.ok()?.body).ok()?;
         self.store.wait_applied(proposed.index).await;

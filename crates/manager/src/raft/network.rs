@@ -60,7 +60,7 @@ pub(crate) struct SnapshotHeader {
 pub(super) type Digests = BTreeMap<u64, StoreDigest>;
 
 /// A client and the address it is for.
-type Kept = (String, RaftClient<Channel>);
+type Kept = (String, Channel);
 
 /// Makes connections to members.
 #[derive(Clone)]
@@ -219,9 +219,13 @@ impl Network {
 
     /// A client of the member at `address`; connects on first use.
     pub(crate) fn client(&self, address: &str) -> Result<RaftClient<Channel>, skep_identity::IdentityError> {
-        let client = RaftClient::new(self.identity.connect_lazy(address)?);
-        Ok(client.max_decoding_message_size(RAFT_MESSAGE_BYTES_MAX).max_encoding_message_size(RAFT_MESSAGE_BYTES_MAX))
+        self.identity.connect_lazy(address).map(raft_client)
     }
+}
+
+pub(super) fn raft_client(channel: Channel) -> RaftClient<Channel> {
+    let client = RaftClient::new(channel).max_decoding_message_size(RAFT_MESSAGE_BYTES_MAX);
+    client.max_encoding_message_size(RAFT_MESSAGE_BYTES_MAX)
 }
 
 impl Network {
@@ -292,19 +296,19 @@ impl Network {
         self.addresses.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The client for what is sent on to the leader, kept while that is at `address`.
-    pub(crate) fn shared_client(&self, address: &str) -> Result<RaftClient<Channel>, skep_identity::IdentityError> {
+    /// Returns the connection for what is sent on to the leader, kept while that is at `address`.
+    pub(crate) fn leader_channel(&self, address: &str) -> Result<Channel, skep_identity::IdentityError> {
         let mut kept = self.to_leader.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some((_, client)) = kept.as_ref().filter(|(known, _)| known == address) {
-            return Ok(client.clone());
+        if let Some((_, channel)) = kept.as_ref().filter(|(known, _)| known == address) {
+            return Ok(channel.clone());
         }
-        let client = self.client(address)?;
-        *kept = Some((address.to_owned(), client.clone()));
-        Ok(client)
+        let channel = self.identity.connect_lazy(address)?;
+        *kept = Some((address.to_owned(), channel.clone()));
+        Ok(channel)
     }
 
     /// Makes the next forwarded call open a new connection: the old one may be dead without anybody having noticed.
-    pub(crate) fn drop_shared_client(&self) {
+    pub(crate) fn drop_leader_channel(&self) {
         *self.to_leader.lock().unwrap_or_else(PoisonError::into_inner) = None;
     }
 }

@@ -145,9 +145,11 @@ pub(super) fn through_faults(lab: &Lab) -> Result<()> {
     let is_sending = |node: &Node| Ok::<_, anyhow::Error>(shell(node, "ss -tn state established")?.contains(":7946"));
     builder.slow_down(40, Duration::from_millis(50))?;
 
-    // The leader dies in the middle.
     let first = leader(lab, manager)?;
     let others: Vec<&Node> = lab.nodes()[..3].iter().filter(|node| node.number() != first.number()).collect();
+    pins_over_a_kept_connection(others[0], "large")?;
+
+    // The leader dies in the middle.
     start(manager, spare)?;
     becomes("true", || is_sending(builder).map(|is| is.to_string()))?;
     first.kill_daemon()?;
@@ -187,5 +189,20 @@ pub(super) fn through_faults(lab: &Lab) -> Result<()> {
     configure(spare, r#"{"prune-images-at": 1}"#)?;
     logged(spare, "removed an unused image")?;
     ensure!(run(spare, "images --format {{.Repository}}")? == "busybox");
+    Ok(())
+}
+
+/// Checks that a follower learns from the leader which image of another node is meant, without a handshake each time.
+fn pins_over_a_kept_connection(follower: &Node, image: &str) -> Result<()> {
+    const SERVICES: u64 = 10;
+    let opened = || -> Result<u64> { Ok(shell(follower, "awk '/^Tcp: [0-9]/ {print $6}' /proc/net/snmp")?.parse()?) };
+    let before = opened()?;
+    for number in 0..SERVICES {
+        create(&own(follower), &format!("idle{number}"), &format!("--replicas 0 --no-resolve-image {image}"))?;
+    }
+    let connections = opened()? - before;
+    ensure!(connections < SERVICES, "{connections} connections for {SERVICES} services");
+    let id = follower.get("/services/idle0")?["Skep"]["ImageID"].take();
+    ensure!(id.as_str().is_some_and(|id| id.starts_with("sha256:")), "{id}");
     Ok(())
 }
