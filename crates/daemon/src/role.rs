@@ -51,6 +51,9 @@ pub(crate) struct Surroundings {
     pub(crate) acme: skep_upkeep::AcmeSettings,
     /// A manager lives on threads of its own, so that nothing else here delays it.
     pub(crate) manager_runtime: Handle,
+    /// An agent that a client's request starts must not stay on the API's threads, nor pass their priority on to the
+    /// proxy.
+    pub(crate) agent_runtime: Handle,
 }
 
 /// See the module. Cheap to clone.
@@ -157,7 +160,7 @@ impl Roles {
         T: Send + 'static,
         F: Future<Output = Result<T>> + Send + 'static,
     {
-        on_runtime(&Handle::current(), change(self.shared.clone())).await
+        on_runtime(&self.shared.around.agent_runtime, change(self.shared.clone())).await
     }
 }
 

@@ -114,6 +114,7 @@ async fn serve(
         proxy,
         acme: config.acme.clone(),
         manager_runtime: runtimes.manager,
+        agent_runtime: Handle::current(),
     });
     roles.resume();
     let backend = Backend { engine: engine.clone(), swarm: Arc::new(roles.clone()), network, system };

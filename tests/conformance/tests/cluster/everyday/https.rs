@@ -148,6 +148,8 @@ pub(super) fn by_acme(lab: &Lab) -> Result<()> {
     let proxy = manager.role_pids("proxy")?;
     let status = fs::read_to_string(format!("/proc/{}/status", proxy.first().context("no proxy")?))?;
     ensure!(status.contains("Uid:\t65534") && status.contains("CapEff:\t0000000000000000"), "{status}");
+    let niceness = |role| shell(manager, &format!("ps -o nice= -p $(pgrep -of '[s]kep {role}')"));
+    ensure!(niceness("proxy")? == niceness("daemon")?, "the proxy has the priority of the API's threads");
     ensure!(
         shell(manager, "grep -rl 'PRIVATE KEY' /var/lib/skep /run/skep/proxy | grep -v /certificates/ || true")?
             .is_empty()
