@@ -6,8 +6,8 @@ use skep_model::Timestamp;
 use skep_model::network::Protocol;
 use skep_model::service::PortConfig;
 use skep_model::task::Task;
+use skep_netd::kernel::listeners::is_served;
 use skep_netd::nft::expression::Family;
-use skep_netd::sockets::is_served;
 use skep_recurring::Backoff;
 use std::time::Duration;
 

@@ -3,6 +3,7 @@
 //! container, and we learn when another program was first.
 
 use crate::desired::Desired;
+use crate::kernel::listeners::is_served;
 use crate::nft::expression::Family;
 use crate::relay::Relay;
 use crate::rules::address_of;
@@ -122,7 +123,7 @@ impl Ports {
     fn is_foreign(&self, (protocol, number): PortNumber) -> bool {
         [Family::V4, Family::V6].into_iter().any(|family| {
             let port = HostPort { protocol, address: SocketAddr::new(any(family), number) };
-            self.rival(&port).is_none() && sockets::is_served(std::process::id(), protocol, family, number)
+            self.rival(&port).is_none() && is_served(std::process::id(), protocol, family, number)
         })
     }
 

@@ -6,8 +6,7 @@ use nix::sys::socket::{
     socket, sockopt,
 };
 use skep_model::network::Protocol;
-use std::fs::File;
-use std::io::{self, BufRead, BufReader};
+use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 
@@ -63,27 +62,6 @@ pub fn keep_alive(socket: &impl AsFd) -> io::Result<()> {
     setsockopt(socket, sockopt::KeepAlive, &true)?;
     setsockopt(socket, sockopt::TcpKeepIdle, &KEEP_ALIVE_S)?;
     Ok(setsockopt(socket, sockopt::TcpKeepInterval, &KEEP_ALIVE_S)?)
-}
-
-/// Whether a socket takes what anybody sends to a port, at whatever address, in the network namespace
-/// of a process.
-pub fn is_served(process: u32, protocol: Protocol, family: Family, port: u16) -> bool {
-    // States of the kernel: a listening socket of TCP, one of UDP that has no partner.
-    let (table, state) = match (protocol, family) {
-        (Protocol::Tcp, Family::V4) => ("tcp", "0A"),
-        (Protocol::Tcp, Family::V6) => ("tcp6", "0A"),
-        (Protocol::Udp, Family::V4) => ("udp", "07"),
-        (Protocol::Udp, Family::V6) => ("udp6", "07"),
-        (Protocol::Sctp, _) => return false,
-    };
-    let Ok(file) = File::open(format!("/proc/{process}/net/{table}")) else { return false };
-    let ending = format!(":{port:04X}");
-    // Number, own address, partner's address, state, and more.
-    let is_it = |line: String| {
-        let mut words = line.split_whitespace().skip(1);
-        words.next().is_some_and(|own| own.ends_with(&ending)) && words.nth(1) == Some(state)
-    };
-    BufReader::new(file).lines().map_while(Result::ok).any(is_it)
 }
 
 /// Stands for all addresses of a family.

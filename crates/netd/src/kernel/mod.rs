@@ -9,6 +9,7 @@ pub mod events;
 pub mod firewall;
 pub mod ipvs;
 pub mod later;
+pub mod listeners;
 pub mod neighbour;
 pub mod netlink;
 pub mod netns;

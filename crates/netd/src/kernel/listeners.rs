@@ -1,0 +1,91 @@
+//! Finds out whether a port is served.
+
+use super::netlink::{Request, Socket};
+use super::netns::{self, Namespace};
+use crate::nft::expression::Family;
+use crate::nlattr::Attrs;
+use netlink_sys::protocols::NETLINK_SOCK_DIAG;
+use nix::libc::{AF_INET, AF_INET6, IPPROTO_TCP};
+use skep_model::network::Protocol;
+use std::fs::File;
+use std::io::{self, BufRead, BufReader};
+use std::path::Path;
+
+const SOCK_DIAG_BY_FAMILY: u16 = 20;
+const TCP_LISTEN: u32 = 10;
+/// Size of `struct inet_diag_req_v2`.
+const REQUEST_BYTES: usize = 56;
+/// Place of `id.idiag_sport` in `struct inet_diag_msg`.
+const PORT: std::ops::Range<usize> = 4..6;
+
+/// Whether a socket takes what anybody sends to a port, at whatever address, in the network namespace
+/// of a process.
+pub fn is_served(process: u32, protocol: Protocol, family: Family, port: u16) -> bool {
+    if protocol == Protocol::Tcp
+        && let Ok(listens) = listens(process, family, port)
+    {
+        return listens;
+    }
+    // States of the kernel: a listening socket of TCP, one of UDP that has no partner.
+    let (table, state) = match (protocol, family) {
+        (Protocol::Tcp, Family::V4) => ("tcp", "0A"),
+        (Protocol::Tcp, Family::V6) => ("tcp6", "0A"),
+        (Protocol::Udp, Family::V4) => ("udp", "07"),
+        (Protocol::Udp, Family::V6) => ("udp6", "07"),
+        (Protocol::Sctp, _) => return false,
+    };
+    let Ok(file) = File::open(format!("/proc/{process}/net/{table}")) else { return false };
+    let ending = format!(":{port:04X}");
+    // Number, own address, partner's address, state, and more.
+    let is_it = |line: String| {
+        let mut words = line.split_whitespace().skip(1);
+        words.next().is_some_and(|own| own.ends_with(&ending)) && words.nth(1) == Some(state)
+    };
+    BufReader::new(file).lines().map_while(Result::ok).any(is_it)
+}
+
+/// Asks sock_diag(7) for the listeners alone; fails if the process is gone, or the kernel lacks `tcp_diag`. A read of
+/// `/proc/net/tcp` walks the machine's table of connections, which takes milliseconds even if that is empty.
+fn listens(process: u32, family: Family, port: u16) -> io::Result<bool> {
+    let path = format!("/proc/{process}/ns/net");
+    let open = || Socket::open(NETLINK_SOCK_DIAG);
+    let mut socket = match Namespace::open(Path::new(&path))? {
+        Some(namespace) => namespace.run(open)?,
+        None if netns::is_same(Path::new(&path), Path::new(netns::OWN)) => open()?,
+        None => return Err(io::ErrorKind::NotFound.into()),
+    };
+    let mut header = [0; REQUEST_BYTES];
+    header[0] = if family == Family::V4 { AF_INET } else { AF_INET6 } as u8;
+    header[1] = IPPROTO_TCP as u8;
+    header[4..8].copy_from_slice(&(1_u32 << TCP_LISTEN).to_ne_bytes());
+    let listeners = socket.dump(&Request::new(SOCK_DIAG_BY_FAMILY, 0, &header, &Attrs::new()))?;
+    Ok(listeners.iter().any(|listener| listener.body.get(PORT) == Some(&port.to_be_bytes())))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::net::{TcpListener, TcpStream};
+    use std::process::{Command, Stdio};
+
+    #[test]
+    fn only_a_listener_of_that_family_and_namespace_counts() {
+        let (own, listener) = (std::process::id(), TcpListener::bind("127.0.0.1:0").unwrap());
+        let port = listener.local_addr().unwrap().port();
+        let client = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+        assert!(listens(own, Family::V4, port).unwrap());
+        assert!(!listens(own, Family::V6, port).unwrap());
+        assert!(!listens(own, Family::V4, client.local_addr().unwrap().port()).unwrap());
+
+        let mut other = Command::new("unshare");
+        other.args(["--net", "sh", "-c", "echo; read line"]).stdin(Stdio::piped()).stdout(Stdio::piped());
+        let mut other = other.spawn().unwrap();
+        BufReader::new(other.stdout.take().unwrap()).read_line(&mut String::new()).unwrap();
+        let (namespace, seen) = (format!("/proc/{}/ns/net", other.id()), listens(other.id(), Family::V4, port));
+        let inside = Namespace::open(Path::new(&namespace)).unwrap().unwrap();
+        let _inner = inside.run(|| TcpListener::bind(("0.0.0.0", port))).unwrap();
+        assert_eq!((seen.unwrap(), listens(other.id(), Family::V4, port).unwrap()), (false, true));
+        other.wait().unwrap();
+        assert!(listens(other.id(), Family::V4, port).is_err());
+    }
+}
