@@ -6,9 +6,13 @@ use rustls::pki_types::ServerName;
 use skep_model::id::NodeId;
 use std::io;
 use std::net::SocketAddr;
+use tokio::io::BufReader;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
-pub type Link = tokio_rustls::TlsStream<TcpStream>;
+/// Without a buffer, rustls takes 4 KiB from the kernel at a time.
+const READ_BYTES: usize = 64 * 1024;
+
+pub type Link = tokio_rustls::TlsStream<BufReader<TcpStream>>;
 
 /// Connects to `node`, which has to show its own certificate.
 ///
@@ -18,6 +22,7 @@ pub async fn connect(identity: &Identity, node: &NodeId, address: SocketAddr) ->
     let name = ServerName::try_from(node.0.clone()).map_err(io::Error::other)?;
     let stream = TcpStream::connect(address).await?;
     stream.set_nodelay(true)?;
+    let stream = BufReader::with_capacity(READ_BYTES, stream);
     Ok(Box::pin(TlsConnector::from(identity.client_config()).connect(name, stream)).await?.into())
 }
 
@@ -27,6 +32,7 @@ pub async fn connect(identity: &Identity, node: &NodeId, address: SocketAddr) ->
 /// When the caller is none.
 pub async fn accept(identity: &Identity, stream: TcpStream) -> io::Result<(NodeId, Link)> {
     stream.set_nodelay(true)?;
+    let stream = BufReader::with_capacity(READ_BYTES, stream);
     let stream = Box::pin(TlsAcceptor::from(identity.server_config()).accept(stream)).await?;
     let leaf = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
     match leaf.and_then(|leaf| Peer::from_der(leaf).ok()).filter(|caller| caller.cluster_id == identity.cluster_id()) {

@@ -12,6 +12,7 @@ use super::sparse::Sparse;
 use super::tar_split::{Recorded, Recorder};
 use super::tree::{self, open_in_root};
 use super::whiteout::{self, Mark};
+use crate::sys::writeback;
 use rustix::fd::{AsFd, BorrowedFd, OwnedFd};
 use rustix::fs::{AtFlags, FileType, Mode, OFlags, Timespec, XattrFlags};
 use rustix::io::Errno;
@@ -26,6 +27,8 @@ const LAYER_BYTES_MAX: u64 = 512 * 1024 * 1024 * 1024;
 /// Bytes in sparse files of one layer. Their holes cost nothing in the tar, but are read as zeros.
 const SPARSE_BYTES_MAX: u64 = 64 * 1024 * 1024 * 1024;
 const COPY_BUFFER_BYTES: usize = 128 * 1024;
+/// Bytes of one file between two starts of its writeback.
+const WRITEBACK_BYTES: u64 = 8 * 1024 * 1024;
 /// Bytes read after the end mark so that the digest covers them.
 const TRAILER_BYTES_MAX: u64 = 64 * 1024 * 1024;
 /// Permissions of parents that no entry describes.
@@ -429,6 +432,9 @@ fn copy(from: &mut impl Read, file: &mut std::fs::File, buffer: &mut [u8], spars
             file.write_all(data)?;
         }
         total += count as u64;
+        if total % WRITEBACK_BYTES < count as u64 {
+            writeback::start(file);
+        }
     }
     if sparse {
         file.set_len(total)?;

@@ -9,3 +9,4 @@ pub(crate) mod process;
 pub(crate) mod propagation;
 pub(crate) mod resolve;
 pub(crate) mod stopped;
+pub(crate) mod writeback;
