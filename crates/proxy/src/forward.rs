@@ -12,6 +12,7 @@ use hyper::body::{Body, Incoming};
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
 use skep_model::https::CHALLENGE_PATH;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, timeout, timeout_at};
@@ -107,7 +108,8 @@ async fn forward(
         head.headers.insert(header::TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
     }
     let is_repeatable = meter.is_none() && head.method.is_idempotent();
-    let sent = send(state, &host, &facts, Request::from_parts(head, upload), is_repeatable);
+    // Pinned here, or each function that takes it would hold and copy its kilobytes once more.
+    let sent = pin!(send(state, &host, &facts, Request::from_parts(head, upload), is_repeatable));
     // A gRPC stream may be silent for hours, and its client has deadlines of its own.
     let answered = if facts.is_grpc { sent.await } else { unless_silent(silence_max, meter.as_deref(), sent).await };
     let (mut response, lease) =
@@ -133,9 +135,9 @@ async fn forward(
 async fn unless_silent<T>(
     silence_max: Duration,
     meter: Option<&Meter>,
-    answer: impl Future<Output = Result<T, Refusal>>,
+    mut answer: Pin<&mut impl Future<Output = Result<T, Refusal>>>,
 ) -> Result<T, Refusal> {
-    let (mut answer, mut passed) = (std::pin::pin!(answer), 0);
+    let mut passed = 0;
     loop {
         if let Ok(answer) = timeout(silence_max, &mut answer).await {
             return answer;

@@ -1,7 +1,7 @@
 //! One thread for each processor, each with a runtime of its own.
 //!
-//! A client's connection, its streams and its connections to tasks stay on one thread. On a runtime that moves
-//! tasks, the streams of HTTP/2 contend for their connection's lock, and each answer leaves in a write of its own.
+//! A client's connection, its streams and its connections to tasks stay on one thread, so that no request wakes
+//! another thread.
 
 use std::cell::Cell;
 use std::io;
