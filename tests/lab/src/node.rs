@@ -414,6 +414,14 @@ impl Node {
         Ok(child.wait_with_output()?)
     }
 
+    /// Starts a program in the daemon's control groups, so that both get the same share of the processors.
+    ///
+    /// # Errors
+    /// When the machine is off or the program cannot be started.
+    pub fn spawn_beside_daemon(&self, args: &[&str]) -> Result<Child> {
+        self.spawn_inside(&[&["sh", "-euc", JOIN_GROUP, "sh"], args].concat())
+    }
+
     /// Starts a program on the machine, its outputs piped.
     ///
     /// # Errors

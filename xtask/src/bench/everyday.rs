@@ -60,10 +60,7 @@ fn proxy(lab: &Lab) -> Result<Rows> {
     let config = node.scratch().join("nginx.conf");
     fs::write(&config, NGINX.replace("TASK", &task))?;
     shell(node, "mkdir -p /var/lib/nginx")?;
-    // In the proxy's control groups: outside of the machine's, nginx would get another share of the processors.
-    let join =
-        "for procs in /sys/fs/cgroup/*/cgroup.procs; do case $procs in */skep/*) ;; *) echo 0 >$procs;; esac; done";
-    let _nginx = Ending(node.spawn_inside(&["sh", "-c", &format!("{join}; exec nginx -c {}", config.display())])?);
+    let _nginx = Ending(node.spawn_beside_daemon(&["nginx", "-c", &config.to_string_lossy()])?);
 
     let mut rows = Vec::new();
     for (title, options) in
