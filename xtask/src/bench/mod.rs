@@ -9,7 +9,7 @@ pub(crate) mod engine;
 mod everyday;
 mod images;
 mod machines;
-mod network;
+pub(crate) mod network;
 mod plan;
 mod scenario;
 mod table;

@@ -63,7 +63,7 @@ pub(crate) fn measure(skep: &Path) -> Result<String> {
 }
 
 /// Starts so many machines on one switch.
-pub(super) fn lab(skep: &Path, machines: usize) -> Result<Lab> {
+pub(crate) fn lab(skep: &Path, machines: usize) -> Result<Lab> {
     Lab::up(&Options {
         name: format!("skl-n{}", std::process::id()),
         hosts: (1..=machines).map(|number| format!("h{number}")).collect(),
