@@ -5,6 +5,9 @@ use anyhow::{Context, Result, ensure};
 use std::fs;
 use std::path::{Path, PathBuf};
 
+/// Puts a program that is started from outside where the machine's processes are counted.
+pub(crate) const JOIN_SCRIPT: &str = "for d in /sys/fs/cgroup /sys/fs/cgroup/*; do if [ -e $d/cgroup.procs ]; then \
+     if [ -e $d/system ]; then d=$d/system; fi; echo 0 > $d/cgroup.procs; fi; done; exec \"$@\"";
 const ROOT: &str = "/sys/fs/cgroup";
 /// Mount options that say nothing of which hierarchy it is.
 const PLAIN_OPTIONS: [&str; 6] = ["rw", "ro", "relatime", "noatime", "nosuid", "nodev"];

@@ -20,9 +20,6 @@ use std::time::{Duration, Instant};
 
 /// Lines of a log that go into an error.
 const LOG_LINES: usize = 40;
-/// Puts the daemon, which is started from outside, where the machine's processes are counted.
-const JOIN_GROUP: &str = "for d in /sys/fs/cgroup /sys/fs/cgroup/*; do if [ -e $d/cgroup.procs ]; then \
-     if [ -e $d/system ]; then d=$d/system; fi; echo 0 > $d/cgroup.procs; fi; done; exec \"$@\"";
 
 /// Settings common to all machines of a lab.
 #[derive(Debug, Clone)]
@@ -284,7 +281,7 @@ impl Node {
         ensure!(state.daemon.is_none(), "the daemon of {} runs already", self.name);
         let log = File::options().create(true).append(true).open(self.log_path())?;
         let mut command = Command::new("sh");
-        command.args(["-euc", JOIN_GROUP, "sh"]).arg(&state.program).args(["daemon", "--debug"]);
+        command.args(["-euc", cgroups::JOIN_SCRIPT, "sh"]).arg(&state.program).args(["daemon", "--debug"]);
         command.args(&self.site.daemon_options);
         command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).current_dir("/");
         std::os::unix::process::CommandExt::process_group(&mut command, 0);
@@ -419,7 +416,7 @@ impl Node {
     /// # Errors
     /// When the machine is off or the program cannot be started.
     pub fn spawn_beside_daemon(&self, args: &[&str]) -> Result<Child> {
-        self.spawn_inside(&[&["sh", "-euc", JOIN_GROUP, "sh"], args].concat())
+        self.spawn_inside(&[&["sh", "-euc", cgroups::JOIN_SCRIPT, "sh"], args].concat())
     }
 
     /// Starts a program on the machine, its outputs piped.
