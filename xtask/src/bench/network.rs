@@ -156,7 +156,8 @@ pub(super) fn by_turns(
     Ok(rounds.into_iter().unzip())
 }
 
-/// Gbit/s through the overlay, and through a bridge and a tunnel of the same kind.
+/// Gbit/s through the overlay, and through a bridge and a tunnel of the same kind. That bridge has a namespace of its
+/// own, as the overlay's has: in the machine's, its frames would pass the machine's packet filter.
 fn throughput(lab: &Lab, tasks: &Tasks) -> Result<(Vec<f64>, Vec<f64>)> {
     let (client, server) = (lab.node(1), lab.node(2));
     for (node, other) in [(client, server), (server, client)] {
@@ -165,11 +166,11 @@ fn throughput(lab: &Lab, tasks: &Tasks) -> Result<(Vec<f64>, Vec<f64>)> {
             "sh",
             "-euc",
             &format!(
-                "ip netns add hand; ip link add handbr type bridge
+                "ip netns add hand; ip netns add switch; ip -n switch link add handbr type bridge
                  ip link add hand0 type vxlan id 7777 dstport 4799 local {own} remote {remote}
-                 ip link add hand1 type veth peer name eth0 netns hand
-                 for link in hand0 hand1; do ip link set $link master handbr mtu 1450 up; done
-                 ip link set handbr up; ip -n hand link set eth0 mtu 1450 up
+                 ip link set hand0 netns switch; ip -n switch link add hand1 type veth peer name eth0 netns hand
+                 for link in hand0 hand1; do ip -n switch link set $link master handbr mtu 1450 up; done
+                 ip -n switch link set handbr up; ip -n hand link set eth0 mtu 1450 up
                  ip -n hand addr add 10.96.0.{number}/24 dev eth0"
             ),
         ])?;
