@@ -12,7 +12,7 @@ impl Level {
     /// The first release, which tells no level.
     pub const FIRST: Self = Self(0, 1);
     /// This program's.
-    pub const OWN: Self = Self(0, 3);
+    pub const OWN: Self = Self(0, 4);
     /// The first whose nodes report their images and volumes, and whose managers read `skep.*` labels of services.
     pub const INVENTORIES: Self = Self(0, 3);
     /// The oldest that this program shares a swarm with.

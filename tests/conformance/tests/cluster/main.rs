@@ -15,6 +15,7 @@ mod dual_stack;
 mod everyday;
 mod failover;
 mod firewalls;
+mod host_network;
 mod identity;
 mod lab;
 mod load;
@@ -35,6 +36,8 @@ mod reach;
 mod readme;
 mod registries;
 mod roles;
+mod security;
+mod shutdown;
 mod storm;
 mod swarm;
 mod upgrade;
@@ -125,6 +128,9 @@ fn main() {
         distant::SCENARIOS,
         firewalls::SCENARIOS,
         name_servers::SCENARIOS,
+        host_network::SCENARIOS,
+        security::SCENARIOS,
+        shutdown::SCENARIOS,
     ]
     .into_iter()
     .flatten()

@@ -1,0 +1,5 @@
+//! Each "no" of `docs/security.md`.
+
+use crate::Scenario;
+
+pub(crate) const SCENARIOS: &[Scenario] = &[];
