@@ -249,6 +249,7 @@ fn bind_unix(path: &Path, group: Option<&str>) -> Result<Listener> {
 fn find_group(wanted: Option<&str>) -> Result<Option<Gid>> {
     let name = wanted.unwrap_or(DEFAULT_GROUP);
     if let Ok(number) = name.parse::<u32>() {
+        anyhow::ensure!(number != u32::MAX, "invalid group {number}: the kernel reserves that id");
         return Ok(Some(Gid::from_raw(number)));
     }
     let found = Group::from_name(name).with_context(|| format!("cannot look up group {name}"))?;

@@ -79,6 +79,13 @@ pub struct ShimConfig {
     /// Images that the container mounts beside it.
     #[serde(default)]
     pub images: Vec<ImageMount>,
+    /// Parts of volumes that the container mounts.
+    #[serde(default)]
+    pub subpaths: Vec<SubpathMount>,
+    /// Main processes of the containers whose namespaces this one joins by `/proc/<pid>/ns`. The start fails if one
+    /// has ended by then, because its pid may belong to a process of the host.
+    #[serde(default)]
+    pub joined: Vec<Started>,
     /// The container has users of its own, who are nobody on the host; `None` has the host's.
     #[serde(default)]
     pub users: Option<ShimUsers>,
@@ -172,6 +179,16 @@ pub struct OverlayMount {
 pub struct ImageMount {
     /// Topmost first, at least two: overlayfs takes no fewer without a writable one.
     pub lower: Vec<PathBuf>,
+    pub target: PathBuf,
+}
+
+/// A directory or file inside a volume. The shim opens it and mounts the descriptor at `target`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SubpathMount {
+    /// The volume's directory.
+    pub root: PathBuf,
+    pub subpath: PathBuf,
+    /// The mount's source in the OCI specification, in the run directory.
     pub target: PathBuf,
 }
 

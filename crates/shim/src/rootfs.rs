@@ -8,7 +8,7 @@ use rustix::mount::{
     FsMountFlags, FsOpenFlags, MountAttrFlags, MoveMountFlags, OpenTreeFlags, fsconfig_create, fsconfig_set_string,
     fsmount, fsopen, move_mount, open_tree,
 };
-use skep_model::shim::{ImageMount, OverlayMount, takes_layers_one_by_one};
+use skep_model::shim::{ImageMount, OverlayMount, SubpathMount, takes_layers_one_by_one};
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::path::{Path, PathBuf};
 
@@ -49,6 +49,23 @@ pub(crate) fn mount_overlay(overlay: &OverlayMount, target: &Path) -> Result<(),
 /// Mounts an image's layers where the container's specification looks for them.
 pub(crate) fn mount_image(image: &ImageMount) -> Result<(), ShimError> {
     mount_layers(&image.lower, None, &image.target)
+}
+
+/// Mounts a part of a volume where the container's specification looks for it. Other containers can replace any
+/// component of the subpath by a link, so it is resolved once, here, and the opened descriptor is mounted.
+pub(crate) fn mount_subpath(mount: &SubpathMount) -> Result<(), ShimError> {
+    let attach = || -> std::io::Result<()> {
+        let source = std::fs::File::from(skep_os::open_subpath(&mount.root, &mount.subpath)?);
+        if source.metadata()?.is_dir() {
+            std::fs::create_dir(&mount.target)?;
+        } else {
+            std::fs::File::create_new(&mount.target)?;
+        }
+        let clone = OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC;
+        let tree = open_tree(&source, "", clone | OpenTreeFlags::AT_RECURSIVE | OpenTreeFlags::AT_EMPTY_PATH)?;
+        Ok(move_mount(&tree, "", CWD, &mount.target, MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH)?)
+    };
+    attach().map_err(|source| ShimError::File { path: mount.root.join(&mount.subpath), source })
 }
 
 /// `writable` is the directory that takes changes, and the one that overlayfs works in.

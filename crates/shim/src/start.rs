@@ -104,8 +104,9 @@ fn prepare_namespaces(config: &ShimConfig, run_dir: &Path) -> Result<Option<User
     let shared = rootfs::take_shared(&config.shared_mounts)?;
     rootfs::enter_mount_namespace()?;
     rootfs::put_back(&shared)?;
+    config.subpaths.iter().try_for_each(rootfs::mount_subpath)?;
     if let Some(wish) = &config.users {
-        let users = Users::prepare(wish, config.new_network_namespace)?;
+        let users = Users::prepare(wish, &config.subpaths, config.new_network_namespace)?;
         if let Some(overlay) = &config.rootfs {
             rootfs::mount_overlay(&users.layers(overlay)?, &users.rootfs())?;
         }
@@ -167,6 +168,10 @@ fn start(
                 workdir::ensure(&rootfs, spec, config.outside(0))?;
             }
             let created = launch::create(config, run_dir, spec, users)?;
+            if config.joined.iter().any(|other| start_ticks(other.pid) != Some(other.pid_start_ticks)) {
+                created.abandon();
+                return Err(LaunchError::runtime("the container whose namespaces this one joins has stopped"));
+            }
             if let Some(group) = groups_of(spec).unified()
                 && let Err(error) = devices::restrict(group, spec)
             {

@@ -11,7 +11,7 @@ use nix::sys::wait::waitpid;
 use nix::unistd::{ForkResult, Pid, pipe2};
 use rustix::fs::CWD;
 use rustix::mount::{MoveMountFlags, OpenTreeFlags, move_mount, open_tree};
-use skep_model::shim::{ImageMount, OverlayMount, ShimUsers};
+use skep_model::shim::{ImageMount, OverlayMount, ShimUsers, SubpathMount};
 use std::cell::{Cell, RefCell};
 use std::fs::{File, Permissions};
 use std::io::{self, Read};
@@ -34,6 +34,7 @@ pub(crate) struct Users {
     shown: Cell<usize>,
     /// Where images are mounted.
     images: RefCell<Vec<PathBuf>>,
+    subpaths: Vec<SubpathMount>,
     /// Namespaces of others.
     kept: RefCell<Vec<File>>,
 }
@@ -86,7 +87,7 @@ impl Drop for Holder {
 impl Users {
     /// Makes the container's user namespace. With `new_network` this process enters a network namespace that
     /// belongs to it.
-    pub(crate) fn prepare(wish: &ShimUsers, new_network: bool) -> Result<Self, ShimError> {
+    pub(crate) fn prepare(wish: &ShimUsers, subpaths: &[SubpathMount], new_network: bool) -> Result<Self, ShimError> {
         let range = wish.range;
         let at = ShimError::at::<io::Error>;
         let own = format!("0 {} {}\n", range.first, range.count);
@@ -116,6 +117,7 @@ impl Users {
             files,
             shown: Cell::default(),
             images: RefCell::default(),
+            subpaths: subpaths.to_vec(),
             kept: RefCell::default(),
         };
         std::fs::create_dir(users.rootfs()).map_err(at("make the root's folder"))?;
@@ -153,9 +155,12 @@ impl Users {
     /// host's root. `run_dir` holds files that were made for this run.
     pub(crate) fn source(&self, source: &Path, run_dir: &Path) -> Result<PathBuf, ShimError> {
         let is_image = self.images.borrow().iter().any(|image| source.starts_with(image));
-        if source.starts_with(run_dir) && !is_image {
+        // A part of a volume is mounted in the run directory, but is treated like its volume.
+        let subpath = self.subpaths.iter().find(|mount| mount.target == source);
+        let origin = subpath.map_or(source, |mount| &mount.root);
+        if origin.starts_with(run_dir) && !is_image {
             self.give(source).map_err(ShimError::at("give a file to the container's users"))?;
-        } else if source.starts_with(&self.wish.own_files) {
+        } else if origin.starts_with(&self.wish.own_files) {
             return self.show(source);
         }
         let target = self.mount_point(source)?;

@@ -2,6 +2,7 @@
 //! is never swapped out: a tmpfs that says so, or a ramfs where the kernel has no such tmpfs.
 
 use crate::container::spec::BindFile;
+use crate::container::{subpaths, user};
 use crate::paths::clean;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use skep_model::container::InjectedFile;
@@ -26,6 +27,7 @@ pub(crate) fn inject(run_dir: &Path, files: &[InjectedFile]) -> Result<Vec<BindF
     mount_memory(&dir)?;
     let mut out = Vec::new();
     for (number, file) in files.iter().enumerate() {
+        user::check_ids([file.uid, file.gid]).map_err(|error| error.context(format!("owner of {}", file.target)))?;
         let path = dir.join(number.to_string());
         let mut open = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&path)?;
         open.write_all(&file.data)?;
@@ -59,11 +61,13 @@ pub(crate) fn share_memory(run_dir: &Path, bytes: u64) -> Result<PathBuf> {
 
 /// Takes the mounts away again, if there are any.
 pub(crate) fn unmount(run_dir: &Path) {
-    for dir in [run_dir.join(DIRECTORY), run_dir.join(SHARED_MEMORY)] {
-        if dir.is_dir() {
-            // Not a mount point where mounting it failed.
-            let _ = umount2(&dir, MntFlags::MNT_DETACH);
-        }
+    let own = [DIRECTORY, SHARED_MEMORY, "rootfs"].map(|name| run_dir.join(name));
+    // The shim's mounts propagate to the host if the container shares a directory above the exec root (`rshared`).
+    // Removing the run directory must not delete the files in them.
+    let subpaths = std::fs::read_dir(run_dir.join(subpaths::DIRECTORY)).into_iter().flatten().flatten();
+    for path in own.into_iter().chain(subpaths.map(|entry| entry.path())) {
+        // Fails with EINVAL or ENOENT once nothing is mounted there.
+        while umount2(&path, MntFlags::MNT_DETACH | MntFlags::UMOUNT_NOFOLLOW).is_ok() {}
     }
 }
 

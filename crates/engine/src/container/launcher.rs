@@ -3,6 +3,7 @@
 use crate::config::EngineConfig;
 use crate::container::registry::Container;
 use crate::container::spec::{self, BindFile, Namespace, Namespaces, confinement};
+use crate::container::subpaths::Subpaths;
 use crate::container::{Overlays, Registry, files, image_mounts, log_driver, shim, sysctls};
 use crate::network::endpoints::Plan;
 use crate::network::link_variables;
@@ -12,7 +13,7 @@ use crate::shared::Shared;
 use crate::sys::kernel::Kernel;
 use crate::sys::process::Program;
 use skep_model::container::ContainerInfo;
-use skep_model::shim::{SeccompProfile, ShimConfig, ShimLog, ShimTarget, ShimUsers};
+use skep_model::shim::{SeccompProfile, ShimConfig, ShimLog, ShimTarget, ShimUsers, Started};
 use skep_model::{Error, Result};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -49,12 +50,42 @@ impl Launcher {
         shim::spawn(&self.program, run_dir, config).await
     }
 
-    /// Bundle, files given by value, and the network's files in the container's directory.
-    pub(super) fn prepare_run_dir(
+    /// Fills the run directory for one start, and returns the shim's configuration.
+    pub(super) async fn prepare(
         &self,
         container: &Container,
         info: &ContainerInfo,
         plan: &Plan,
+        subpaths: &Subpaths,
+    ) -> Result<ShimConfig> {
+        // Read before their pids go into the specification: the shim then notices any end in between.
+        let joined = self.joined_processes(info)?;
+        let run_dir = self.paths.run_dir(&info.id);
+        self.prepare_run_dir(container, info, plan, subpaths, &run_dir)?;
+        Ok(ShimConfig { subpaths: subpaths.prepare(&run_dir)?, joined, ..self.shim_config(info, plan).await? })
+    }
+
+    /// Returns the main processes of the containers whose namespaces `info` joins.
+    fn joined_processes(&self, info: &ContainerInfo) -> Result<Vec<Started>> {
+        let modes = [&info.host.network_mode, &info.host.pid_mode, &info.host.ipc_mode];
+        let mut joined = Vec::new();
+        for name in modes.into_iter().filter_map(|mode| mode.strip_prefix("container:")) {
+            let other = self.registry.info(name)?;
+            // `namespaces_of` refuses a container that does not run, in Docker's words.
+            if other.state.pid != 0 {
+                joined.push(shim::running_process(&self.paths.run_dir(&other.id), &other)?);
+            }
+        }
+        Ok(joined)
+    }
+
+    /// Bundle, files given by value, and the network's files in the container's directory.
+    fn prepare_run_dir(
+        &self,
+        container: &Container,
+        info: &ContainerInfo,
+        plan: &Plan,
+        subpaths: &Subpaths,
         run_dir: &Path,
     ) -> Result<()> {
         std::fs::create_dir_all(run_dir.join("rootfs"))?;
@@ -72,7 +103,7 @@ impl Launcher {
         let covered_modes = self.overlays.covered_modes(info)?;
         let hostname = &info.config.hostname;
         let (spec, _) = spec::build(&spec::Input {
-            info: &image_mounts::shown(info, run_dir),
+            info: &subpaths.apply(image_mounts::shown(info, run_dir)),
             user: &user,
             kernel: &self.kernel,
             namespaces: &namespaces,
@@ -88,7 +119,7 @@ impl Launcher {
         shim::write_json(&run_dir.join("config.json"), &spec)
     }
 
-    pub(super) async fn shim_config(&self, info: &ContainerInfo, plan: &Plan) -> Result<ShimConfig> {
+    async fn shim_config(&self, info: &ContainerInfo, plan: &Plan) -> Result<ShimConfig> {
         let log = if info.host.log_config.driver == "none" {
             None
         } else {
@@ -109,6 +140,8 @@ impl Launcher {
             log,
             rootfs: Some(self.overlays.overlay_of(info)?),
             images: self.overlays.image_mounts(info)?,
+            subpaths: Vec::new(),
+            joined: Vec::new(),
             users: self.shim_users(info)?,
             new_network_namespace: plan.new_namespace,
             init: info.host.init.unwrap_or(false),

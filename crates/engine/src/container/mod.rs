@@ -29,6 +29,7 @@ mod shipping;
 mod sources;
 mod spec;
 mod stats;
+mod subpaths;
 mod sysctls;
 mod top;
 mod user;

@@ -2,7 +2,7 @@
 
 use crate::config::EngineConfig;
 use crate::container::user::{self, User};
-use crate::container::{image_mounts, spec};
+use crate::container::{image_mounts, shim, spec};
 use crate::image::ImageStore;
 use crate::paths::Paths;
 use crate::shared::Shared;
@@ -37,11 +37,17 @@ impl Overlays {
 
     /// The container's files while it does not run.
     pub(super) fn tree_of(&self, info: &ContainerInfo) -> Result<Tree> {
-        if info.state.status.is_running() && info.state.pid != 0 {
-            return Ok(Tree::of_directory(Path::new(&format!("/proc/{}/root", info.state.pid)))?);
+        if let Some(tree) = self.running_tree(info)? {
+            return Ok(tree);
         }
         let overlay = self.overlay_of(info)?;
         Ok(Tree::of_overlay(&overlay.lower, &overlay.upper, &overlay.work)?)
+    }
+
+    /// Opens the root of a container's main process; `None` while it has none.
+    pub(super) fn running_tree(&self, info: &ContainerInfo) -> Result<Option<Tree>> {
+        let runs = info.state.status.is_running() && info.state.pid != 0;
+        runs.then(|| shim::open_root(&self.paths.run_dir(&info.id), info)).transpose()
     }
 
     /// Returns the owner for `cp --archive`: the container's user, if it has one.

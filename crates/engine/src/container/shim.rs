@@ -1,7 +1,9 @@
 //! The engine's end of the contract with shims.
 
 use crate::state_file::{self, Unreadable};
+use crate::sys::mounts::Tree;
 use crate::sys::process::{self, Program};
+use skep_model::container::ContainerInfo;
 use skep_model::shim::{ExitRecord, ShimConfig, ShimReply, ShimRequest, StartCommand, StartReport, Started};
 use skep_model::{Error, Result};
 use skep_os::{AtomicFile, Durability, now};
@@ -151,8 +153,8 @@ pub(crate) async fn wait_exit(run_dir: &Path, started: &Started) -> Option<ExitR
     // It was killed, or is about to leave without a record.
     wait_gone(started.shim_pid, started.shim_start_ticks).await;
     let record = read_exit(run_dir);
-    if record.is_none() && process::is_alive(started.pid, started.pid_start_ticks) {
-        process::kill(started.pid);
+    if record.is_none() {
+        process::kill(started.pid, started.pid_start_ticks);
     }
     record
 }
@@ -178,6 +180,27 @@ pub(crate) async fn wait_gone(pid: u32, ticks: u64) {
     if let Ok(fd) = process::watch(fd, tokio::io::Interest::READABLE) {
         let _ = fd.readable().await;
     }
+}
+
+/// Returns the identity of a container's main process: a pid alone may belong to another process by now.
+///
+/// # Errors
+/// The process that `info` names has ended.
+pub(crate) fn running_process(run_dir: &Path, info: &ContainerInfo) -> Result<Started> {
+    let started = read_started(run_dir).ok().flatten().filter(|started| started.pid == info.state.pid);
+    let alive = started.filter(|started| process::is_alive(started.pid, started.pid_start_ticks));
+    alive.ok_or_else(|| Error::conflict(format!("Container {} is not running", info.id)))
+}
+
+/// Opens the root directory of a container's main process.
+///
+/// # Errors
+/// The process has ended.
+pub(crate) fn open_root(run_dir: &Path, info: &ContainerInfo) -> Result<Tree> {
+    let tree = Tree::of_directory(Path::new(&format!("/proc/{}/root", info.state.pid)));
+    // Checked after opening: if the pid was reused, this would be the root of the host.
+    running_process(run_dir, info)?;
+    Ok(tree?)
 }
 
 pub(crate) fn read_exit(run_dir: &Path) -> Option<ExitRecord> {

@@ -2,6 +2,7 @@
 //! not answer: only threads that nobody else waits for look at them.
 
 use super::mounts::Wish;
+use super::subpaths::Subpaths;
 use crate::own_thread;
 use skep_model::container::{MountKind, MountPoint};
 use skep_model::{Error, Result};
@@ -31,9 +32,9 @@ pub(super) async fn prepare(wishes: &[Wish]) -> Result<()> {
 }
 
 /// Tells by name, not by errno, which source vanished since the container was created.
-pub(super) async fn check(points: &[MountPoint]) -> Result<()> {
-    for point in points.iter().filter(|point| point.kind.has_path()) {
-        if !exists(&point.source).await? {
+pub(super) async fn check(points: &[MountPoint], subpaths: &Subpaths) -> Result<()> {
+    for (index, point) in points.iter().enumerate() {
+        if point.kind.has_path() && !subpaths.contains(index) && !exists(&point.source).await? {
             return Err(Error::internal(format!(
                 "error while mounting volume '{}': no such file or directory",
                 point.source

@@ -63,7 +63,19 @@ pub(crate) fn resolve(wanted: &str, extra_groups: &[String], passwd: &str, group
     if resolved.home.is_empty() {
         resolved.home = "/".into();
     }
+    check_ids([resolved.uid, resolved.gid].into_iter().chain(resolved.groups.iter().copied()))?;
     Ok(resolved)
+}
+
+/// Refuses the id that means "leave unchanged" to setresuid(2) and chown(2): the process or file would stay root's.
+pub(crate) fn check_ids(ids: impl IntoIterator<Item = u32>) -> Result<()> {
+    if ids.into_iter().any(|id| id == u32::MAX) {
+        let (reserved, highest) = (u32::MAX, u32::MAX - 1);
+        return Err(Error::invalid(format!(
+            "uids and gids must be in range 0-{highest}: the kernel reserves {reserved}, so choose another id"
+        )));
+    }
+    Ok(())
 }
 
 fn group_number(wanted: &str, group: &str) -> Result<u32> {
@@ -126,6 +138,17 @@ mod tests {
         let error = resolve("nobody", &[], PASSWD, GROUP).unwrap_err();
         assert_eq!(error.message, "unable to find user nobody: no matching entries in passwd file");
         assert!(resolve("web:nogroup", &[], PASSWD, GROUP).is_err());
+    }
+
+    #[test]
+    fn the_reserved_id_is_refused_wherever_it_comes_from() {
+        let passwd = "u:x:4294967295:1::/:\ng:x:1:4294967295::/:\nm:x:2:2::/:\n";
+        let group = "bad:x:4294967295:m\n";
+        for wanted in ["4294967295", "+4294967295", "04294967295", "3:4294967295", "u", "g", "m", "3:bad"] {
+            assert!(resolve(wanted, &[], passwd, group).unwrap_err().message.contains("reserves"), "{wanted}");
+        }
+        assert!(resolve("3", &["4294967295".into()], passwd, group).is_err());
+        assert_eq!(resolve("4294967294", &[], passwd, group).unwrap().uid, u32::MAX - 1);
     }
 
     #[test]

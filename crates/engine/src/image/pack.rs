@@ -12,7 +12,7 @@ use super::error::{ImageError, ImageResult};
 use super::pack_io::{Breakable, Exactly};
 use super::tree::{self, Node};
 use super::whiteout;
-use crate::sys::mounts::is_mount;
+use crate::sys::mounts::{is_mount, open_regular};
 use rustix::fd::{AsFd, BorrowedFd, OwnedFd};
 use rustix::fs::{AtFlags, FileType, Mode, OFlags, Stat};
 use rustix::io::Errno;
@@ -274,8 +274,7 @@ impl<W: Write> Packer<W> {
         {
             return self.entry(&name, header(&node.stat, EntryType::Regular), None, &[], std::io::empty());
         }
-        // Nonblocking: if a pipe took its place meanwhile, opening must not wait for a writer.
-        let Some(fd) = self.open(node, OFlags::NONBLOCK)? else { return Ok(()) };
+        let Some(fd) = self.open(node, OFlags::PATH)? else { return Ok(()) };
         let stat = rustix::fs::fstat(&fd).map_err(|e| failed(node, e))?;
         if FileType::from_raw_mode(stat.st_mode) != FileType::RegularFile {
             return if self.is_live() { Ok(()) } else { Err(failed(node, "it changed while being read")) };
@@ -306,10 +305,13 @@ impl<W: Write> Packer<W> {
     }
 
     /// Opens a node for reading; `None` when it disappeared, or when nobody can read it in a container: a
-    /// file system of the user's making may refuse even root.
+    /// file system of the user's making may refuse even root. With `OFlags::PATH` only a regular file is really
+    /// opened, because a device or pipe may have taken its place.
     fn open(&self, node: &Node<'_>, flags: OFlags) -> ImageResult<Option<OwnedFd>> {
         let flags = flags | OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-        match rustix::fs::openat(node.parent, node.name, flags, Mode::empty()) {
+        let opened = rustix::fs::openat(node.parent, node.name, flags, Mode::empty());
+        let reopen = |found| if flags.contains(OFlags::PATH) { Ok(open_regular(&found)?.unwrap_or(found)) } else { Ok(found) };
+        match opened.and_then(reopen) {
             Ok(fd) => Ok(Some(fd)),
             Err(Errno::NOENT) => Ok(None),
             Err(error) if self.is_container() => {

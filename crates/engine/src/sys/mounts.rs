@@ -2,7 +2,7 @@
 //! gone with it, whatever becomes of us.
 
 use crate::sys::resolve::openat2;
-use rustix::fs::{AtFlags, Mode, OFlags, ResolveFlags, StatxAttributes, StatxFlags};
+use rustix::fs::{AtFlags, FileType, Mode, OFlags, ResolveFlags, StatxAttributes, StatxFlags};
 use rustix::mount::{
     FsMountFlags, FsOpenFlags, MountAttrFlags, MountFlags, OpenTreeFlags, fsconfig_create, fsconfig_set_string,
     fsmount, fsopen, mount_remount, open_tree,
@@ -72,9 +72,12 @@ impl Tree {
 
     /// Reads a text file of the container's making.
     pub(crate) fn read_text(&self, path: &str) -> std::io::Result<String> {
-        // One that nobody writes to would be waited for.
-        let fd = self.open(path, OFlags::RDONLY | OFlags::NONBLOCK | OFlags::NOCTTY)?;
-        read_regular(std::fs::File::from(fd))
+        let found = self.open(path, OFlags::PATH)?;
+        // The daemon may read files there that the container may not.
+        if rustix::fs::fstatfs(&found)?.f_type == rustix::fs::PROC_SUPER_MAGIC {
+            return Err(std::io::Error::other("not a regular file"));
+        }
+        read_regular(open_regular(&found)?.ok_or_else(|| std::io::Error::other("not a regular file"))?.into())
     }
 
     /// The part of this tree below an open directory of it. Links still resolve from the
@@ -82,6 +85,17 @@ impl Tree {
     pub(crate) fn below(tree: &Self, directory: &OwnedFd) -> std::io::Result<Below> {
         Ok(Below { root: tree.root.try_clone()?, directory: directory.try_clone()? })
     }
+}
+
+/// Opens for reading the file behind an `O_PATH` descriptor; `None` unless it is a regular file. A container can
+/// create any device node, and the daemon is not under its device rules: merely opening a watchdog would restart
+/// the host.
+pub(crate) fn open_regular(found: &OwnedFd) -> rustix::io::Result<Option<OwnedFd>> {
+    if !FileType::from_raw_mode(rustix::fs::fstat(found)?.st_mode).is_file() {
+        return Ok(None);
+    }
+    // Nonblocking, so that a lease on the file does not hold up the caller.
+    rustix::fs::open(fd_path(found), OFlags::RDONLY | OFlags::NONBLOCK | OFlags::CLOEXEC, Mode::empty()).map(Some)
 }
 
 /// Reads a regular file to its end.
@@ -240,5 +254,15 @@ mod tests {
         assert_eq!(tree.read_text("passwd").unwrap_err().to_string(), "not a regular file");
         assert_eq!(tree.read_text("group").unwrap_err().to_string(), "more than 67108864 bytes");
         assert_eq!(tree.read_text("whole").unwrap(), "root:x:0\n");
+    }
+
+    #[test]
+    fn a_device_is_refused_without_being_opened() {
+        let dir = tempfile::tempdir().unwrap();
+        // No driver has this number, so opening it would fail with ENXIO.
+        let (kind, number) = (FileType::CharacterDevice, rustix::fs::makedev(4000, 0));
+        rustix::fs::mknodat(rustix::fs::CWD, dir.path().join("passwd"), kind, Mode::RUSR, number).unwrap();
+        let error = Tree::of_directory(dir.path()).unwrap().read_text("passwd").unwrap_err();
+        assert_eq!(error.to_string(), "not a regular file");
     }
 }

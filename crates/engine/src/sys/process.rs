@@ -115,10 +115,12 @@ pub(crate) fn end_with_us(command: &mut tokio::process::Command) {
     unsafe { command.pre_exec(end) };
 }
 
-/// Kills a process.
-pub(crate) fn kill(pid: u32) {
-    if let Ok(pid) = i32::try_from(pid) {
-        let _ = nix::sys::signal::kill(nix::unistd::Pid::from_raw(pid), nix::sys::signal::Signal::SIGKILL);
+/// Kills the process that started at `ticks`, and never a later one with the same pid.
+pub(crate) fn kill(pid: u32, ticks: u64) {
+    let Ok(process) = open_pid(pid) else { return };
+    if is_alive(pid, ticks) {
+        // Fails only with ESRCH, when the process has ended by itself.
+        let _ = rustix::process::pidfd_send_signal(&process, rustix::process::Signal::KILL);
     }
 }
 

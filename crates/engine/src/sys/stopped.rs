@@ -18,11 +18,23 @@ const STACK_BYTES: usize = 256 * 1024;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Bind {
     pub(crate) source: PathBuf,
+    /// The part of `source` to mount, resolved inside it; empty for all of it.
+    pub(crate) subpath: PathBuf,
     /// Absolute path inside the container.
     pub(crate) target: String,
     pub(crate) readonly: bool,
     /// The treatment of mounts below the source.
     pub(crate) reach: BindReach,
+}
+
+impl Bind {
+    /// Opens the source in the calling thread's mount namespace.
+    pub(crate) fn open(&self) -> io::Result<OwnedFd> {
+        if self.subpath.as_os_str().is_empty() {
+            return open(&self.source);
+        }
+        skep_os::open_subpath(&self.source, &self.subpath)
+    }
 }
 
 /// Mounts a container's tree and what belongs into it; places that are missing are made, as a start
@@ -69,10 +81,11 @@ fn assemble(overlay: &OverlayMount, readonly_root: bool, mut binds: Vec<Bind>) -
 }
 
 fn mount_bind(root: &Tree, bind: &Bind) -> io::Result<()> {
-    let target = place(root, &bind.target, bind.source.is_dir())?;
-    let mut flags = OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC;
+    let source = std::fs::File::from(bind.open()?);
+    let target = place(root, &bind.target, source.metadata()?.is_dir())?;
+    let mut flags = OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC | OpenTreeFlags::AT_EMPTY_PATH;
     flags.set(OpenTreeFlags::AT_RECURSIVE, bind.reach != BindReach::Alone);
-    let source = open_tree(rustix::fs::CWD, &bind.source, flags)?;
+    let source = open_tree(&source, "", flags)?;
     attach(&source, &target)?;
     if bind.readonly {
         set_readonly(&source, bind.reach == BindReach::Whole)?;
@@ -81,7 +94,7 @@ fn mount_bind(root: &Tree, bind: &Bind) -> io::Result<()> {
 }
 
 /// Puts a mount that is nowhere yet on an open place.
-fn attach(mount: &OwnedFd, at: &OwnedFd) -> io::Result<()> {
+pub(super) fn attach(mount: &OwnedFd, at: &OwnedFd) -> io::Result<()> {
     let flags = MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH | MoveMountFlags::MOVE_MOUNT_T_EMPTY_PATH;
     Ok(move_mount(mount, "", at, "", flags)?)
 }
@@ -116,7 +129,7 @@ mod tests {
     use std::fs;
 
     fn bind(source: PathBuf, target: &str, readonly: bool) -> Bind {
-        Bind { source, target: target.into(), readonly, reach: BindReach::Whole }
+        Bind { source, subpath: PathBuf::new(), target: target.into(), readonly, reach: BindReach::Whole }
     }
 
     #[test]

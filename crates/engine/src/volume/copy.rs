@@ -1,79 +1,104 @@
 //! Copies a tree with owners, modes, times, links and attributes: what an image has
 //! at the place of an empty volume.
+//!
+//! A running container may have the same volume and replace new directories by links while the copy goes on. The
+//! destination is therefore reached only through descriptors, and no link in it is followed.
 
-use nix::sys::stat::{Mode, SFlag, UtimensatFlags, mknod, utimensat};
-use nix::sys::time::TimeSpec;
+use crate::sys::mounts::fd_path;
+use crate::sys::resolve::openat2;
+use rustix::fs::{AtFlags, CWD, FileType, Gid, Mode, OFlags, ResolveFlags, Timespec, Timestamps, Uid, XattrFlags};
 use std::collections::HashMap;
-use std::fs::{self, Metadata};
-use std::os::unix::fs::{FileTypeExt, MetadataExt, PermissionsExt, fchown, lchown};
-use std::path::Path;
+use std::ffi::OsStr;
+use std::fs::{self, File, Metadata};
+use std::io;
+use std::os::fd::OwnedFd;
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
+use std::path::{Path, PathBuf};
+
+const PATH_ONLY: OFlags = OFlags::PATH.union(OFlags::CLOEXEC);
 
 /// Makes `to` (an existing, empty directory) equal to `from`.
-pub(crate) fn copy_tree(from: &Path, to: &Path) -> std::io::Result<()> {
+pub(crate) fn copy_tree(from: &Path, to: &Path) -> io::Result<()> {
     // A trailing dot, because `from` may be a link to an open directory.
-    let root = from.join(".");
-    let mut links = HashMap::new();
-    for entry in walkdir::WalkDir::new(&root).contents_first(false) {
+    let source = from.join(".");
+    let root = rustix::fs::open(to, PATH_ONLY | OFlags::DIRECTORY, Mode::empty())?;
+    copy_metadata(&source, &root, &fs::metadata(&source)?)?;
+    let mut links: HashMap<(u64, u64), PathBuf> = HashMap::new();
+    for entry in walkdir::WalkDir::new(&source).min_depth(1) {
         let entry = entry?;
-        let relative = entry.path().strip_prefix(&root).unwrap_or_else(|_| Path::new(""));
-        let target = if relative.as_os_str().is_empty() { to.to_owned() } else { to.join(relative) };
-        let metadata = if entry.depth() == 0 { fs::metadata(&root)? } else { entry.path().symlink_metadata()? };
-        let file = (metadata.is_file() && metadata.nlink() > 1).then(|| (metadata.dev(), metadata.ino()));
-        if let Some(first) = file.and_then(|file| links.get(&file)) {
-            fs::hard_link(first, &target)?;
+        let relative = entry.path().strip_prefix(&source).map_err(io::Error::other)?;
+        let (parent, name) = open_parent(&root, relative)?;
+        let metadata = entry.path().symlink_metadata()?;
+        let inode = (metadata.is_file() && metadata.nlink() > 1).then(|| (metadata.dev(), metadata.ino()));
+        if let Some(first) = inode.and_then(|inode| links.get(&inode)) {
+            let (first_parent, first_name) = open_parent(&root, first)?;
+            rustix::fs::linkat(&first_parent, first_name, &parent, name, AtFlags::empty())?;
             continue;
         }
-        links.extend(file.map(|file| (file, target.clone())));
-        copy_entry(entry.path(), &target, &metadata, entry.depth() == 0)?;
-    }
-    Ok(())
-}
-
-fn copy_entry(from: &Path, to: &Path, metadata: &Metadata, is_root: bool) -> std::io::Result<()> {
-    let kind = metadata.file_type();
-    if kind.is_dir() {
-        if !is_root {
-            fs::create_dir(to)?;
+        links.extend(inode.map(|inode| (inode, relative.to_owned())));
+        if let Some(copy) = create(entry.path(), &parent, name, &metadata)? {
+            copy_metadata(entry.path(), &copy, &metadata)?;
         }
-    } else if kind.is_symlink() {
-        std::os::unix::fs::symlink(fs::read_link(from)?, to)?;
-        return lchown(to, Some(metadata.uid()), Some(metadata.gid()));
-    } else if kind.is_file() {
-        fs::copy(from, to)?;
-    } else {
-        let flag = match kind {
-            kind if kind.is_fifo() => SFlag::S_IFIFO,
-            kind if kind.is_char_device() => SFlag::S_IFCHR,
-            kind if kind.is_block_device() => SFlag::S_IFBLK,
-            // A socket without its listener is of no use.
-            _ => return Ok(()),
-        };
-        mknod(to, flag, Mode::from_bits_truncate(metadata.mode()), metadata.rdev())?;
     }
-    if kind.is_file() || kind.is_dir() {
-        fchown(fs::File::open(to)?, Some(metadata.uid()), Some(metadata.gid()))?;
-    } else {
-        lchown(to, Some(metadata.uid()), Some(metadata.gid()))?;
-    }
-    // After the owner: changing that clears set-user-id.
-    fs::set_permissions(to, fs::Permissions::from_mode(metadata.mode() & 0o7777))?;
-    copy_attributes(from, to);
-    let time = |seconds, nanoseconds| TimeSpec::new(seconds, nanoseconds);
-    utimensat(
-        nix::fcntl::AT_FDCWD,
-        to,
-        &time(metadata.atime(), metadata.atime_nsec()),
-        &time(metadata.mtime(), metadata.mtime_nsec()),
-        UtimensatFlags::NoFollowSymlink,
-    )?;
     Ok(())
 }
 
-/// Attributes the target's file system does not know are left out.
+fn open_parent<'a>(root: &OwnedFd, path: &'a Path) -> io::Result<(OwnedFd, &'a OsStr)> {
+    let name = path.file_name().ok_or(io::ErrorKind::InvalidInput)?;
+    let parent = Path::new(".").join(path.parent().unwrap_or_else(|| Path::new("")));
+    let resolve = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS;
+    Ok((openat2(root, parent, PATH_ONLY | OFlags::DIRECTORY, resolve)?, name))
+}
+
+/// Creates the copy of one entry, with its content, and returns it open. `None` for an entry that is left out.
+fn create(from: &Path, parent: &OwnedFd, name: &OsStr, metadata: &Metadata) -> io::Result<Option<OwnedFd>> {
+    let kind = FileType::from_raw_mode(metadata.mode());
+    match kind {
+        FileType::RegularFile => {
+            let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
+            let mut copy = File::from(rustix::fs::openat(parent, name, flags, Mode::RUSR | Mode::WUSR)?);
+            io::copy(&mut File::open(from)?, &mut copy)?;
+            return Ok(Some(copy.into()));
+        }
+        FileType::Directory => rustix::fs::mkdirat(parent, name, Mode::RWXU)?,
+        FileType::Symlink => rustix::fs::symlinkat(fs::read_link(from)?, parent, name)?,
+        FileType::Fifo | FileType::CharacterDevice | FileType::BlockDevice => {
+            rustix::fs::mknodat(parent, name, kind, Mode::empty(), metadata.rdev())?;
+        }
+        // A socket without its listener is of no use.
+        FileType::Socket | FileType::Unknown => return Ok(None),
+    }
+    let copy = rustix::fs::openat(parent, name, PATH_ONLY | OFlags::NOFOLLOW, Mode::empty())?;
+    if FileType::from_raw_mode(rustix::fs::fstat(&copy)?.st_mode) != kind {
+        return Err(io::Error::other(format!("{} was replaced while it was being copied", name.display())));
+    }
+    Ok(Some(copy))
+}
+
+fn copy_metadata(from: &Path, to: &OwnedFd, metadata: &Metadata) -> io::Result<()> {
+    let (uid, gid) = (Uid::from_raw(metadata.uid()), Gid::from_raw(metadata.gid()));
+    rustix::fs::chownat(to, "", Some(uid), Some(gid), AtFlags::EMPTY_PATH)?;
+    if metadata.is_symlink() {
+        return Ok(());
+    }
+    let to = fd_path(to);
+    // After the owner: changing that clears set-user-id.
+    fs::set_permissions(&to, fs::Permissions::from_mode(metadata.mode() & 0o7777))?;
+    copy_attributes(from, &to);
+    let times = Timestamps {
+        last_access: Timespec { tv_sec: metadata.atime(), tv_nsec: metadata.atime_nsec() },
+        last_modification: Timespec { tv_sec: metadata.mtime(), tv_nsec: metadata.mtime_nsec() },
+    };
+    Ok(rustix::fs::utimensat(CWD, &to, &times, AtFlags::empty())?)
+}
+
+/// Attributes that the destination's file system does not support are left out.
 fn copy_attributes(from: &Path, to: &Path) {
     for name in xattr::list(from).into_iter().flatten() {
-        if let Ok(Some(value)) = xattr::get(from, &name) {
-            let _ = xattr::set(to, &name, &value);
+        if let Ok(Some(value)) = xattr::get(from, &name)
+            && let Err(error) = rustix::fs::setxattr(to, &name, &value, XattrFlags::empty())
+        {
+            tracing::debug!(path = %from.display(), name = %name.display(), %error, "extended attribute left out");
         }
     }
 }
@@ -99,5 +124,17 @@ mod tests {
         assert_eq!(fs::metadata(&to).unwrap().mode() & 0o7777, 0o1777);
         assert_eq!(fs::read_link(to.join("link")).unwrap(), Path::new("/nowhere"));
         assert_eq!(fs::metadata(to.join("other")).unwrap().nlink(), 2, "one file with two names");
+    }
+
+    #[test]
+    fn a_link_in_the_destination_is_never_followed() {
+        let dir = tempfile::tempdir().unwrap();
+        let [from, to, outside] = ["from", "to", "outside"].map(|name| dir.path().join(name));
+        [&from, &to, &outside].into_iter().for_each(|path| fs::create_dir(path).unwrap());
+        fs::write(from.join("file"), "image").unwrap();
+        // As a container that shares the volume plants it after the volume was seen to be empty.
+        std::os::unix::fs::symlink(outside.join("file"), to.join("file")).unwrap();
+        assert!(copy_tree(&from, &to).is_err());
+        assert_eq!(fs::read_dir(&outside).unwrap().count(), 0);
     }
 }

@@ -81,6 +81,14 @@ impl Volumes {
         self.records.mount_source(volume)
     }
 
+    /// Returns the directory that holds a volume's content. Without a readable record, that is the default one.
+    pub(crate) fn root_of(&self, name: &str) -> PathBuf {
+        match self.records.find(name).filter(|volume| self.records.refusal(volume).is_none()) {
+            Some(volume) => self.mount_source(&volume).into(),
+            None => self.records.data(name),
+        }
+    }
+
     /// Returns the present path of a mount's `source`, if that is in the volume's directory under another data root.
     pub(crate) fn moved_source(&self, name: &str, source: &Path, old_root: &Path) -> Option<PathBuf> {
         let data = self.records.data(name);

@@ -12,6 +12,8 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
     ("links_that_change_under_cp_stay_inside", links_that_change_under_cp_stay_inside),
     ("links_of_images_stay_inside_in_builds", links_of_images_stay_inside_in_builds),
     ("devices_in_layers_are_out_of_reach", devices_in_layers_are_out_of_reach),
+    ("a_volume_subpath_stays_inside_its_volume", a_volume_subpath_stays_inside_its_volume),
+    ("the_reserved_user_id_is_never_root", the_reserved_user_id_is_never_root),
 ];
 
 /// Content of the machine's file, which must never be seen.
@@ -145,5 +147,64 @@ fn devices_in_layers_are_out_of_reach(host: &mut Host) -> Result<()> {
         ensure!(said.contains("not permitted"), "{node}: {said}");
     }
     ensure!(host.ok(&["run", "--rm", "nodes", "sh", "-c", "echo x > /null && test -c /log && echo fine"])? == "fine");
+    Ok(())
+}
+
+fn a_volume_subpath_stays_inside_its_volume(host: &mut Host) -> Result<()> {
+    host.import_busybox()?;
+    let (file, _) = bait(host)?;
+    let outside = file.parent().context("a directory")?.to_owned();
+    let in_volume = |script: &str| host.ok(&["run", "--rm", "-v", "vol:/v", "busybox", "sh", "-c", script]);
+    in_volume("mkdir -p /v/a/sub; echo inside >/v/a/sub/file")?;
+    let skep = skep_lab::Cli::new(skep_conformance::Client::skep(), host.socket().to_owned());
+    for (name, mount) in [
+        ("part", "--mount=type=volume,src=vol,dst=/data,volume-subpath=a/sub"),
+        ("single", "--mount=type=volume,src=vol,dst=/data/file,volume-subpath=a/sub/file"),
+        ("inherits", "--volumes-from=part"),
+    ] {
+        skep.ok(&["create", "--name", name, mount, "busybox", "cat", "/data/file"])?;
+    }
+    let payload = host.scratch().join("payload");
+    fs::write(&payload, "sent")?;
+    let (absolute, up) = (outside.display().to_string(), "../".repeat(20));
+    std::os::unix::fs::symlink(".", outside.join("sub"))?;
+    for (replaced, target) in [("a/sub", &absolute), ("a/sub", &format!("{up}{absolute}")), ("a", &absolute)] {
+        in_volume(&format!("mv /v/{replaced} /v/kept; ln -s {target} /v/{replaced}"))?;
+        for name in ["part", "single", "inherits"] {
+            let said = host.refused(&["start", "-a", name])?;
+            ensure!(said.contains("of volume vol: it leads outside the volume"), "{name}: {said}");
+            ensure_nothing_seen(&host.command(&["cp", &format!("{name}:/data/file"), "-"]).output()?)?;
+            host.refused(&["cp", &payload.to_string_lossy(), &format!("{name}:/data/sent")])?;
+        }
+        ensure!(!outside.join("sent").exists(), "cp wrote into the machine's directory");
+        in_volume(&format!("rm /v/{replaced}; mv /v/kept /v/{replaced}"))?;
+    }
+    // A link that stays in the volume is followed, at each start.
+    in_volume("mv /v/a/sub /v/other; ln -s ../other /v/a/sub")?;
+    for name in ["part", "single", "inherits"] {
+        ensure!(host.ok(&["start", "-a", name])? == "inside", "{name}");
+    }
+    host.ok(&["cp", &payload.to_string_lossy(), "part:/data/sent"])?;
+    host.ok(&["rm", "part", "single", "inherits"])?;
+    ensure!(in_volume("cat /v/other/file /v/other/sent")? == "inside\nsent");
+    Ok(())
+}
+
+fn the_reserved_user_id_is_never_root(host: &mut Host) -> Result<()> {
+    host.import_busybox()?;
+    let script = "echo odd:x:4294967295:0::/: >>/etc/passwd; touch /ready; sleep 1000";
+    host.ok(&["run", "-d", "--name", "up", "busybox", "sh", "-c", script])?;
+    wait::until("the account to exist", || host.ok(&["exec", "up", "test", "-e", "/ready"]))?;
+    for args in [
+        &["run", "--rm", "-u", "4294967295", "busybox", "id"][..],
+        &["run", "--rm", "-u", "1000:4294967295", "busybox", "id"],
+        &["run", "--rm", "--group-add", "4294967295", "busybox", "id"],
+        &["exec", "-u", "4294967295", "up", "id"],
+        &["exec", "-u", "odd", "up", "id"],
+    ] {
+        let output = host.command(args).output()?;
+        let said = String::from_utf8_lossy(&[&output.stdout[..], &output.stderr].concat()).into_owned();
+        ensure!(!output.status.success() && said.contains("the kernel reserves 4294967295"), "{args:?}: {said}");
+    }
     Ok(())
 }

@@ -3,7 +3,6 @@
 use super::super::Rules;
 use super::super::error::{BuildError, BuildResult};
 use crate::sys::mounts::read_regular;
-use std::os::unix::fs::OpenOptionsExt;
 
 /// User and group id.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -25,8 +24,11 @@ pub(crate) fn resolve(chown: &str, rules: Rules) -> BuildResult<Owner> {
 }
 
 fn accounts(path: &str) -> String {
-    // One that nobody writes to would be waited for.
-    let opened = std::fs::File::options().read(true).custom_flags(libc::O_NONBLOCK | libc::O_NOCTTY).open(path);
+    // Opening a device that the image has put there could act on the host.
+    if !std::fs::metadata(path).is_ok_and(|found| found.is_file()) {
+        return String::new();
+    }
+    let opened = std::fs::File::open(path);
     // What cannot be read holds no account; the lookup then says which is missing.
     opened.and_then(read_regular).unwrap_or_default()
 }

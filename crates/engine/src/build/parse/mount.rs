@@ -154,8 +154,8 @@ impl RunMount {
                 self.mode =
                     Some(u32::from_str_radix(&value, 8).ok().filter(|m| *m <= 0o7777).ok_or_else(|| bad("mode"))?)
             }
-            "uid" => self.uid = value.parse().map_err(|_| bad("uid"))?,
-            _ => self.gid = value.parse().map_err(|_| bad("gid"))?,
+            "uid" => self.uid = owner_id(&value).ok_or_else(|| bad("uid"))?,
+            _ => self.gid = owner_id(&value).ok_or_else(|| bad("gid"))?,
         }
         Ok(())
     }
@@ -208,6 +208,11 @@ fn flag(key: &str, value: Option<&str>) -> Result<bool, String> {
 /// `64m`, `1g`, `512k`, `100`, also with a `b` at the end.
 fn size(text: &str) -> Option<u64> {
     skep_units::size::parse(text).map(i64::unsigned_abs)
+}
+
+/// Parses a user or group id. The highest one means "leave unchanged" to chown(2).
+fn owner_id(text: &str) -> Option<u32> {
+    text.parse().ok().filter(|id| *id != u32::MAX)
 }
 
 #[cfg(test)]

@@ -1,14 +1,16 @@
 //! A container's files as its processes see them, running or not: for `cp`.
 
 use crate::container::registry::{Container, Owned};
+use crate::container::subpaths::{Subpaths, VolumeSource};
 use crate::container::{Archives, shim, sources};
 use crate::own_thread;
 use crate::sys::mounts::Tree;
 use crate::sys::stopped::{self, Bind};
-use skep_model::container::{BindReach, ContainerInfo};
+use crate::volume::Volumes;
+use skep_model::container::{BindReach, ContainerInfo, MountKind};
 use skep_model::shim::UserRange;
 use skep_model::{Error, Result};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio::sync::OwnedMutexGuard;
 
@@ -31,12 +33,12 @@ impl Archives {
     /// below it. Who only reads gets the rest.
     pub(super) async fn view(&self, container: &Container, to_write: bool) -> Result<View> {
         let users = self.config.defaults.user_range(&container.info().host);
-        if let Some(tree) = running(&container.info())? {
+        if let Some(tree) = self.overlays.running_tree(&container.info())? {
             return Ok(View { tree, users, _turn: None });
         }
         let owned = container.lock().await;
         let info = container.info();
-        if let Some(tree) = running(&info)? {
+        if let Some(tree) = self.overlays.running_tree(&info)? {
             return Ok(View { tree, users, _turn: None });
         }
         if let Some((pid, ticks)) = owned.last_shim {
@@ -51,14 +53,15 @@ impl Archives {
 
     async fn stopped_tree(&self, info: &ContainerInfo, to_write: bool) -> Result<Tree> {
         if to_write {
-            sources::check(&info.mounts).await?;
+            let subpaths = Subpaths::of(&self.volumes, info, Path::new("")).await?;
+            sources::check(&info.mounts, &subpaths).await?;
         }
         let overlay = self.overlays.overlay_of(info)?;
         let readonly_root = info.host.readonly_rootfs;
-        let binds = binds(info);
+        let binds = binds(&self.volumes, info)?;
         let mount = move || {
             // Its own files come with the first start.
-            let there = binds.into_iter().filter(|bind| bind.source.exists()).collect();
+            let there = binds.into_iter().filter(|bind| bind.open().is_ok()).collect();
             stopped::tree(&overlay, readonly_root, there)
         };
         let mounted = own_thread::within(MOUNT_TIMEOUT, "mount", mount).await?;
@@ -66,24 +69,17 @@ impl Archives {
     }
 }
 
-/// `None` while it has no process.
-fn running(info: &ContainerInfo) -> Result<Option<Tree>> {
-    let runs = info.state.status.is_running() && info.state.pid != 0;
-    let tree = runs.then(|| Tree::of_directory(Path::new(&format!("/proc/{}/root", info.state.pid))));
-    Ok(tree.transpose()?)
-}
-
 /// Returns the mounts that a start would make, except tmpfs, which starts empty, and images.
-fn binds(info: &ContainerInfo) -> Vec<Bind> {
-    let points = info.mounts.iter().filter(|point| point.kind.has_path());
-    let mut binds: Vec<Bind> = points
-        .map(|point| Bind {
-            source: (&point.source).into(),
-            target: point.destination.clone(),
-            readonly: !point.rw,
-            reach: point.reach,
-        })
-        .collect();
+fn binds(volumes: &Volumes, info: &ContainerInfo) -> Result<Vec<Bind>> {
+    let mut binds = Vec::new();
+    for point in info.mounts.iter().filter(|point| point.kind.has_path()) {
+        let (source, subpath) = if point.kind == MountKind::Volume {
+            VolumeSource::of(volumes, info, point).map(|source| (source.root, source.subpath))?
+        } else {
+            (PathBuf::from(&point.source), PathBuf::new())
+        };
+        binds.push(Bind { source, subpath, target: point.destination.clone(), readonly: !point.rw, reach: point.reach });
+    }
     let own = [
         (&info.resolv_conf_path, "/etc/resolv.conf"),
         (&info.hostname_path, "/etc/hostname"),
@@ -92,8 +88,9 @@ fn binds(info: &ContainerInfo) -> Vec<Bind> {
     for (source, target) in own {
         if binds.iter().all(|bind| bind.target != target) {
             let readonly = info.host.readonly_rootfs;
-            binds.push(Bind { source: source.into(), target: target.into(), readonly, reach: BindReach::Whole });
+            let (source, target) = (source.into(), target.into());
+            binds.push(Bind { source, subpath: PathBuf::new(), target, readonly, reach: BindReach::Whole });
         }
     }
-    binds
+    Ok(binds)
 }

@@ -14,7 +14,6 @@ use crate::mutex::lock;
 use crate::paths::Paths;
 use crate::shared::Shared;
 use crate::sys::kernel::Kernel;
-use crate::sys::mounts::Tree;
 use crate::tasks::Tasks;
 pub(super) use health::probe_of;
 use skep_model::container::{ContainerInfo, ContainerStatus, ExecConfig, ExecInfo};
@@ -185,7 +184,7 @@ impl Execs {
         run_dir: &Path,
     ) -> Result<Outcome> {
         std::fs::create_dir_all(run_dir)?;
-        let tree = Tree::of_directory(Path::new(&format!("/proc/{}/root", info.state.pid)))?;
+        let tree = shim::open_root(&self.paths.run_dir(&info.id), info)?;
         let passwd = tree.read_text("etc/passwd").unwrap_or_default();
         let group = tree.read_text("etc/group").unwrap_or_default();
         let wanted = if exec.config.user.is_empty() { &info.config.user } else { &exec.config.user };
@@ -204,6 +203,8 @@ impl Execs {
             log: None,
             rootfs: None,
             images: Vec::new(),
+            subpaths: Vec::new(),
+            joined: Vec::new(),
             users: self.launcher.shim_users(info)?,
             new_network_namespace: false,
             init: false,
@@ -288,9 +289,9 @@ impl Drop for ProbeGuard {
     fn drop(&mut self) {
         if let Ok(exec) = self.execs.table.find(&self.id)
             && exec.running
-            && exec.pid != 0
+            && let Ok(Some(started)) = shim::read_started(&self.execs.paths.exec_run_dir(&exec.container_id, &self.id))
         {
-            crate::sys::process::kill(exec.pid);
+            crate::sys::process::kill(started.pid, started.pid_start_ticks);
         }
     }
 }

@@ -80,10 +80,8 @@ impl Containers {
                 if let Some(started) = started.as_ref().filter(|_| alive) {
                     container.lock().await.last_shim = Some((started.shim_pid, started.shim_start_ticks));
                 }
-                if let Some(started) = started
-                    && process::is_alive(started.pid, started.pid_start_ticks)
-                {
-                    process::kill(started.pid);
+                if let Some(started) = started {
+                    process::kill(started.pid, started.pid_start_ticks);
                 }
                 let exit = match record {
                     Some(record) => record,

@@ -6,6 +6,7 @@ use crate::container::mounts::{self, Wish};
 use crate::container::registry::Container;
 use crate::container::spec::confinement::security_options;
 use crate::container::spec::{capabilities, devices, resources};
+use crate::container::subpaths::VolumeSource;
 use crate::container::users::check_users;
 use crate::container::{merge, names, record, shim, sources, sysctls};
 use crate::id::new_id;
@@ -20,6 +21,7 @@ use skep_model::id::ContainerId;
 use skep_model::image::{ImageInfo, Reference};
 use skep_model::{Error, ErrorKind, Result, validate};
 use skep_os::now;
+use std::os::fd::OwnedFd;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -116,7 +118,8 @@ impl Containers {
             info.mounts.push(point.clone());
             if copies {
                 self.volumes.acquire(&point.name, &info.id).await?;
-                fresh.push((PathBuf::from(point.source), point.destination));
+                let volume = VolumeSource::of(&self.volumes, info, &point)?.open(&point.name).await?;
+                fresh.push((volume, point.destination));
             }
         }
         let inherited = self.mounts_of_others(info)?;
@@ -281,7 +284,7 @@ impl Containers {
         let mut source = self.volumes.mount_source(&volume);
         if !wish.subpath.is_empty() {
             self.volumes.acquire(&volume.name, id).await?;
-            let found = subpath(&source, &wish.subpath);
+            let found = subpath(&volume.name, &source, &wish.subpath).await;
             self.volumes.release(&volume.name, &id.0).await;
             source = found?;
         }
@@ -317,12 +320,10 @@ impl Containers {
     }
 }
 
-fn subpath(source: &str, wanted: &str) -> Result<String> {
-    let tree = Tree::of_directory(Path::new(source))?;
-    let fd = tree
-        .open(wanted, rustix::fs::OFlags::PATH)
-        .map_err(|_| Error::invalid(format!("cannot access path {wanted}: no such file or directory")))?;
-    Ok(std::fs::read_link(fd_path(&fd))?.to_string_lossy().into_owned())
+/// Returns where a subpath leads now, for `inspect` and `--volumes-from`.
+async fn subpath(volume: &str, root: &str, wanted: &str) -> Result<String> {
+    let opened = VolumeSource { root: root.into(), subpath: wanted.into() }.open(volume).await?;
+    Ok(std::fs::read_link(fd_path(&opened))?.to_string_lossy().into_owned())
 }
 
 /// The root of an overlay looks like its upper directory. Everybody may enter it, whatever the image's archive
@@ -342,14 +343,15 @@ fn image_has(directory: &str, layers: &[PathBuf]) -> bool {
 }
 
 /// Gives an empty volume what the image has at its place.
-fn populate(volume: &Path, target: &str, layers: &[PathBuf]) -> Result<()> {
-    if std::fs::read_dir(volume)?.next().is_some() {
+fn populate(volume: &OwnedFd, target: &str, layers: &[PathBuf]) -> Result<()> {
+    let volume = fd_path(volume);
+    if std::fs::read_dir(&volume)?.next().is_some() {
         return Ok(());
     }
     let Ok(tree) = Tree::of_layers(layers) else { return Ok(()) };
     let flags = rustix::fs::OFlags::RDONLY | rustix::fs::OFlags::DIRECTORY;
     match tree.open(target, flags) {
-        Ok(directory) => Ok(crate::volume::copy::copy_tree(&fd_path(&directory), volume)?),
+        Ok(directory) => Ok(crate::volume::copy::copy_tree(&fd_path(&directory), &volume)?),
         // The image has nothing, or no directory, there.
         Err(_) => Ok(()),
     }

@@ -7,6 +7,7 @@ use crate::container::launcher::{clear_run_dir, read_plan};
 use crate::container::lifecycle::connect::adopt_plan;
 use crate::container::registry::{Container, Owned};
 use crate::container::shim::{self, Outcome};
+use crate::container::subpaths::Subpaths;
 use crate::container::{record, sources};
 use crate::network::endpoints::Plan;
 use crate::plugin;
@@ -161,9 +162,9 @@ impl Containers {
         // The shim moves processes in some 10 ms. Again, for a container that was created long ago.
         shim::expect_start();
         clear_run_dir(run_dir);
-        sources::check(&info.mounts).await.map_err(not_started)?;
-        self.launcher.prepare_run_dir(container, info, plan, run_dir).map_err(not_started)?;
-        let config = self.launcher.shim_config(info, plan).await.map_err(not_started)?;
+        let subpaths = Subpaths::of(&self.volumes, info, run_dir).await.map_err(not_started)?;
+        sources::check(&info.mounts, &subpaths).await.map_err(not_started)?;
+        let config = self.launcher.prepare(container, info, plan, &subpaths).await.map_err(not_started)?;
         let starting = self.launcher.spawn(run_dir, &config).await.map_err(not_started)?;
         self.networks.connect(info, plan, starting.pid).await.map_err(not_started)?;
         connect_pending(container, run_dir).await.map_err(not_started)?;

@@ -95,7 +95,7 @@ fn set_aside(run_dir: &Path) -> PathBuf {
 fn end_shim(run_dir: &Path) {
     let Ok(Some(started)) = shim::read_started(run_dir) else { return };
     if process::is_alive(started.pid, started.pid_start_ticks) {
-        process::kill(started.pid);
+        process::kill(started.pid, started.pid_start_ticks);
     }
 }
 

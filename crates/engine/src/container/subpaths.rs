@@ -1,0 +1,116 @@
+//! Mounts of a part of a volume (`volume-subpath`). Any container that has the volume can replace that part by a
+//! link to the host's files, so the path in the record is never opened: each use resolves the subpath inside the
+//! volume and works on the descriptor.
+
+use crate::own_thread;
+use crate::volume::Volumes;
+use skep_model::container::{ContainerInfo, MountKind, MountPoint};
+use skep_model::shim::SubpathMount;
+use skep_model::{Error, Result};
+use std::borrow::Cow;
+use std::os::fd::OwnedFd;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+/// Holds the shim's mount points, in the run directory.
+pub(super) const DIRECTORY: &str = "subpaths";
+/// A volume may be on a machine that does not respond.
+const OPEN_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The source of a volume mount.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct VolumeSource {
+    /// The volume's directory, which no container can replace.
+    pub(crate) root: PathBuf,
+    /// Empty for the whole volume.
+    pub(crate) subpath: PathBuf,
+}
+
+impl VolumeSource {
+    /// Splits the source of one of a container's volume mounts. The volume must be mounted.
+    ///
+    /// # Errors
+    /// The recorded source is not in the volume.
+    pub(crate) fn of(volumes: &Volumes, info: &ContainerInfo, point: &MountPoint) -> Result<Self> {
+        let mut requested = info.host.mounts.iter().filter(|mount| mount.kind == MountKind::Volume);
+        let requested = requested.find(|mount| crate::paths::clean(&mount.target) == point.destination);
+        let whole = Self { root: point.source.clone().into(), subpath: PathBuf::new() };
+        let root = volumes.root_of(&point.name);
+        match requested {
+            Some(mount) if mount.volume_subpath.is_empty() => return Ok(whole),
+            Some(mount) => return Ok(Self { root, subpath: mount.volume_subpath.clone().into() }),
+            None if info.host.volumes_from.is_empty() => return Ok(whole),
+            None => {}
+        }
+        // `--volumes-from` copies only the other container's source, in which links were resolved.
+        let source = Path::new(&point.source);
+        let below = source.strip_prefix(&root).ok().or_else(|| source.strip_prefix(root.canonicalize().ok()?).ok());
+        let outside = || {
+            Error::internal(format!(
+                "the source {} of the mount at {} is not in volume {}, which is at {}: create the container again",
+                point.source,
+                point.destination,
+                point.name,
+                root.display()
+            ))
+        };
+        let subpath = below.ok_or_else(outside)?.to_owned();
+        Ok(Self { root, subpath })
+    }
+
+    pub(crate) fn is_whole(&self) -> bool {
+        self.subpath.as_os_str().is_empty()
+    }
+
+    /// Returns an `O_PATH` descriptor of the source.
+    ///
+    /// # Errors
+    /// It is missing, or leads outside the volume.
+    pub(crate) async fn open(&self, volume: &str) -> Result<OwnedFd> {
+        let Self { root, subpath } = self.clone();
+        let opened = own_thread::within(OPEN_TIMEOUT, "mount", move || skep_os::open_subpath(&root, &subpath)).await?;
+        opened.map_err(|error| {
+            Error::invalid(format!("cannot access path {} of volume {volume}: {error}", self.subpath.display()))
+        })
+    }
+}
+
+/// The subpaths that one start of a container mounts.
+pub(super) struct Subpaths(Vec<(usize, SubpathMount)>);
+
+impl Subpaths {
+    /// Lists a container's subpaths, and refuses one that cannot be opened now with an error that names the volume.
+    pub(super) async fn of(volumes: &Volumes, info: &ContainerInfo, run_dir: &Path) -> Result<Self> {
+        let mut mounts = Vec::new();
+        for (index, point) in info.mounts.iter().enumerate().filter(|(_, point)| point.kind == MountKind::Volume) {
+            let source = VolumeSource::of(volumes, info, point)?;
+            if !source.is_whole() {
+                source.open(&point.name).await?;
+                let target = run_dir.join(DIRECTORY).join(index.to_string());
+                mounts.push((index, SubpathMount { root: source.root, subpath: source.subpath, target }));
+            }
+        }
+        Ok(Self(mounts))
+    }
+
+    /// Returns the record as the OCI specification needs it: subpaths are mount points of the shim.
+    pub(super) fn apply<'a>(&self, mut info: Cow<'a, ContainerInfo>) -> Cow<'a, ContainerInfo> {
+        for (index, mount) in &self.0 {
+            info.to_mut().mounts[*index].source = mount.target.to_string_lossy().into_owned();
+        }
+        info
+    }
+
+    /// Creates the directory for the mount points, and returns the mounts for the shim.
+    pub(super) fn prepare(&self, run_dir: &Path) -> Result<Vec<SubpathMount>> {
+        if !self.0.is_empty() {
+            std::fs::create_dir_all(run_dir.join(DIRECTORY))?;
+        }
+        Ok(self.0.iter().map(|(_, mount)| mount.clone()).collect())
+    }
+
+    /// Says whether the mount with this index in the record is a subpath.
+    pub(super) fn contains(&self, index: usize) -> bool {
+        self.0.iter().any(|(known, _)| *known == index)
+    }
+}
