@@ -373,6 +373,10 @@ pub struct ContainerInfo {
     pub restart_count: u32,
     /// The last stop was asked for by a user, so `unless-stopped` does not restart it.
     pub manually_stopped: bool,
+    /// The AppArmor profile for hosts that have AppArmor. Empty for plugins and for containers that a version before
+    /// 0.4 created, which stay unconfined.
+    #[stored(sparse)]
+    pub apparmor_profile: String,
     pub exec_ids: Vec<String>,
     /// overlayfs directories: lower (joined with `:`), merged, upper, work.
     pub lower_dir: String,

@@ -110,6 +110,9 @@ pub struct ShimConfig {
     /// The system calls the process may make: a profile in OCI form, see [`SeccompProfile`].
     /// `None` allows all.
     pub seccomp: Option<SeccompProfile>,
+    /// The AppArmor profile of the process, which is loaded.
+    #[serde(default)]
+    pub apparmor_profile: Option<String>,
 }
 
 /// Which users of the host a container's are: its root is `first`.

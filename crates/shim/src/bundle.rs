@@ -39,7 +39,7 @@ pub(crate) struct Bundle {
 impl Bundle {
     /// Makes what the container's mounts refer to, and puts this process into those of its control
     /// groups that libcontainer does not know, until [`Bundle::leave`].
-    pub(crate) fn prepare(run_dir: &Path, spec: &Spec, users: Option<&Users>) -> Result<Self, LaunchError> {
+    pub(crate) fn prepare(run_dir: &Path, spec: &Spec, users: Option<&Users>, apparmor_profile: Option<&str>) -> Result<Self, LaunchError> {
         let group = spec.linux().as_ref().and_then(|linux| linux.cgroups_path().clone()).unwrap_or_default();
         let hierarchies = Hierarchy::all();
         let visit = Visit::begin(&hierarchies, &group).map_err(LaunchError::runtime)?;
@@ -63,7 +63,10 @@ impl Bundle {
         if brings_devices(spec) {
             bundle.covered = Some(cover_devices(&mut revised)?);
         }
-        if bundle.groups.is_some() || bundle.covered.is_some() || users.is_some() {
+        if let Some(process) = revised.process_mut() {
+            process.set_apparmor_profile(apparmor_profile.map(str::to_owned));
+        }
+        if revised != *spec {
             bundle.path = run_dir.join(REVISED);
             write_revised(run_dir, &bundle.path, revised)?;
         }

@@ -46,6 +46,7 @@ struct Plan<'a> {
     birthplace: Option<Birthplace>,
     process: &'a Process,
     confinement: Confinement,
+    apparmor_profile: Option<&'a str>,
     streams: Streams,
     status: OwnedFd,
     console_size: (u16, u16),
@@ -83,8 +84,8 @@ pub(crate) fn start(
     let (status_read, status) = pipe2(OFlag::O_CLOEXEC).map_err(runtime("pipe"))?;
     let (streams, ends, terminal) = make_streams(config, process)?;
     let confinement = Confinement::prepare(config, process.no_new_privileges().unwrap_or(false))?;
-    let console_size = config.console_size;
-    let plan = Plan { namespaces, groups, birthplace, process, confinement, streams, status, console_size };
+    let (console_size, apparmor_profile) = (config.console_size, config.apparmor_profile.as_deref());
+    let plan = Plan { namespaces, groups, birthplace, process, confinement, apparmor_profile, streams, status, console_size };
     // Affects only children, and this process has just one.
     if let Some(namespace) = process_namespace {
         setns(&namespace, CloneFlags::CLONE_NEWPID).map_err(|_| stopped())?;
@@ -186,6 +187,11 @@ fn enter(plan: &Plan<'_>, is_placed: bool) -> Result<(), LaunchError> {
     if let Some(score) = plan.process.oom_score_adj() {
         // Lowering it needs a right the engine may not have; the engine has warned.
         let _ = std::fs::write("/proc/self/oom_score_adj", score.to_string());
+    }
+    if let Some(profile) = plan.apparmor_profile {
+        // Takes effect at `execve`. Written while `/proc` is still the host's, which the container cannot fake.
+        let written = std::fs::write("/proc/thread-self/attr/apparmor/exec", format!("exec {profile}"));
+        written.map_err(runtime("apply AppArmor profile"))?;
     }
     // Only the host's root may raise them.
     set_limits(plan.process)?;

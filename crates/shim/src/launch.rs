@@ -48,7 +48,7 @@ pub(crate) fn create(
         pipe2(OFlag::O_CLOEXEC).map_err(|e| LaunchError::runtime(format!("pipe: {e}")))?;
     let no_new_privileges = spec.process().as_ref().and_then(|process| process.no_new_privileges());
     let confinement = Arc::new(Confinement::prepare(config, no_new_privileges.unwrap_or(false))?);
-    let bundle = Bundle::prepare(run_dir, spec, users)?;
+    let bundle = Bundle::prepare(run_dir, spec, users, config.apparmor_profile.as_deref())?;
     let covered = bundle.covered.clone();
     let init = config.init.then(init::program).transpose()?;
     let (status, init_program) = (status_write.as_raw_fd(), init.as_ref().map(AsRawFd::as_raw_fd));

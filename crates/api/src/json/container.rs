@@ -159,7 +159,7 @@ pub(crate) struct Inspect {
     platform: &'static str,
     mount_label: &'static str,
     process_label: &'static str,
-    app_armor_profile: &'static str,
+    pub(crate) app_armor_profile: String,
     #[serde(rename = "ExecIDs")]
     exec_ids: Option<Vec<String>>,
     host_config: HostConfig,
@@ -270,7 +270,7 @@ impl Inspect {
             platform: "linux",
             mount_label: "",
             process_label: "",
-            app_armor_profile: "",
+            app_armor_profile: String::new(),
             exec_ids: super::list_or_null(info.exec_ids.clone()),
             host_config: HostConfig { links: links(info), ..HostConfig::of(&info.host) },
             graph_driver: graph_driver(info),

@@ -158,6 +158,8 @@ pub(crate) struct InfoFacts<'a> {
     pub(crate) swarm: SwarmSection,
     /// Which load balancer netd runs, or why that is not known.
     pub(crate) balancer: String,
+    /// Containers get the default AppArmor profile.
+    pub(crate) apparmor: bool,
     pub(crate) warnings: Vec<String>,
     pub(crate) now: Timestamp,
 }
@@ -267,12 +269,12 @@ struct Peer {
 
 impl Info {
     pub(crate) fn of(facts: InfoFacts<'_>) -> Self {
-        let InfoFacts { system, machine, counts, swarm, balancer, warnings, now } = facts;
+        let InfoFacts { system, machine, counts, swarm, balancer, apparmor, warnings, now } = facts;
         let pair = |key: &str, value: &str| (key.to_owned(), value.to_owned());
         let commit = || json!({ "ID": env!("CARGO_PKG_VERSION") });
         let v1 = machine.cgroup_version == 1;
         let security =
-            [("name=seccomp,profile=builtin", true), ("name=userns", system.maps_users), ("name=cgroupns", !v1)];
+            [("name=apparmor", apparmor), ("name=seccomp,profile=builtin", true), ("name=userns", system.maps_users), ("name=cgroupns", !v1)];
         Self {
             id: system.id.clone(),
             containers: counts.running + counts.paused + counts.stopped,
@@ -425,7 +427,7 @@ mod tests {
     fn facts<'a>(system: &'a SystemInfo, machine: &'a Machine, swarm: SwarmSection) -> InfoFacts<'a> {
         let counts = Counts { running: 2, paused: 0, stopped: 1, images: 3 };
         let balancer = "nftables".to_owned();
-        InfoFacts { system, machine, counts, swarm, balancer, warnings: vec![], now: Timestamp(1) }
+        InfoFacts { system, machine, counts, swarm, balancer, apparmor: false, warnings: vec![], now: Timestamp(1) }
     }
 
     #[test]

@@ -72,7 +72,9 @@ pub(crate) async fn inspect(
 ) -> Reply {
     let info = backend.engine.inspect(&name)?;
     let size = if query.flag("size") { Some(backend.engine.size(&name).await?) } else { None };
-    ok(&Inspect::of(&info, size, version))
+    let mut inspect = Inspect::of(&info, size, version);
+    backend.engine.apparmor_profile(&info).clone_into(&mut inspect.app_armor_profile);
+    ok(&inspect)
 }
 
 pub(crate) async fn start(State(backend): State<Backend>, Name(name): Name, query: Query) -> Reply {

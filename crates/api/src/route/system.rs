@@ -8,6 +8,7 @@ use crate::request::Json;
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use http::header;
+use skep_engine::container::AppArmorStatus;
 use skep_engine::image::RegistryAuth;
 use skep_model::container::ContainerStatus;
 use skep_model::service::PullAuth;
@@ -55,6 +56,10 @@ pub(crate) async fn info(State(backend): State<Backend>) -> Reply {
     if !machine.swap_accounting {
         warnings.push("WARNING: No swap limit support".into());
     }
+    let apparmor = backend.engine.apparmor_status();
+    if let AppArmorStatus::Unavailable(reason) = &apparmor {
+        warnings.push(format!("WARNING: AppArmor: the default profile cannot be loaded: {reason}"));
+    }
     let swarm = swarm_section(&backend);
     warnings.extend(swarm_warnings(&backend, swarm.managers).map(str::to_owned));
     warnings.extend(swarm.status.warning.iter().map(|text| format!("WARNING: {text}")));
@@ -64,6 +69,7 @@ pub(crate) async fn info(State(backend): State<Backend>) -> Reply {
         counts: count(&backend),
         swarm,
         balancer,
+        apparmor: apparmor == AppArmorStatus::Ready,
         warnings,
         now: skep_os::now(),
     };

@@ -4,7 +4,7 @@ use crate::config::EngineConfig;
 use crate::container::registry::Container;
 use crate::container::spec::{self, BindFile, Namespace, Namespaces, confinement};
 use crate::container::subpaths::Subpaths;
-use crate::container::{Overlays, Registry, files, image_mounts, log_driver, shim, sysctls};
+use crate::container::{AppArmor, Overlays, Registry, files, image_mounts, log_driver, shim, sysctls};
 use crate::network::endpoints::Plan;
 use crate::network::link_variables;
 use crate::paths::Paths;
@@ -27,6 +27,7 @@ const USERS_DIR: &str = "users";
 /// Launches the shims of containers and execs.
 pub(crate) struct Launcher {
     program: Program,
+    apparmor: Arc<AppArmor>,
     registry: Arc<Registry>,
     overlays: Arc<Overlays>,
     config: Arc<EngineConfig>,
@@ -38,12 +39,24 @@ impl Launcher {
     pub(crate) fn new(shared: &Shared, registry: Arc<Registry>, overlays: Arc<Overlays>) -> Self {
         Self {
             program: Program::open(&shared.config.program, shared.config.monitor),
+            apparmor: Arc::new(AppArmor::open()),
             registry,
             overlays,
             config: shared.config.clone(),
             kernel: shared.kernel.clone(),
             paths: shared.paths.clone(),
         }
+    }
+
+    pub(crate) fn apparmor(&self) -> &Arc<AppArmor> {
+        &self.apparmor
+    }
+
+    /// Returns the loaded AppArmor profile for a container's processes, if they get one.
+    pub(super) async fn apparmor_profile(&self, info: &ContainerInfo) -> Result<Option<String>> {
+        let (apparmor, profile) = (self.apparmor.clone(), info.apparmor_profile.clone());
+        let prepared = tokio::task::spawn_blocking(move || apparmor.prepare(&profile)).await;
+        prepared.map_err(|error| Error::internal(error.to_string()))?
     }
 
     pub(super) async fn spawn(&self, run_dir: &Path, config: &ShimConfig) -> Result<shim::Starting> {
@@ -150,6 +163,7 @@ impl Launcher {
             network_sysctls: sysctls::of_new_network(info, plan.new_namespace),
             capabilities: confinement.capabilities,
             seccomp: self.seccomp_profile(confinement.seccomp.as_ref())?,
+            apparmor_profile: self.apparmor_profile(info).await?,
         })
     }
 

@@ -3,6 +3,7 @@
 //! `Registry` holds them and `Containers` moves them through their states. `Execs`, `Archives`, `Logs` and `Stdio`
 //! serve clients beside it, and cannot start, stop or remove a container.
 
+mod apparmor;
 mod archive;
 mod attach;
 mod cdi;
@@ -37,6 +38,8 @@ mod users;
 mod wait;
 
 pub use crate::image::archive_stream::ArchiveStream;
+pub(crate) use apparmor::AppArmor;
+pub use apparmor::AppArmorStatus;
 pub(crate) use archive::Archives;
 pub use archive::{Change, ChangeKind, PathStat, PutOptions};
 pub(crate) use attach::Stdio;

@@ -13,7 +13,7 @@ mod volumes;
 
 use crate::build::Builds;
 use crate::config::EngineConfig;
-use crate::container::{Archives, Containers, Execs, Logs, Registry, Shipper, Stdio};
+use crate::container::{AppArmor, AppArmorStatus, Archives, Containers, Execs, Logs, Registry, Shipper, Stdio};
 use crate::events::Events;
 use crate::image::ImageStore;
 use crate::image_usage::Images;
@@ -27,6 +27,7 @@ use crate::volume::Volumes;
 use futures_util::future::BoxFuture;
 pub use images::ImageGuard;
 use skep_model::Result;
+use skep_model::container::ContainerInfo;
 use std::sync::{Arc, Mutex, Weak};
 
 /// Everything of this machine. Cheap to clone; all clones are one engine.
@@ -46,6 +47,7 @@ pub struct Engine {
     shipper: Arc<Shipper>,
     plugins: Arc<PluginManager>,
     builds: Arc<Builds>,
+    apparmor: Arc<AppArmor>,
     guard: Arc<Mutex<Option<Weak<dyn ImageGuard>>>>,
 }
 
@@ -78,6 +80,16 @@ impl Engine {
     /// Returns the features of this machine's kernel.
     pub fn kernel(&self) -> &Kernel {
         &self.shared.kernel
+    }
+
+    /// Says whether containers are confined by AppArmor on this machine.
+    pub fn apparmor_status(&self) -> AppArmorStatus {
+        self.apparmor.status()
+    }
+
+    /// Returns the AppArmor profile that a container's processes get on this machine; empty for none.
+    pub fn apparmor_profile<'a>(&self, info: &'a ContainerInfo) -> &'a str {
+        self.apparmor.shown(&info.apparmor_profile)
     }
 
     /// Stops accepting work and waits for what is under way. Containers go on.

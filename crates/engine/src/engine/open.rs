@@ -31,6 +31,7 @@ impl Engine {
         let registry = Arc::new(Registry::default());
         let overlays = Arc::new(Overlays::new(&shared, store.clone()));
         let launcher = Arc::new(Launcher::new(&shared, registry.clone(), overlays.clone()));
+        let apparmor = launcher.apparmor().clone();
         let execs = Arc::new(Execs::new(&shared, registry.clone(), launcher.clone()));
         let archives = Arc::new(Archives::new(&shared, registry.clone(), overlays, volumes.clone()));
         let logs = Arc::new(Logs::new(&shared, registry.clone()));
@@ -73,6 +74,7 @@ impl Engine {
             shipper,
             plugins,
             builds,
+            apparmor,
             guard: Arc::default(),
         })
     }

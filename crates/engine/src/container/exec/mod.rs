@@ -213,6 +213,7 @@ impl Execs {
             network_sysctls: BTreeMap::new(),
             capabilities: confinement.capabilities,
             seccomp: self.launcher.seccomp_profile(confinement.seccomp.as_ref())?,
+            apparmor_profile: self.launcher.apparmor_profile(info).await?,
         };
         let starting = self.launcher.spawn(run_dir, &config).await?;
         if let Some((pending, options)) = client {

@@ -8,7 +8,7 @@ use crate::container::spec::confinement::security_options;
 use crate::container::spec::{capabilities, devices, resources};
 use crate::container::subpaths::VolumeSource;
 use crate::container::users::check_users;
-use crate::container::{merge, names, record, shim, sources, sysctls};
+use crate::container::{AppArmorStatus, apparmor, merge, names, record, shim, sources, sysctls};
 use crate::id::new_id;
 use crate::network::check_links;
 use crate::network::legs::leg_wishes;
@@ -74,6 +74,7 @@ impl Containers {
         let host = self.complete_host(host)?;
         let config = self.named_config(config, &host, &id)?;
         let warnings = self.check(&config, &host)?;
+        let apparmor_profile = if plugin.is_empty() { apparmor::choose(&host, &self.kernel)? } else { String::new() };
         let wishes = mounts::wishes(&config, &host)?;
         let endpoints = leg_wishes(&self.networks, &host.network_mode, networks, &config.mac_address)?;
         check_links(&|name| self.registry.info(name), &endpoints)?;
@@ -94,6 +95,7 @@ impl Containers {
             endpoints,
             config,
             host,
+            apparmor_profile,
             ..ContainerInfo::default()
         };
         self.locate(&mut info, &layers);
@@ -210,7 +212,19 @@ impl Containers {
         check_users(&self.config.defaults, host)?;
         sysctls::check(host)?;
         crate::container::cdi::edits(host, &self.config.defaults.device_folders)?;
-        let mut warnings = security_options(&host.security_opt)?.warnings;
+        let security = security_options(&host.security_opt)?;
+        let mut warnings = security.warnings;
+        if let Some(profile) = security.apparmor_profile.filter(|profile| profile != apparmor::UNCONFINED) {
+            match self.launcher.apparmor().status() {
+                AppArmorStatus::Disabled => {
+                    warnings.push(format!("AppArmor is not enabled on this host: profile {profile} is not applied"));
+                }
+                AppArmorStatus::Unavailable(reason) if profile == apparmor::DEFAULT => {
+                    warnings.push(format!("AppArmor profile {profile} is not applied: {reason}"));
+                }
+                AppArmorStatus::Unavailable(_) | AppArmorStatus::Ready => {}
+            }
+        }
         warnings.extend(resources::oci(host, device_rules, &self.kernel).1);
         warnings.extend(resources::rlimits(&host.ulimits, &self.kernel)?.1);
         warnings.extend(resources::oom_score_adj(host.oom_score_adj, &self.kernel).1);

@@ -75,6 +75,7 @@ pub(crate) struct SecurityOptions {
     pub(crate) seccomp_unconfined: bool,
     /// A profile's text.
     pub(crate) seccomp_profile: Option<String>,
+    pub(crate) apparmor_profile: Option<String>,
     pub(crate) warnings: Vec<String>,
 }
 
@@ -94,10 +95,9 @@ pub(crate) fn security_options(options: &[String]) -> Result<SecurityOptions> {
             ("seccomp", "unconfined") => out.seccomp_unconfined = true,
             ("seccomp", "builtin" | "") => {}
             ("seccomp", profile) => out.seccomp_profile = Some(profile.to_owned()),
-            ("apparmor", "unconfined" | "docker-default") | ("label", _) | ("systempaths", "unconfined") => {}
-            ("apparmor", profile) => {
-                out.warnings.push(format!("AppArmor is not supported: profile {profile} is not applied"));
-            }
+            ("apparmor", "") | ("label", "disable") | ("systempaths", "unconfined") => {}
+            ("apparmor", profile) => out.apparmor_profile = Some(profile.to_owned()),
+            ("label", label) => out.warnings.push(format!("SELinux is not supported: label {label} is not applied")),
             _ => return Err(Error::invalid(format!("invalid --security-opt 2: {option:?}"))),
         }
     }

@@ -1,0 +1,188 @@
+//! AppArmor profiles of containers. An unconfined process takes on any profile of the host that matches the path of
+//! a program it executes, so even the host's profiles for `tcpdump` or `sudo` would apply inside a container. A
+//! container's own profile is inherited by all its processes instead.
+
+use super::spec::{capabilities, confinement};
+use crate::sys::kernel::Kernel;
+use skep_model::container::HostConfig;
+use skep_model::{Error, Result};
+use std::io::{ErrorKind, Write};
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::sync::Mutex;
+
+/// Docker's name, which users' files and tools refer to.
+pub(super) const DEFAULT: &str = "docker-default";
+/// The default for a container with `CAP_SYS_ADMIN`, which is given that capability in order to mount.
+const DEFAULT_WITH_MOUNT: &str = "skep-mount";
+pub(super) const UNCONFINED: &str = "unconfined";
+
+const ENABLED: &str = "/sys/module/apparmor/parameters/enabled";
+const LOADED_PROFILES: &str = "/sys/kernel/security/apparmor/profiles";
+/// Pins the meaning of the rules where the parser knows later ones.
+const ABI_FILE: &str = "/etc/apparmor.d/abi/3.0";
+const PARSER: &str = "apparmor_parser";
+const RULES: &str = include_str!("apparmor.rules");
+
+/// Whether this host can confine containers with AppArmor.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum AppArmorStatus {
+    /// The kernel does not use AppArmor.
+    Disabled,
+    /// The default profiles are loaded.
+    Ready,
+    /// The kernel uses AppArmor, but the default profiles cannot be loaded, for this reason.
+    Unavailable(String),
+}
+
+/// Loads the default profiles and decides which profile a process gets.
+pub(crate) struct AppArmor {
+    status: Mutex<AppArmorStatus>,
+}
+
+impl AppArmor {
+    /// Loads the default profiles where the kernel uses AppArmor. Blocks while the parser runs.
+    pub(crate) fn open() -> Self {
+        let apparmor = Self { status: Mutex::new(AppArmorStatus::Disabled) };
+        if std::fs::read(ENABLED).is_ok_and(|value| value.starts_with(b"Y")) {
+            apparmor.load_defaults();
+        }
+        apparmor
+    }
+
+    pub(crate) fn status(&self) -> AppArmorStatus {
+        crate::mutex::lock(&self.status).clone()
+    }
+
+    /// Returns the profile to apply for the one that a container was created with. Blocks while the parser runs.
+    ///
+    /// # Errors
+    /// The user named a profile that is not loaded.
+    pub(crate) fn prepare(&self, profile: &str) -> Result<Option<String>> {
+        if matches!(profile, "" | UNCONFINED) || self.status() == AppArmorStatus::Disabled {
+            return Ok(None);
+        }
+        // Checked at each use: a restart of the host's AppArmor service may unload profiles.
+        if is_loaded(profile) {
+            return Ok(Some(profile.to_owned()));
+        }
+        if is_default(profile) {
+            self.load_defaults();
+            return Ok(is_loaded(profile).then(|| profile.to_owned()));
+        }
+        Err(Error::invalid(format!(
+            "AppArmor profile {profile} is not loaded: load it with `{PARSER} --replace FILE`, or name another one"
+        )))
+    }
+
+    /// Returns the profile that `inspect` shows for the one that a container was created with.
+    pub(crate) fn shown<'a>(&self, profile: &'a str) -> &'a str {
+        match self.status() {
+            AppArmorStatus::Disabled => "",
+            AppArmorStatus::Unavailable(_) if is_default(profile) => "",
+            AppArmorStatus::Unavailable(_) | AppArmorStatus::Ready => profile,
+        }
+    }
+
+    /// A profile that is loaded already stays: it may be Docker's, or the operator's own version.
+    fn load_defaults(&self) {
+        let mut missing = [DEFAULT, DEFAULT_WITH_MOUNT].into_iter().filter(|name| !is_loaded(name));
+        let loaded = missing.try_for_each(|name| load(&profile_text(name, Path::new(ABI_FILE).exists())));
+        let status = loaded.map_or_else(AppArmorStatus::Unavailable, |()| AppArmorStatus::Ready);
+        let before = std::mem::replace(&mut *crate::mutex::lock(&self.status), status.clone());
+        if let AppArmorStatus::Unavailable(reason) = &status
+            && before != status
+        {
+            tracing::warn!(reason, "cannot load the default AppArmor profile: containers run unconfined");
+        }
+    }
+}
+
+/// Chooses the profile of a new container.
+///
+/// # Errors
+/// Invalid security options or capabilities.
+pub(super) fn choose(host: &HostConfig, kernel: &Kernel) -> Result<String> {
+    if let Some(named) = confinement::security_options(&host.security_opt)?.apparmor_profile {
+        return Ok(named);
+    }
+    let may_mount = capabilities::wanted(host, &kernel.capabilities)?.contains("CAP_SYS_ADMIN");
+    let profile = match (host.privileged, may_mount) {
+        (true, _) => UNCONFINED,
+        (false, true) => DEFAULT_WITH_MOUNT,
+        (false, false) => DEFAULT,
+    };
+    Ok(profile.to_owned())
+}
+
+fn is_default(profile: &str) -> bool {
+    matches!(profile, DEFAULT | DEFAULT_WITH_MOUNT)
+}
+
+/// The kernel lists `name (mode)`, one profile a line. Without that list no profile is known to be loaded.
+fn is_loaded(profile: &str) -> bool {
+    let list = std::fs::read_to_string(LOADED_PROFILES).unwrap_or_default();
+    list.lines().any(|line| line.rsplit_once(" (").is_some_and(|(name, _)| name == profile))
+}
+
+fn profile_text(name: &str, has_abi: bool) -> String {
+    let abi = if has_abi { format!("abi \"{ABI_FILE}\",\n") } else { String::new() };
+    let mount = if name == DEFAULT_WITH_MOUNT { "  mount,\n  pivot_root,\n" } else { "  deny mount,\n" };
+    let peers: String = [DEFAULT, DEFAULT_WITH_MOUNT].map(|peer| format!("  signal peer={peer},\n  ptrace peer={peer},\n")).concat();
+    format!("{abi}profile {name} flags=(attach_disconnected,mediate_deleted) {{\n{RULES}{mount}{peers}}}\n")
+}
+
+/// Compiles a profile and gives it to the kernel; the error is the reason.
+fn load(text: &str) -> Result<(), String> {
+    let run = |program: &Path| {
+        let mut parser = Command::new(program);
+        parser.args(["--replace", "--skip-cache"]).stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped());
+        let mut child = parser.spawn()?;
+        let written = child.stdin.take().map_or(Ok(()), |mut input| input.write_all(text.as_bytes()));
+        let output = child.wait_with_output()?;
+        // A parser that refuses may close its input early; its own message says more.
+        if output.status.success() { written.map(|()| output) } else { Ok(output) }
+    };
+    // The PATH of a daemon that was started by hand may lack sbin.
+    let in_sbin = Path::new("/sbin").join(PARSER);
+    match run(if in_sbin.exists() { &in_sbin } else { Path::new(PARSER) }) {
+        Ok(output) if output.status.success() => Ok(()),
+        Ok(output) => Err(format!("{PARSER} failed: {}", String::from_utf8_lossy(&output.stderr).trim())),
+        Err(error) if error.kind() == ErrorKind::NotFound => Err(format!("{PARSER} is not installed")),
+        Err(error) => Err(format!("cannot run {PARSER}: {error}")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::container::spec::resources::tests::kernel;
+
+    #[test]
+    fn a_named_profile_wins_over_privileges_and_capabilities() {
+        let mut kernel = kernel();
+        kernel.capabilities.insert("CAP_SYS_ADMIN".into());
+        let chosen = |privileged, cap_add: &[&str], security_opt: &[&str]| {
+            let owned = |words: &[&str]| words.iter().map(|word| (*word).to_owned()).collect();
+            let (cap_add, security_opt) = (owned(cap_add), owned(security_opt));
+            choose(&HostConfig { privileged, cap_add, security_opt, ..HostConfig::default() }, &kernel).unwrap()
+        };
+        assert_eq!(chosen(false, &[], &[]), DEFAULT);
+        assert_eq!(chosen(false, &["sys_admin"], &[]), DEFAULT_WITH_MOUNT);
+        assert_eq!(chosen(false, &["ALL"], &["apparmor="]), DEFAULT_WITH_MOUNT);
+        assert_eq!(chosen(true, &[], &[]), UNCONFINED);
+        assert_eq!(chosen(true, &[], &["apparmor=own"]), "own");
+        assert_eq!(chosen(false, &["SYS_ADMIN"], &["apparmor:docker-default"]), DEFAULT);
+    }
+
+    #[test]
+    fn a_profile_that_is_not_applied_is_not_shown() {
+        let with = |status| AppArmor { status: Mutex::new(status) };
+        assert_eq!(with(AppArmorStatus::Disabled).shown("own"), "");
+        assert_eq!(with(AppArmorStatus::Disabled).prepare("own"), Ok(None));
+        let unavailable = with(AppArmorStatus::Unavailable("no parser".into()));
+        assert_eq!((unavailable.shown(DEFAULT), unavailable.shown("own")), ("", "own"));
+        assert!(unavailable.prepare("no-such-profile").unwrap_err().message.contains("is not loaded"));
+        assert_eq!(with(AppArmorStatus::Ready).shown(DEFAULT), DEFAULT);
+    }
+}
