@@ -102,6 +102,7 @@ async fn serve(
     let engine = Engine::open(engine_config(config, program.clone())?, network.clone())
         .await
         .context("cannot open the engine")?;
+    engine.remount_sockets(&socket_paths(config)).await;
     // After the engine has seen what containers are to have.
     raise_descriptor_limit();
     let (facts, system) = watch::channel(facts::system_info(config)?);
@@ -259,12 +260,15 @@ fn find_group(wanted: Option<&str>) -> Result<Option<Gid>> {
     Ok(found.map(|group| group.gid))
 }
 
+fn socket_paths(config: &Config) -> Vec<PathBuf> {
+    let paths = config.hosts.iter().filter_map(|host| if let Host::Unix(path) = host { Some(path) } else { None });
+    paths.cloned().collect()
+}
+
 fn remove_sockets(config: &Config) {
-    for host in &config.hosts {
-        if let Host::Unix(path) = host {
-            // The next start replaces a stale one.
-            let _ = std::fs::remove_file(path);
-        }
+    for path in socket_paths(config) {
+        // The next start replaces a stale one.
+        let _ = std::fs::remove_file(path);
     }
 }
 

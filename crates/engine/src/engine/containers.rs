@@ -97,6 +97,11 @@ impl Engine {
         self.shared.tasks.run(async move { containers.update(&name, resources, restart).await }).await
     }
 
+    /// Mounts the daemon's new API sockets in the running containers that have those of a previous daemon.
+    pub async fn remount_sockets(&self, sockets: &[std::path::PathBuf]) {
+        self.containers.remount_sockets(sockets).await;
+    }
+
     /// `No such container: x`
     pub fn inspect(&self, name: &str) -> Result<Arc<ContainerInfo>> {
         Ok(self.registry.find_any(name)?.info())

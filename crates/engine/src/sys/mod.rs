@@ -7,6 +7,7 @@ pub(crate) mod mounts;
 mod old_overlay;
 pub(crate) mod process;
 pub(crate) mod propagation;
+pub(crate) mod remount;
 pub(crate) mod resolve;
 pub(crate) mod stopped;
 pub(crate) mod writeback;

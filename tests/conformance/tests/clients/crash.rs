@@ -14,8 +14,33 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
     ("a_killed_netd_changes_nothing", a_killed_netd_changes_nothing),
     ("a_netd_that_hangs_is_replaced", a_netd_that_hangs_is_replaced),
     ("what_hands_delete_comes_back", what_hands_delete_comes_back),
+    ("a_mounted_api_socket_outlives_the_daemon", a_mounted_api_socket_outlives_the_daemon),
     ("only_signals_that_end_a_daemon_do", only_signals_that_end_a_daemon_do),
 ];
+
+fn a_mounted_api_socket_outlives_the_daemon(host: &mut Host) -> Result<()> {
+    host.import_busybox()?;
+    let link = host.scratch().join("docker.sock");
+    std::os::unix::fs::symlink(host.socket(), &link)?;
+    let mounts = [("plain", format!("{}:/api.sock", host.socket())), ("linked", format!("{}:/api.sock:ro", link.display()))];
+    for (name, mount) in &mounts {
+        host.ok(&["run", "-d", "--name", name, "-v", mount, "busybox", "sleep", "1000"])?;
+    }
+    for end in [Host::stop_daemon, Host::kill_daemon, Host::stop_daemon] {
+        end(host)?;
+        host.start_daemon()?;
+        for (name, _) in &mounts {
+            // The image has no client for unix sockets: the machine's connects through the container's mounts.
+            let pid = host.ok(&["inspect", "-f", "{{.State.Pid}}", name])?;
+            let socket = format!("/proc/{pid}/root/api.sock");
+            let response = host.inside_ok(&["curl", "-sS", "--unix-socket", &socket, "http://localhost/_ping"])?;
+            ensure!(response == "OK", "{name}: {response}");
+            let mounted = host.ok(&["exec", name, "grep", " /api.sock ", "/proc/mounts"])?;
+            ensure!(mounted.lines().count() == 1 && mounted.contains(" ro,") == (*name == "linked"), "{mounted}");
+        }
+    }
+    Ok(())
+}
 
 /// Programs that rotate logs or reload services send the others.
 fn only_signals_that_end_a_daemon_do(host: &mut Host) -> Result<()> {

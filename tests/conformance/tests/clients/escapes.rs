@@ -156,7 +156,7 @@ fn a_volume_subpath_stays_inside_its_volume(host: &mut Host) -> Result<()> {
     let outside = file.parent().context("a directory")?.to_owned();
     let in_volume = |script: &str| host.ok(&["run", "--rm", "-v", "vol:/v", "busybox", "sh", "-c", script]);
     in_volume("mkdir -p /v/a/sub; echo inside >/v/a/sub/file")?;
-    let skep = skep_lab::Cli::new(skep_conformance::Client::skep(), host.socket().to_owned());
+    let skep = host.with(skep_conformance::Client::skep());
     for (name, mount) in [
         ("part", "--mount=type=volume,src=vol,dst=/data,volume-subpath=a/sub"),
         ("single", "--mount=type=volume,src=vol,dst=/data/file,volume-subpath=a/sub/file"),

@@ -37,6 +37,12 @@ fn own_users(host: &mut Host) -> Result<()> {
     ensure!(inside("id -u; stat -c %u /data/x /bin /etc/hosts")? == "0\n0\n0\n0");
     ensure!(host.refused(&["exec", "web", "cat", "/host/file"])?.contains("Permission denied"));
 
+    inside("mkdir /data/part; touch /data/part/y; chown 7:8 /data/part/y")?;
+    let part = "--mount=type=volume,src=shelf,dst=/part,volume-subpath=part";
+    let skep = host.with(skep_conformance::Client::skep());
+    ensure!(skep.ok(&["run", "--rm", part, "busybox", "stat", "-c", "%u:%g", "/part/y"])? == "7:8");
+    ensure!(inside("stat -c %u:%g /data/part/y")? == "7:8", "mounting a subpath changed its owners");
+
     let (there, back) = (host.scratch().join("there"), host.scratch().join("back"));
     fs::write(&there, "copied")?;
     host.ok(&["cp", &there.display().to_string(), "web:/www/copy"])?;

@@ -8,6 +8,7 @@ mod locate;
 mod memory;
 mod monitor;
 mod remove;
+mod sockets;
 mod start;
 mod stop;
 mod sweep;

@@ -94,9 +94,7 @@ fn set_aside(run_dir: &Path) -> PathBuf {
 /// A shim nobody has a record of: it ends with its container.
 fn end_shim(run_dir: &Path) {
     let Ok(Some(started)) = shim::read_started(run_dir) else { return };
-    if process::is_alive(started.pid, started.pid_start_ticks) {
-        process::kill(started.pid, started.pid_start_ticks);
-    }
+    process::kill(started.pid, started.pid_start_ticks);
 }
 
 /// Folders to look through for leftovers. One that cannot be seen now is found at another start.

@@ -182,9 +182,7 @@ impl Containers {
     async fn end_unreadable(&self, info: &ContainerInfo) {
         self.end_lost(info).await;
         let Ok(Some(started)) = shim::read_started(&self.paths.run_dir(&info.id)) else { return };
-        if process::is_alive(started.pid, started.pid_start_ticks) {
-            process::kill(started.pid, started.pid_start_ticks);
-        }
+        process::kill(started.pid, started.pid_start_ticks);
         let _ = tokio::time::timeout(SHIM_END_MAX, shim::wait_gone(started.shim_pid, started.shim_start_ticks)).await;
     }
 }

@@ -1,0 +1,52 @@
+//! Gives running containers the daemon's new API socket. A bind mount holds the socket file of the daemon that ran
+//! when the container started, and nothing listens on that file once that daemon has ended.
+
+use super::Containers;
+use crate::container::shim;
+use crate::own_thread;
+use crate::sys::remount::{Inside, replace_socket};
+use futures_util::future::join_all;
+use skep_model::Result;
+use skep_model::container::{ContainerInfo, MountKind};
+use std::os::fd::AsFd;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+/// The source of another bind mount may be on a machine that does not respond.
+const REMOUNT_TIMEOUT: Duration = Duration::from_secs(10);
+
+impl Containers {
+    /// Mounts `sockets` again in each running container that has one of them, under any name, as a bind mount.
+    pub(crate) async fn remount_sockets(&self, sockets: &[PathBuf]) {
+        let has_binds = |info: &ContainerInfo| info.mounts.iter().any(|point| point.kind == MountKind::Bind);
+        let running = self.registry.infos().into_iter().filter(|info| info.state.pid != 0 && has_binds(info));
+        join_all(running.map(|info| async move {
+            let (run_dir, sockets, container) = (self.paths.run_dir(&info.id), sockets.to_vec(), info.clone());
+            let work = move || remount(&container, &run_dir, &sockets);
+            if let Err(error) = own_thread::within(REMOUNT_TIMEOUT, "mount", work).await.flatten() {
+                tracing::warn!(
+                    container = info.name,
+                    %error,
+                    "cannot renew mounts of the API socket in a container: restart it if it uses the socket"
+                );
+            }
+        }))
+        .await;
+    }
+}
+
+fn remount(info: &ContainerInfo, run_dir: &Path, sockets: &[PathBuf]) -> Result<()> {
+    let inode = |path: &Path| std::fs::metadata(path).ok().map(|file| (file.dev(), file.ino()));
+    for point in info.mounts.iter().filter(|point| point.kind == MountKind::Bind) {
+        let Some(source) = inode(Path::new(&point.source)) else { continue };
+        let Some(socket) = sockets.iter().find(|socket| inode(socket) == Some(source)) else { continue };
+        // Opened before the root, whose opening confirms that the pid is still the container's.
+        let namespace = std::fs::File::open(format!("/proc/{}/ns/mnt", info.state.pid))?;
+        let inside = Inside { mount_namespace: namespace.as_fd(), root: &shim::open_root(run_dir, info)? };
+        if replace_socket(&inside, socket, &point.destination, !point.rw)? {
+            tracing::info!(container = info.name, at = point.destination, "mounted the new API socket in a container");
+        }
+    }
+    Ok(())
+}

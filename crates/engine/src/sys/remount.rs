@@ -1,0 +1,51 @@
+//! Replaces the mount of a socket inside a running container.
+
+use super::mounts::{Tree, is_mount, makes_trees_readonly, set_readonly};
+use super::stopped::attach;
+use rustix::fs::{CWD, FileType, Mode, OFlags};
+use rustix::mount::{OpenTreeFlags, UnmountFlags, open_tree, unmount};
+use rustix::thread::{LinkNameSpaceType, UnshareFlags, move_into_link_name_space};
+use std::io;
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
+use std::path::Path;
+
+/// A running container's files.
+pub(crate) struct Inside<'a> {
+    pub(crate) mount_namespace: BorrowedFd<'a>,
+    pub(crate) root: &'a Tree,
+}
+
+/// Mounts the host's `socket` at `target` in a container, in place of an older socket. Returns whether anything
+/// changed. It may be repeated after it was interrupted.
+///
+/// # Errors
+/// The kernel's, or the container has removed the mount point.
+pub(crate) fn replace_socket(inside: &Inside<'_>, socket: &Path, target: &str, readonly: bool) -> io::Result<bool> {
+    // A thread of its own, because it does not come back from the container's mount namespace.
+    let joined = std::thread::scope(|scope| scope.spawn(|| replace(inside, socket, target, readonly)).join());
+    joined.unwrap_or_else(|_| Err(io::Error::other("a mounting thread panicked")))
+}
+
+fn replace(inside: &Inside<'_>, socket: &Path, target: &str, readonly: bool) -> io::Result<bool> {
+    let new = open_tree(CWD, socket, OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC)?;
+    let old = inside.root.open(target, OFlags::PATH)?;
+    let (new_stat, old_stat) = (rustix::fs::fstat(&new)?, rustix::fs::fstat(&old)?);
+    if (new_stat.st_dev, new_stat.st_ino) == (old_stat.st_dev, old_stat.st_ino) {
+        return Ok(false);
+    }
+    if readonly && makes_trees_readonly() {
+        set_readonly(&new, false)?;
+    }
+    let descriptors = rustix::fs::open("/proc/self/fd", OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?;
+    // SAFETY: no descriptor changes hands.
+    unsafe { rustix::thread::unshare_unsafe(UnshareFlags::FS)? };
+    move_into_link_name_space(inside.mount_namespace, Some(LinkNameSpaceType::Mount))?;
+    // The kernel mounts nothing on top of a deleted file, so the old mount goes first.
+    if FileType::from_raw_mode(old_stat.st_mode).is_socket() && is_mount(old.as_fd(), Path::new(""))? {
+        // umount(2) takes only a path. This one names the descriptor, through the host's `/proc`.
+        rustix::process::fchdir(&descriptors)?;
+        unmount(old.as_raw_fd().to_string(), UnmountFlags::DETACH)?;
+    }
+    attach(&new, &inside.root.open(target, OFlags::PATH)?)?;
+    Ok(true)
+}
