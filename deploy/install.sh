@@ -1,5 +1,5 @@
 #!/bin/sh
-# Installs skep: the one program, its systemd unit, completions and man pages. Run again with a newer program
+# Installs skep: the one program, its systemd units, completions and man pages. Run again with a newer program
 # to upgrade; containers go on while the daemon restarts.
 set -eu
 
@@ -43,10 +43,14 @@ uninstall() {
     running=
     [ ! -x "$skep" ] || running=$("$skep" ps --quiet 2>/dev/null | wc -l)
     [ "$purge" = no ] || empty
-    if has_systemd; then systemctl disable --now skep.service 2>/dev/null || true; fi
+    if has_systemd; then
+        systemctl disable --now skep.service 2>/dev/null || true
+        systemctl stop skep-shutdown.service 2>/dev/null || true
+    fi
     [ ! -L "$prefix/bin/docker" ] || [ "$(readlink "$prefix/bin/docker")" != skep ] || rm -f "$prefix/bin/docker"
     [ ! -L /run/docker.sock ] || [ "$(readlink /run/docker.sock)" != /run/skep/skep.sock ] || rm -f /run/docker.sock
-    rm -f "$skep" /etc/systemd/system/skep.service /etc/tmpfiles.d/skep-docker-socket.conf
+    rm -f "$skep" /etc/systemd/system/skep.service /etc/systemd/system/skep-shutdown.service
+    rm -f /etc/tmpfiles.d/skep-docker-socket.conf
     rm -f "$prefix/share/bash-completion/completions/skep" "$prefix/share/zsh/site-functions/_skep"
     rm -f "$prefix/share/fish/vendor_completions.d/skep.fish" "$prefix"/share/man/man1/skep.1 "$prefix"/share/man/man1/skep-*.1
     # Where earlier installers put it.
@@ -123,7 +127,9 @@ if ! has_systemd; then
     exit 0
 fi
 
-sed "s|/usr/local/bin/skep|$skep|" "$here/skep.service" >/etc/systemd/system/skep.service
+for unit in skep.service skep-shutdown.service; do
+    sed "s|/usr/local/bin/skep|$skep|" "$here/$unit" >"/etc/systemd/system/$unit"
+done
 if [ "$docker_socket" = yes ]; then
     place "$here/docker-socket.conf" /etc/tmpfiles.d/skep-docker-socket.conf 0644
     systemd-tmpfiles --create /etc/tmpfiles.d/skep-docker-socket.conf

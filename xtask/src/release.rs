@@ -94,7 +94,7 @@ fn archive_tree(binary: &Path, tree: &Path) -> Result<()> {
     fs::create_dir_all(tree.join("completions"))?;
     let skep = tree.join("skep");
     run(Command::new("strip").arg("-o").arg(&skep).arg(binary))?;
-    for file in ["install.sh", "skep.service", "docker-socket.conf", "daemon.json"] {
+    for file in ["install.sh", "skep.service", "skep-shutdown.service", "docker-socket.conf", "daemon.json"] {
         copy(&root().join("deploy").join(file), &tree.join(file))?;
     }
     for file in ["README.md", "LICENSE"] {
@@ -115,6 +115,7 @@ fn package_tree(archive: &Path, tree: &Path, version: &str, architecture: &str) 
     let places = [
         ("skep", "usr/bin/skep"),
         ("skep.service", "lib/systemd/system/skep.service"),
+        ("skep-shutdown.service", "lib/systemd/system/skep-shutdown.service"),
         ("completions/skep", "usr/share/bash-completion/completions/skep"),
         ("completions/_skep", "usr/share/zsh/vendor-completions/_skep"),
         ("completions/skep.fish", "usr/share/fish/vendor_completions.d/skep.fish"),
@@ -125,8 +126,10 @@ fn package_tree(archive: &Path, tree: &Path, version: &str, architecture: &str) 
     for (from, to) in places {
         copy(&archive.join(from), &tree.join(to))?;
     }
-    let unit = tree.join("lib/systemd/system/skep.service");
-    fs::write(&unit, fs::read_to_string(&unit)?.replace("/usr/local/bin/skep", "/usr/bin/skep"))?;
+    for unit in fs::read_dir(tree.join("lib/systemd/system"))? {
+        let unit = unit?.path();
+        fs::write(&unit, fs::read_to_string(&unit)?.replace("/usr/local/bin/skep", "/usr/bin/skep"))?;
+    }
     for page in fs::read_dir(archive.join("man"))? {
         let page = page?;
         copy(&page.path(), &tree.join("usr/share/man/man1").join(page.file_name()))?;

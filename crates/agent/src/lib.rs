@@ -13,6 +13,7 @@ mod contents;
 mod dial;
 mod executor;
 mod files;
+mod host_shutdown;
 mod images;
 mod join;
 mod local_db;
@@ -38,6 +39,7 @@ mod worker;
 
 pub use attachments::{Attachment, Attachments};
 pub use executor::{EngineExecutor, Executor, Seen, Until};
+pub use host_shutdown::HostShutdown;
 pub use join::join;
 pub use proxy::ProxyCommand;
 pub use spec::{TASK_ID_LABEL, TASK_LABEL};
@@ -106,6 +108,7 @@ pub struct Agent {
     db: LocalDb,
     view: watch::Receiver<SwarmView>,
     attachments: Attachments,
+    host_shutdown: HostShutdown,
 }
 
 impl Agent {
@@ -130,6 +133,7 @@ impl Agent {
         let reporter = Arc::new(Reporter::default());
         let network = Arc::new(NetworkKeeper::new());
         let contents = Contents::default();
+        let host_shutdown = HostShutdown::default();
         let shared = Arc::new(Shared {
             executor: config.executor.clone(),
             db: db.clone(),
@@ -139,6 +143,7 @@ impl Agent {
             contents: contents.clone(),
             told: watch::Sender::new(false),
             troubles: Default::default(),
+            host_shutdown: host_shutdown.clone(),
         });
         let worker = Worker::open(shared)?;
         let (sender, receiver) = mpsc::channel(WORKER_QUEUE);
@@ -181,7 +186,7 @@ impl Agent {
         loops.spawn(sessions.run(stop.clone()));
         let worker = tokio::spawn(work(worker, receiver, stop.clone()));
         let executor = config.executor.clone();
-        Ok(Self { stop, loops, worker, reporter, network, executor, db, view, attachments })
+        Ok(Self { stop, loops, worker, reporter, network, executor, db, view, attachments, host_shutdown })
     }
 
     /// Returns the agent's current view of the swarm.
@@ -197,6 +202,11 @@ impl Agent {
     /// Attachments to the swarm's networks for containers that belong to no task.
     pub fn attachments(&self) -> Attachments {
         self.attachments.clone()
+    }
+
+    /// Returns the handle that stops this node's tasks when the host goes down.
+    pub fn host_shutdown(&self) -> HostShutdown {
+        self.host_shutdown.clone()
     }
 
     /// netd has started anew and must be told the swarm's networks again.

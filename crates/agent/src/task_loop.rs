@@ -3,11 +3,13 @@
 use crate::contents::Contents;
 use crate::executor::{Executor, Seen, Until};
 use crate::files::Dependencies;
+use crate::host_shutdown::{DRAIN_TIMEOUT, HostShutdown, Phases};
 use crate::local_db::LocalDb;
 use crate::network::{NetworkKeeper, takes_connections};
 use crate::report::Reporter;
 use crate::serving::drain_max;
 use crate::step::{Action, Outcome, Situation, step};
+use futures_util::FutureExt;
 use skep_model::task::{Task, TaskState, TaskStatus};
 use skep_model::{Error, ErrorKind, Result};
 use skep_os::now;
@@ -16,6 +18,7 @@ use std::sync::{Arc, PoisonError, RwLock};
 use std::time::{Duration, Instant};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::task_tracker::TaskTrackerToken;
 
 /// State shared by all task loops of a node.
 pub(crate) struct Shared {
@@ -30,6 +33,7 @@ pub(crate) struct Shared {
     pub(crate) told: watch::Sender<bool>,
     /// One for all tasks: a full disk fails every state change of every task.
     pub(crate) troubles: Recurring,
+    pub(crate) host_shutdown: HostShutdown,
 }
 
 /// The mutable part of a task's assignment.
@@ -74,7 +78,14 @@ impl TaskLoop {
     }
 
     /// Runs until the task is unassigned and gone, or until the worker is.
-    pub(crate) async fn run(mut self) {
+    pub(crate) fn run(self) -> impl Future<Output = ()> {
+        // Registered before the loop is first polled, so that a shutdown cannot miss it.
+        let phases = self.shared.host_shutdown.register();
+        self.run_steps(phases)
+    }
+
+    async fn run_steps(mut self, phases: Phases) {
+        let host_shutdown = self.shared.host_shutdown.requested();
         let mut outcome = None;
         loop {
             let wanted = self.wanted.borrow_and_update().clone();
@@ -95,10 +106,54 @@ impl TaskLoop {
             if next.action == Action::Hold && self.removed && !wanted.assigned {
                 return self.forget().await;
             }
-            let Some(came) = self.act(next.action).await else { return };
+            if host_shutdown.is_cancelled() {
+                return Box::pin(self.stop_for_host_shutdown(phases)).await;
+            }
+            // A stop under way goes on: beginning it again would send the signal twice.
+            let is_stop = matches!(next.action, Action::Stop | Action::StopUnhealthy);
+            let came = tokio::select! {
+                came = self.act(next.action) => came,
+                () = host_shutdown.cancelled(), if !is_stop => Some(None),
+            };
+            let Some(came) = came else { return };
             self.removed |= came == Some(Outcome::Removed);
             outcome = came;
         }
+    }
+
+    /// Drains and stops a task that runs, and reports it as SHUTDOWN: the managers replace it like a task whose node
+    /// is down, whatever its exit code. A task that has not started stays as it is, for the next boot.
+    async fn stop_for_host_shutdown(mut self, Phases { draining, stopping }: Phases) {
+        if matches!(self.task.status.state, TaskState::Starting | TaskState::Running) {
+            let outcome = self.drain_and_stop(draining).await;
+            let next = step(&Situation {
+                status: &self.task.status,
+                desired: TaskState::Shutdown,
+                failures: 0,
+                removed: false,
+                now: now(),
+                outcome: Some(outcome),
+            });
+            self.take_status(next.status).await;
+        } else {
+            drop(draining);
+        }
+        drop(stopping);
+        // The worker would start another loop for the task if this one ended.
+        while self.changed().await.is_some() {}
+    }
+
+    async fn drain_and_stop(&mut self, draining: TaskTrackerToken) -> Outcome {
+        let seen = self.shared.executor.watch(&self.task, Until::Exit).now_or_never();
+        if let Some(Ok(Seen::Exited { container, cause })) = seen {
+            // It ended by itself before, and a job that is complete must not run again.
+            return Outcome::Exited { container, cause };
+        }
+        self.take_status(TaskStatus { draining: true, ..self.task.status.clone() }).await;
+        // After the timeout the task is stopped all the same, and `HostShutdown::drain` logs that.
+        let _elapsed = tokio::time::timeout(DRAIN_TIMEOUT, self.leave_balancers()).await;
+        drop(draining);
+        self.stop().await.map_or_else(failed, Outcome::Stopped)
     }
 
     /// Writes a new status down, then reports it.
@@ -162,7 +217,7 @@ impl TaskLoop {
                 Some(Some(self.stop().await.map_or_else(failed, Outcome::Stopped)))
             }
             Action::StopUnhealthy => {
-                self.drain_unhealthy().await?;
+                self.leave_balancers().await?;
                 Some(Some(self.stop().await.map_or_else(failed, Outcome::StoppedUnhealthy)))
             }
             Action::Remove => {
@@ -244,7 +299,7 @@ impl TaskLoop {
 
     /// Nobody has told the balancers yet: the managers do when they hear that the task drains. As
     /// any stop, this does not wait for long when they are away.
-    async fn drain_unhealthy(&mut self) -> Option<()> {
+    async fn leave_balancers(&mut self) -> Option<()> {
         let has_routes = self.task.service_labels.contains_key(skep_model::https::ROUTES_LABEL);
         if self.task.status.state < TaskState::Running || !(takes_connections(&self.task) || has_routes) {
             return Some(());

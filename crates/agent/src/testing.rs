@@ -213,6 +213,7 @@ pub(crate) fn shared(directory: &Path, executor: Arc<FakeExecutor>) -> Arc<Share
         contents: Default::default(),
         told: watch::Sender::new(false),
         troubles: Default::default(),
+        host_shutdown: Default::default(),
     })
 }
 

@@ -43,6 +43,8 @@ pub struct SystemInfo {
     pub debug: bool,
     /// Containers have users of their own.
     pub maps_users: bool,
+    /// The host is going down.
+    pub shutting_down: bool,
 }
 
 /// This node's membership. The daemon implements it, since joining and leaving start

@@ -48,6 +48,7 @@ pub(crate) fn system_info(config: &Config) -> Result<SystemInfo> {
         registry_mirrors: config.registry_mirrors.clone(),
         debug: config.debug,
         maps_users: config.users.is_some(),
+        shutting_down: false,
     })
 }
 
@@ -100,6 +101,7 @@ pub(crate) async fn node_description(system: SystemInfo, volume_plugins: &[Strin
     let gpus = (!gpus.is_empty()).then(|| (GPU_RESOURCE.to_owned(), gpus));
     NodeDescription {
         grants,
+        shutting_down: system.shutting_down,
         hostname: system.hostname,
         platform: platform(),
         nano_cpus: i64::try_from(cpus).unwrap_or(1).saturating_mul(1_000_000_000),

@@ -10,6 +10,7 @@ mod config;
 mod extras;
 mod facts;
 mod format;
+mod host_shutdown;
 #[cfg(test)]
 mod identity_tests;
 mod lock;
@@ -38,6 +39,7 @@ use std::io::Write;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use wire::Purpose;
 
 /// Others may read what is not made private.
 const UMASK: u32 = 0o022;
@@ -49,7 +51,8 @@ fn main() -> ExitCode {
         Some("shim") => shim(&args[2..]),
         Some("netd") => finish(netd(args[2..].to_vec())),
         Some("proxy") => finish(proxy(args[2..].to_vec())),
-        Some("daemon") => finish(daemon(args[2..].to_vec())),
+        Some("daemon") => finish(daemon(args[2..].to_vec(), Purpose::Serve)),
+        Some("host-shutdown") => finish(host_shutdown(args[2..].to_vec())),
         Some("raft") => finish(raft_dump::run(args[2..].to_vec())),
         _ => cli(args),
     }
@@ -110,7 +113,29 @@ fn proxy(args: Vec<OsString>) -> Result<()> {
     Ok(skep_proxy::main(Path::new(text("socket")), matches.get_flag("replace"))?)
 }
 
-fn daemon(args: Vec<OsString>) -> Result<()> {
+fn host_shutdown(args: Vec<OsString>) -> Result<()> {
+    let directory = Arg::new("exec-root").long("exec-root").value_name("DIRECTORY").default_value("/run/skep");
+    let matches = Command::new("skep host-shutdown")
+        .bin_name("skep host-shutdown")
+        .no_binary_name(true)
+        .about("Stops all containers for a shutdown of the host, after the daemon has ended; run by the init system")
+        .arg(directory.help("The daemon's exec root").value_parser(clap::value_parser!(PathBuf)))
+        .try_get_matches_from(args)?;
+    let directory = matches.get_one::<PathBuf>("exec-root").cloned().unwrap_or_default();
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    if runtime.block_on(host_shutdown::is_under_way()) == Some(false) {
+        complain("skep: systemd is not shutting the host down, so no container is stopped");
+        return Ok(());
+    }
+    drop(runtime);
+    let Some((directory, args)) = host_shutdown::SavedArguments::in_directory(&directory).read()? else {
+        return Ok(());
+    };
+    std::env::set_current_dir(&directory).with_context(|| directory.display().to_string())?;
+    daemon(args, Purpose::StopContainers)
+}
+
+fn daemon(args: Vec<OsString>, purpose: Purpose) -> Result<()> {
     // That of who started the daemon must not decide who may read what it makes.
     nix::sys::stat::umask(nix::sys::stat::Mode::from_bits_truncate(UMASK));
     let config = config::load(args.clone())?;
@@ -122,7 +147,7 @@ fn daemon(args: Vec<OsString>) -> Result<()> {
     logging::start(&config);
     let runtimes = threads::Runtimes::start()?;
     let others = wire::Runtimes { api: runtimes.api.handle().clone(), manager: runtimes.manager.handle().clone() };
-    let outcome = runtimes.containers.block_on(wire::run(config, others, Box::new(move || config::load(args.clone()))));
+    let outcome = runtimes.containers.block_on(wire::run(config, others, args, purpose));
     runtimes.end();
     outcome
 }

@@ -15,7 +15,9 @@ use crate::netd_adapter::NetdAdapter;
 use crate::swarm_settings::{CERTIFICATES, SwarmDirectory, SwarmSettings, damaged};
 use ipnet::IpNet;
 use rules::may_leave;
-use skep_agent::{Agent, AgentConfig, Attachments, EngineExecutor, Executor, NodeFacts, ProxyCommand, SwarmView};
+use skep_agent::{
+    Agent, AgentConfig, Attachments, EngineExecutor, Executor, HostShutdown, NodeFacts, ProxyCommand, SwarmView,
+};
 use skep_api::backend::SystemInfo;
 use skep_engine::Engine;
 use skep_engine::network::GATEWAY_NETWORK;
@@ -35,6 +37,9 @@ use tokio::sync::{Mutex, watch};
 const RETIRE_MAX: Duration = Duration::from_secs(10);
 /// Pause before a failed resume is tried again: a full disk may have room again.
 const RESUME_INTERVAL: Duration = Duration::from_secs(30);
+/// How long a shutdown of the host waits for the roles to start, and then for a manager to hear of the shutdown.
+const RESUME_WAIT_MAX: Duration = Duration::from_secs(20);
+const ANNOUNCE_MAX: Duration = Duration::from_secs(5);
 
 /// The agent's folder.
 const WORKER: &str = "worker";
@@ -144,6 +149,22 @@ impl Roles {
         {
             parts.shutdown().await;
         }
+    }
+
+    /// Returns the handle that stops this node's tasks, once the managers know that the node takes no new ones.
+    /// `None` if no agent runs.
+    pub(crate) async fn host_shutdown(&self) -> Option<HostShutdown> {
+        let mut state = self.shared.state.subscribe();
+        // A daemon that has just started may still be starting its agent.
+        let settled = state.wait_for(|state| !matches!(state, State::Pending));
+        let state = tokio::time::timeout(RESUME_WAIT_MAX, settled).await.ok()?.ok()?.clone();
+        let State::Participant(participant) = state else { return None };
+        let mut view = participant.view.clone();
+        let known = view.wait_for(|view| view.node.as_ref().is_some_and(|node| node.description.shutting_down));
+        if tokio::time::timeout(ANNOUNCE_MAX, known).await.is_err() {
+            tracing::info!("no manager has confirmed that this node is shutting down");
+        }
+        participant.parts.lock().await.as_ref().map(|parts| parts.agent.host_shutdown())
     }
 
     pub(crate) fn is_in_swarm(&self) -> bool {

@@ -4,7 +4,6 @@
 use crate::config::Config;
 use crate::watchdog;
 use anyhow::{Context, Result};
-use std::time::Instant;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 /// Reads the configuration again, as at the start.
@@ -38,9 +37,9 @@ impl Signals {
         })
     }
 
-    /// Obeys signals until one asks for the end; gives the time of that.
+    /// Obeys signals until one asks for the end.
     /// `reloaded` is given each configuration that was read again.
-    pub(crate) async fn until_end(mut self, reloaded: impl Fn(&Config)) -> Instant {
+    pub(crate) async fn until_end(mut self, reloaded: impl Fn(&Config)) {
         let name = loop {
             tokio::select! {
                 _ = self.terminate.recv() => break "SIGTERM",
@@ -50,10 +49,8 @@ impl Signals {
                 _ = self.unused.recv() => {}
             }
         };
-        let asked = Instant::now();
-        tracing::info!(signal = name, "ending; containers go on");
+        tracing::info!(signal = name, "the daemon was asked to end");
         watchdog::tell_supervisor(&[sd_notify::NotifyState::Stopping]);
-        asked
     }
 
     fn reload_configuration(&self, reloaded: impl Fn(&Config)) {

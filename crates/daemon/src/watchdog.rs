@@ -56,7 +56,13 @@ impl Part {
 
 /// Set by the signals that end the daemon, whatever its threads wait for.
 #[derive(Clone)]
-pub(crate) struct EndAsked(Arc<AtomicBool>);
+pub(crate) struct EndAsked {
+    asked: Arc<AtomicBool>,
+    postponed: Arc<AtomicBool>,
+}
+
+/// Suspends the time limit of the daemon's end. The limit begins again when this is dropped.
+pub(crate) struct Postponed(Arc<AtomicBool>);
 
 impl EndAsked {
     pub(crate) fn listen() -> io::Result<Self> {
@@ -64,17 +70,32 @@ impl EndAsked {
         for signal in [signal_hook::consts::SIGTERM, signal_hook::consts::SIGINT] {
             signal_hook::flag::register(signal, asked.clone())?;
         }
-        Ok(Self(asked))
+        Ok(Self { asked, postponed: Arc::default() })
+    }
+
+    /// Notes that the daemon ends, with or without a signal, but that work with timeouts of its own comes first.
+    pub(crate) fn postpone(&self) -> Postponed {
+        self.postponed.store(true, Ordering::Relaxed);
+        self.asked.store(true, Ordering::Relaxed);
+        Postponed(self.postponed.clone())
+    }
+}
+
+impl Drop for Postponed {
+    fn drop(&mut self) {
+        self.0.store(false, Ordering::Relaxed);
     }
 }
 
 /// Keeps the time limit of an end from now on.
-pub(crate) fn limit_end(asked: EndAsked, limit: Duration) -> io::Result<()> {
+pub(crate) fn limit_end(end_asked: EndAsked, limit: Duration) -> io::Result<()> {
     let run = move || {
-        while !asked.0.load(Ordering::Relaxed) {
+        let mut waited = Duration::ZERO;
+        while waited < limit {
+            let counts = end_asked.asked.load(Ordering::Relaxed) && !end_asked.postponed.load(Ordering::Relaxed);
             std::thread::sleep(LOOK_EVERY);
+            waited = if counts { waited + LOOK_EVERY } else { Duration::ZERO };
         }
-        std::thread::sleep(limit);
         end(&format!("the daemon did not end within {limit:?}"));
     };
     std::thread::Builder::new().name("skep-end".into()).spawn(run).map(drop)

@@ -5,11 +5,12 @@ use crate::address;
 use crate::config::{Config, DEFAULT_GROUP, Host, Tls};
 use crate::extras;
 use crate::facts;
+use crate::host_shutdown::{self, SavedArguments};
 use crate::lock::{DataRootLock, PidFile};
 use crate::netd_adapter::NetdAdapter;
 use crate::netd_process::{NetdCommand, NetdProcess};
 use crate::role::{Roles, Surroundings};
-use crate::signals::{Reload, Signals};
+use crate::signals::Signals;
 use crate::swarm_settings::SwarmDirectory;
 use crate::users;
 use crate::watchdog::{self, EndAsked, Part};
@@ -21,6 +22,7 @@ use skep_api::{Backend, Listener};
 use skep_engine::{Defaults, Engine, EngineConfig};
 use skep_model::netstate::LocalNetState;
 use skep_netd::client::NetdClient;
+use std::ffi::OsString;
 use std::fs::{DirBuilder, Permissions};
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{Path, PathBuf};
@@ -46,13 +48,30 @@ pub(crate) struct Runtimes {
     pub(crate) manager: Handle,
 }
 
+/// The reason for which a daemon is started.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Purpose {
+    Serve,
+    /// The host is going down and no daemon runs: this one serves no API, stops the containers and ends.
+    StopContainers,
+}
+
+/// Decides when and how the daemon ends.
+struct Ending {
+    purpose: Purpose,
+    signals: Signals,
+    asked: EndAsked,
+    arguments: SavedArguments,
+}
+
 /// Runs the daemon until it is told to end.
 ///
 /// # Errors
 /// When a part cannot be started. What was started before it is ended again.
-pub(crate) async fn run(config: Config, runtimes: Runtimes, reload: Reload) -> Result<()> {
+pub(crate) async fn run(config: Config, runtimes: Runtimes, args: Vec<OsString>, purpose: Purpose) -> Result<()> {
     let started = Instant::now();
-    watchdog::limit_end(EndAsked::listen()?, config.shutdown_timeout.max(END_MIN))?;
+    let asked = EndAsked::listen()?;
+    watchdog::limit_end(asked.clone(), config.shutdown_timeout.max(END_MIN))?;
     for warning in &config.warnings {
         tracing::warn!("{warning}");
     }
@@ -61,7 +80,8 @@ pub(crate) async fn run(config: Config, runtimes: Runtimes, reload: Reload) -> R
     if let Some(score) = config.oom_score_adj {
         std::fs::write("/proc/self/oom_score_adj", score.to_string()).context("cannot follow --oom-score-adjust")?;
     }
-    let signals = Signals::listen(reload)?;
+    let reloaded_args = args.clone();
+    let signals = Signals::listen(Box::new(move || crate::config::load(reloaded_args.clone())))?;
     crate::format::check(&config.data_root)?;
     make_directory(&config.data_root, DATA_ROOT_MODE)?;
     make_directory(&config.exec_root, EXEC_ROOT_MODE)?;
@@ -71,11 +91,17 @@ pub(crate) async fn run(config: Config, runtimes: Runtimes, reload: Reload) -> R
         tracing::warn!(%error, "cannot write the data root's format stamp");
     }
     let _pidfile = PidFile::create(&config.pidfile)?;
+    let arguments = SavedArguments::of_daemon(&config.exec_root);
+    if purpose == Purpose::Serve {
+        arguments.write(&args);
+    }
+    let hosts = if purpose == Purpose::Serve { config.hosts.clone() } else { Vec::new() };
     // The kernel's word of a new client comes to the runtime that it was bound on.
-    let listeners = runtimes.api.spawn(bind(config.hosts.clone(), config.tls.clone(), config.group.clone())).await??;
+    let listeners = runtimes.api.spawn(bind(hosts, config.tls.clone(), config.group.clone())).await??;
     let program = std::env::current_exe().context("cannot find the path of this program")?;
     let netd = NetdProcess::start(NetdCommand::new(&config, program.clone())).await?;
-    let served = serve(&config, program, &netd, listeners, signals, runtimes, started).await;
+    let ending = Ending { purpose, signals, asked, arguments };
+    let served = serve(&config, program, &netd, listeners, ending, runtimes, started).await;
     // After a failed start nothing may stay behind that was not there before.
     let leave_netd = served.as_ref().copied().unwrap_or_else(|_| !netd.started_here());
     if leave_netd {
@@ -93,15 +119,16 @@ async fn serve(
     program: PathBuf,
     netd: &NetdProcess,
     listeners: Vec<Listener>,
-    signals: Signals,
+    ending: Ending,
     runtimes: Runtimes,
     started: Instant,
 ) -> Result<bool> {
     let proxy = proxy_command(config, program.clone());
     let network = Arc::new(NetdAdapter(netd.client(), proxy.clone()));
-    let engine = Engine::open(engine_config(config, program.clone())?, network.clone())
-        .await
-        .context("cannot open the engine")?;
+    let serves = ending.purpose == Purpose::Serve;
+    let open = if serves { Engine::open } else { Engine::open_for_host_shutdown };
+    let engine =
+        open(engine_config(config, program.clone())?, network.clone()).await.context("cannot open the engine")?;
     engine.remount_sockets(&socket_paths(config)).await;
     // After the engine has seen what containers are to have.
     raise_descriptor_limit();
@@ -119,7 +146,7 @@ async fn serve(
     });
     roles.resume();
     let backend = Backend { engine: engine.clone(), swarm: Arc::new(roles.clone()), network, system };
-    let extras = extras::start(config, program, &backend, &listeners)?;
+    let extras = serves.then(|| extras::start(config, program, &backend, &listeners)).transpose()?;
     watchdog::watch(parts(&runtimes.api, &engine, &roles))?;
     tracing::info!(after = ?started.elapsed(), "the daemon is ready");
     watchdog::tell_supervisor(&[NotifyState::Ready]);
@@ -129,20 +156,45 @@ async fn serve(
         engine.images().set_registries(&config.insecure_registries, &config.registry_mirrors);
         facts.send_modify(|facts| facts::reload(facts, config));
     };
-    let asked = signals.until_end(reloaded).await;
+    if serves {
+        ending.signals.until_end(reloaded).await;
+    }
+    // Containers have stop timeouts of their own, which the daemon's limit must not cut short.
+    let postponed = ending.asked.postpone();
+    if !serves || host_shutdown::is_under_way().await == Some(true) {
+        host_shutdown::stop_containers(&engine, &roles, &facts).await;
+    } else {
+        tracing::info!("ending; containers go on");
+    }
+    drop(postponed);
+    let asked = Instant::now();
     drop(end);
     drop(extras);
     serving.await??;
     // The rest of the time is for netd, and for what comes after.
     let deadline = asked + config.shutdown_timeout * 4 / 5;
+    Ok(take_down(&engine, &roles, netd, &ending.arguments, deadline).await)
+}
+
+/// Ends the swarm's roles and the engine; returns whether netd is still needed.
+async fn take_down(
+    engine: &Engine,
+    roles: &Roles,
+    netd: &NetdProcess,
+    arguments: &SavedArguments,
+    deadline: Instant,
+) -> bool {
     end_by(deadline, "the swarm's part", roles.shutdown()).await;
     end_by(deadline, "the engine", engine.shutdown()).await;
     let runs = engine.list().iter().any(|container| container.state.status.is_running());
+    if !runs {
+        arguments.remove();
+    }
     let needs_network = runs || roles.is_in_swarm();
     if !needs_network && let Err(error) = clear_network(&netd.client()).await {
         tracing::warn!(%error, "the network's kernel objects stay until the next start");
     }
-    Ok(needs_network)
+    needs_network
 }
 
 fn proxy_command(config: &Config, program: PathBuf) -> skep_agent::ProxyCommand {

@@ -103,6 +103,9 @@ pub struct NodeDescription {
     /// Access that its operator allows services; see [`crate::host_access::HostAccess::grants`].
     #[stored(sparse)]
     pub grants: BTreeSet<String>,
+    /// Its host is going down, so it takes no new tasks.
+    #[stored(sparse)]
+    pub shutting_down: bool,
     pub engine_labels: BTreeMap<String, String>,
     /// (type, name), e.g. `("Volume", "local")`.
     pub plugins: Vec<(String, String)>,

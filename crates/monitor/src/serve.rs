@@ -8,6 +8,7 @@ use crate::log::LogFile;
 use crate::stdio::{OutputStream, ShimEnds};
 use crate::sys;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+use nix::sys::signal::{SigSet, Signal};
 use nix::sys::signalfd::{SfdFlags, SignalFd};
 use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use nix::unistd::Pid;
@@ -69,7 +70,8 @@ pub struct Server {
 }
 
 impl Server {
-    /// Before the process exists. SIGCHLD is blocked from here on.
+    /// Before the process exists. SIGCHLD is blocked from here on, and so are the signals that init sends to every
+    /// process at shutdown: a shim must outlive its container to keep the last output and the exit code.
     ///
     /// # Errors
     /// The kernel's.
@@ -79,9 +81,11 @@ impl Server {
         terminal: bool,
         stdin_once: bool,
     ) -> Result<Self, ShimError> {
-        let mut mask = nix::sys::signal::SigSet::empty();
-        mask.add(nix::sys::signal::Signal::SIGCHLD);
+        let mut mask = SigSet::empty();
+        mask.add(Signal::SIGCHLD);
         mask.thread_block().map_err(ShimError::at("block SIGCHLD"))?;
+        let ignored: SigSet = [Signal::SIGTERM, Signal::SIGHUP, Signal::SIGINT].into_iter().collect();
+        ignored.thread_block().map_err(ShimError::at("block SIGTERM"))?;
         let signals = SignalFd::with_flags(&mask, SfdFlags::SFD_CLOEXEC | SfdFlags::SFD_NONBLOCK)
             .map_err(ShimError::at("make signal descriptor"))?;
         listener.set_nonblocking(true).map_err(ShimError::at("set up socket"))?;

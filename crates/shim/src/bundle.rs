@@ -39,7 +39,12 @@ pub(crate) struct Bundle {
 impl Bundle {
     /// Makes what the container's mounts refer to, and puts this process into those of its control
     /// groups that libcontainer does not know, until [`Bundle::leave`].
-    pub(crate) fn prepare(run_dir: &Path, spec: &Spec, users: Option<&Users>, apparmor_profile: Option<&str>) -> Result<Self, LaunchError> {
+    pub(crate) fn prepare(
+        run_dir: &Path,
+        spec: &Spec,
+        users: Option<&Users>,
+        apparmor_profile: Option<&str>,
+    ) -> Result<Self, LaunchError> {
         let group = spec.linux().as_ref().and_then(|linux| linux.cgroups_path().clone()).unwrap_or_default();
         let hierarchies = Hierarchy::all();
         let visit = Visit::begin(&hierarchies, &group).map_err(LaunchError::runtime)?;

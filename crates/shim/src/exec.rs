@@ -85,7 +85,8 @@ pub(crate) fn start(
     let (streams, ends, terminal) = make_streams(config, process)?;
     let confinement = Confinement::prepare(config, process.no_new_privileges().unwrap_or(false))?;
     let (console_size, apparmor_profile) = (config.console_size, config.apparmor_profile.as_deref());
-    let plan = Plan { namespaces, groups, birthplace, process, confinement, apparmor_profile, streams, status, console_size };
+    let plan =
+        Plan { namespaces, groups, birthplace, process, confinement, apparmor_profile, streams, status, console_size };
     // Affects only children, and this process has just one.
     if let Some(namespace) = process_namespace {
         setns(&namespace, CloneFlags::CLONE_NEWPID).map_err(|_| stopped())?;

@@ -273,8 +273,12 @@ impl Info {
         let pair = |key: &str, value: &str| (key.to_owned(), value.to_owned());
         let commit = || json!({ "ID": env!("CARGO_PKG_VERSION") });
         let v1 = machine.cgroup_version == 1;
-        let security =
-            [("name=apparmor", apparmor), ("name=seccomp,profile=builtin", true), ("name=userns", system.maps_users), ("name=cgroupns", !v1)];
+        let security = [
+            ("name=apparmor", apparmor),
+            ("name=seccomp,profile=builtin", true),
+            ("name=userns", system.maps_users),
+            ("name=cgroupns", !v1),
+        ];
         Self {
             id: system.id.clone(),
             containers: counts.running + counts.paused + counts.stopped,

@@ -128,7 +128,8 @@ fn is_loaded(profile: &str) -> bool {
 fn profile_text(name: &str, has_abi: bool) -> String {
     let abi = if has_abi { format!("abi \"{ABI_FILE}\",\n") } else { String::new() };
     let mount = if name == DEFAULT_WITH_MOUNT { "  mount,\n  pivot_root,\n" } else { "  deny mount,\n" };
-    let peers: String = [DEFAULT, DEFAULT_WITH_MOUNT].map(|peer| format!("  signal peer={peer},\n  ptrace peer={peer},\n")).concat();
+    let peers: String =
+        [DEFAULT, DEFAULT_WITH_MOUNT].map(|peer| format!("  signal peer={peer},\n  ptrace peer={peer},\n")).concat();
     format!("{abi}profile {name} flags=(attach_disconnected,mediate_deleted) {{\n{RULES}{mount}{peers}}}\n")
 }
 

@@ -64,6 +64,27 @@ impl Engine {
         })
     }
 
+    /// Opens the engine only to stop its containers: as [`Engine::open`], but nothing is started.
+    pub fn open_for_host_shutdown(config: EngineConfig, netd: Arc<dyn Netd>) -> BoxFuture<'static, Result<Self>> {
+        Box::pin(async move {
+            let engine = Self::assemble(config, netd).await?;
+            engine.begin_host_shutdown();
+            engine.recover().await?;
+            Ok(engine)
+        })
+    }
+
+    /// Refuses all starts from now on, restarts by policy included.
+    pub fn begin_host_shutdown(&self) {
+        self.containers.begin_host_shutdown();
+    }
+
+    /// Stops the selected containers, those of plugins among them, side by side. Each gets its own signal and
+    /// timeout, and its restart policy applies at the next boot.
+    pub async fn stop_for_host_shutdown(&self, is_selected: impl Fn(&ContainerInfo) -> bool) {
+        self.containers.stop_for_host_shutdown(is_selected).await;
+    }
+
     pub fn images(&self) -> &ImageStore {
         self.images.store()
     }

@@ -310,7 +310,8 @@ impl<W: Write> Packer<W> {
     fn open(&self, node: &Node<'_>, flags: OFlags) -> ImageResult<Option<OwnedFd>> {
         let flags = flags | OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
         let opened = rustix::fs::openat(node.parent, node.name, flags, Mode::empty());
-        let reopen = |found| if flags.contains(OFlags::PATH) { Ok(open_regular(&found)?.unwrap_or(found)) } else { Ok(found) };
+        let reopen =
+            |found| if flags.contains(OFlags::PATH) { Ok(open_regular(&found)?.unwrap_or(found)) } else { Ok(found) };
         match opened.and_then(reopen) {
             Ok(fd) => Ok(Some(fd)),
             Err(Errno::NOENT) => Ok(None),

@@ -22,7 +22,8 @@ fn a_mounted_api_socket_outlives_the_daemon(host: &mut Host) -> Result<()> {
     host.import_busybox()?;
     let link = host.scratch().join("docker.sock");
     std::os::unix::fs::symlink(host.socket(), &link)?;
-    let mounts = [("plain", format!("{}:/api.sock", host.socket())), ("linked", format!("{}:/api.sock:ro", link.display()))];
+    let mounts =
+        [("plain", format!("{}:/api.sock", host.socket())), ("linked", format!("{}:/api.sock:ro", link.display()))];
     for (name, mount) in &mounts {
         host.ok(&["run", "-d", "--name", name, "-v", mount, "busybox", "sleep", "1000"])?;
     }

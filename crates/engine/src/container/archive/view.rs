@@ -78,7 +78,13 @@ fn binds(volumes: &Volumes, info: &ContainerInfo) -> Result<Vec<Bind>> {
         } else {
             (PathBuf::from(&point.source), PathBuf::new())
         };
-        binds.push(Bind { source, subpath, target: point.destination.clone(), readonly: !point.rw, reach: point.reach });
+        binds.push(Bind {
+            source,
+            subpath,
+            target: point.destination.clone(),
+            readonly: !point.rw,
+            reach: point.reach,
+        });
     }
     let own = [
         (&info.resolv_conf_path, "/etc/resolv.conf"),

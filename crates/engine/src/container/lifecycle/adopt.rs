@@ -126,7 +126,7 @@ impl Containers {
             if info.host.auto_remove {
                 let this = self.clone();
                 removals.push(self.tasks.finish(async move { this.remove_after_exit(&container).await }));
-            } else if wants_start(&info) {
+            } else if wants_start(&info) && !self.is_host_shutting_down() {
                 let (this, plugins_answer) = (self.clone(), plugins_answer.clone());
                 self.tasks.watch(async move {
                     plugins_answer.cancelled().await;

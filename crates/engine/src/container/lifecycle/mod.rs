@@ -4,6 +4,7 @@ mod adopt;
 mod change;
 mod connect;
 mod create;
+mod host_shutdown;
 mod locate;
 mod memory;
 mod monitor;
@@ -25,6 +26,7 @@ use crate::sys::kernel::Kernel;
 use crate::tasks::Tasks;
 use crate::volume::Volumes;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 /// The parts that run a container's processes and carry their output.
 pub(crate) struct Processes {
@@ -47,6 +49,7 @@ pub(crate) struct Containers {
     paths: Arc<Paths>,
     events: Arc<Events>,
     tasks: Arc<Tasks>,
+    host_shutdown: AtomicBool,
 }
 
 impl Containers {
@@ -71,6 +74,7 @@ impl Containers {
             paths: shared.paths.clone(),
             events: shared.events.clone(),
             tasks: shared.tasks.clone(),
+            host_shutdown: AtomicBool::new(false),
         }
     }
 }

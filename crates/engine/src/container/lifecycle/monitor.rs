@@ -74,7 +74,7 @@ impl Containers {
         owned.running = None;
         owned.run_ended.cancel();
         let ran = exit.at.since(started.at);
-        let restart = wants_restart(&container.info(), exit.exit_code) && !self.tasks.is_closing();
+        let restart = wants_restart(&container.info(), exit.exit_code) && self.may_restart();
         self.settle(&container, &exit, restart).await;
         let info = container.info();
         if restart {
@@ -135,6 +135,10 @@ impl Containers {
         container.change_at_exit(edit);
     }
 
+    fn may_restart(&self) -> bool {
+        !self.tasks.is_closing() && !self.is_host_shutting_down()
+    }
+
     fn restart_later(self: &Arc<Self>, container: Arc<Container>, backoff: Duration) {
         let this = self.clone();
         let cancelled = container.restart_token();
@@ -151,14 +155,14 @@ impl Containers {
 
     async fn restart_now(self: Arc<Self>, container: Arc<Container>) {
         let mut owned: tokio::sync::OwnedMutexGuard<Owned> = container.lock().await;
-        if container.info().state.status != ContainerStatus::Restarting {
+        if container.info().state.status != ContainerStatus::Restarting || self.is_host_shutting_down() {
             return;
         }
         container.change(|info| info.restart_count += 1);
         let Err(error) = self.start_locked(&container, &mut owned).await else { return };
         let info = container.info();
         tracing::warn!(id = %info.id, %error, "restart failed");
-        if wants_restart(&info, info.state.exit_code.max(1)) && !self.tasks.is_closing() {
+        if wants_restart(&info, info.state.exit_code.max(1)) && self.may_restart() {
             let backoff = next_backoff(&mut owned.backoff, Duration::ZERO);
             container.change(|info| info.state.status = ContainerStatus::Restarting);
             drop(owned);

@@ -28,6 +28,7 @@ impl Containers {
     pub(crate) async fn start(self: &Arc<Self>, name: &str) -> Result<()> {
         let container = self.registry.find(name)?;
         let mut owned = container.lock().await;
+        self.check_host_is_up()?;
         let info = container.info();
         match info.state.status {
             ContainerStatus::Running => return Err(Error::not_modified("container already started")),

@@ -74,6 +74,16 @@ impl Containers {
         if self.end_waiting_restart(container).await {
             return Ok(());
         }
+        self.signal_and_wait(container, timeout_s, signal).await
+    }
+
+    /// Sends the stop signal, and SIGKILL after the timeout. `None` is the container's own signal or timeout.
+    pub(super) async fn signal_and_wait(
+        &self,
+        container: &Container,
+        timeout_s: Option<i64>,
+        signal: Option<i32>,
+    ) -> Result<()> {
         let info = container.info();
         let timeout_s = timeout_s.unwrap_or_else(|| stop_timeout_s(&info.config));
         let mut ended = container.subscribe();
@@ -116,7 +126,7 @@ impl Containers {
     }
 
     /// Whether it was between two runs, and now is not any more.
-    async fn end_waiting_restart(&self, container: &Container) -> bool {
+    pub(super) async fn end_waiting_restart(&self, container: &Container) -> bool {
         let owned = container.lock().await;
         if owned.running.is_some() {
             return false;

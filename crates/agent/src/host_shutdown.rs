@@ -1,0 +1,49 @@
+//! Coordinates the task loops when the host goes down: each takes its task out of the balancers, then stops it.
+
+use std::time::Duration;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+use tokio_util::task::task_tracker::TaskTrackerToken;
+
+/// How long a shutdown waits for the balancers. When the whole swarm goes down at once, no manager responds.
+pub(crate) const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// A handle to the shutdown of this node's tasks. Cheap to clone.
+#[derive(Debug, Clone, Default)]
+pub struct HostShutdown {
+    requested: CancellationToken,
+    draining: TaskTracker,
+    stopping: TaskTracker,
+}
+
+/// Held by a task loop, which drops each token when it has finished that phase.
+pub(crate) struct Phases {
+    pub(crate) draining: TaskTrackerToken,
+    pub(crate) stopping: TaskTrackerToken,
+}
+
+impl HostShutdown {
+    /// Begins the shutdown, and returns when no balancer sends new connections to this node's tasks, or after
+    /// a timeout.
+    pub async fn drain(&self) {
+        self.requested.cancel();
+        self.draining.close();
+        self.stopping.close();
+        if tokio::time::timeout(DRAIN_TIMEOUT, self.draining.wait()).await.is_err() {
+            tracing::warn!("not all of this node's tasks have left the balancers; the shutdown goes on");
+        }
+    }
+
+    /// Returns when all tasks have stopped, after [`HostShutdown::drain`].
+    pub async fn stopped(&self) {
+        self.stopping.wait().await;
+    }
+
+    pub(crate) fn register(&self) -> Phases {
+        Phases { draining: self.draining.token(), stopping: self.stopping.token() }
+    }
+
+    pub(crate) fn requested(&self) -> CancellationToken {
+        self.requested.clone()
+    }
+}

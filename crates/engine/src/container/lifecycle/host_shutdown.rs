@@ -1,0 +1,51 @@
+//! Stops containers because the host is going down. Unlike a user's `stop`, this leaves restart policies in force
+//! for the next boot.
+
+use super::Containers;
+use crate::container::registry::Container;
+use futures_util::future::join_all;
+use skep_model::container::ContainerInfo;
+use skep_model::{Error, Result};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+impl Containers {
+    /// Refuses all starts from now on, restarts by policy included.
+    pub(crate) fn begin_host_shutdown(&self) {
+        self.host_shutdown.store(true, Ordering::SeqCst);
+    }
+
+    pub(super) fn is_host_shutting_down(&self) -> bool {
+        self.host_shutdown.load(Ordering::SeqCst)
+    }
+
+    /// Must be called with the container's lock held, so that no start slips past a stop.
+    pub(super) fn check_host_is_up(&self) -> Result<()> {
+        if self.is_host_shutting_down() {
+            return Err(Error::unavailable("cannot start a container: the host is shutting down"));
+        }
+        Ok(())
+    }
+
+    /// Stops the selected containers side by side, each with its own signal and timeout.
+    pub(crate) async fn stop_for_host_shutdown(self: &Arc<Self>, is_selected: impl Fn(&ContainerInfo) -> bool) {
+        let selected = self.registry.all().into_iter().filter(|container| is_selected(&container.info()));
+        join_all(selected.map(|container| self.stop_one(container))).await;
+    }
+
+    async fn stop_one(self: &Arc<Self>, container: Arc<Container>) {
+        container.cancel_restart();
+        if self.end_waiting_restart(&container).await {
+            return;
+        }
+        let stopped = self.signal_and_wait(&container, None, None).await;
+        let info = container.info();
+        match stopped {
+            Ok(()) => {
+                self.events.emit_container(&info, "stop", &[]);
+                tracing::info!(container = info.name, exit_code = info.state.exit_code, "stopped a container");
+            }
+            Err(error) => tracing::error!(container = info.name, %error, "cannot stop a container"),
+        }
+    }
+}
