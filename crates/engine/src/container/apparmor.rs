@@ -67,7 +67,10 @@ impl AppArmor {
             return Ok(Some(profile.to_owned()));
         }
         if is_default(profile) {
-            self.load_defaults();
+            // A parser that has failed is not run again for every start.
+            if self.status() == AppArmorStatus::Ready {
+                self.load_defaults();
+            }
             return Ok(is_loaded(profile).then(|| profile.to_owned()));
         }
         Err(Error::invalid(format!(
@@ -88,13 +91,15 @@ impl AppArmor {
     fn load_defaults(&self) {
         let mut missing = [DEFAULT, DEFAULT_WITH_MOUNT].into_iter().filter(|name| !is_loaded(name));
         let loaded = missing.try_for_each(|name| load(&profile_text(name, Path::new(ABI_FILE).exists())));
-        let status = loaded.map_or_else(AppArmorStatus::Unavailable, |()| AppArmorStatus::Ready);
-        let before = std::mem::replace(&mut *crate::mutex::lock(&self.status), status.clone());
-        if let AppArmorStatus::Unavailable(reason) = &status
-            && before != status
-        {
+        let status = match loaded {
+            Ok(()) if is_loaded(DEFAULT) => AppArmorStatus::Ready,
+            Ok(()) => AppArmorStatus::Unavailable(format!("{LOADED_PROFILES} does not list it")),
+            Err(reason) => AppArmorStatus::Unavailable(reason),
+        };
+        if let AppArmorStatus::Unavailable(reason) = &status {
             tracing::warn!(reason, "cannot load the default AppArmor profile: containers run unconfined");
         }
+        *crate::mutex::lock(&self.status) = status;
     }
 }
 
