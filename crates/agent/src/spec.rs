@@ -23,7 +23,8 @@ pub const TASK_LABEL: &str = "com.docker.swarm.task";
 pub const TASK_ID_LABEL: &str = "com.docker.swarm.task.id";
 
 /// The task needs the bridge between its node and the swarm's networks: for a way out of
-/// an overlay, or for published ports coming in.
+/// an overlay, or for published ports and HTTPS routes coming in. If all of the task's networks
+/// are internal, netd lets only replies out through it.
 pub(crate) fn needs_gateway(task: &Task) -> bool {
     if local_network(task).is_some() {
         return false;

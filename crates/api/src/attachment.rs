@@ -3,7 +3,6 @@
 
 use crate::backend::{Attachment, Backend, LocalNodeState};
 use crate::json::network::PREDEFINED;
-use skep_engine::network::GATEWAY_NETWORK;
 use skep_model::container::{ContainerSpec, EndpointConfig};
 use skep_model::network::NetworkScope;
 use skep_model::node::AttachmentWish;
@@ -54,7 +53,8 @@ pub(crate) async fn connect(
     backend.engine.network_connect(network, container, config).await?;
     let inside = info.endpoints.keys().all(|name| backend.is_internal(name));
     if inside && !backend.is_internal(network) {
-        backend.engine.network_connect(GATEWAY_NETWORK, container, EndpointConfig::default()).await?;
+        let gateway = backend.engine.gateway_network().await?.spec.name;
+        backend.engine.network_connect(&gateway, container, EndpointConfig::default()).await?;
     }
     Ok(())
 }

@@ -80,6 +80,8 @@ pub struct Defaults {
     pub bridge: DefaultBridge,
     /// Whether this host forwards packets stays as it is.
     pub leaves_forwarding: bool,
+    /// The host may route between its own links, although it was skep that turned forwarding on.
+    pub forwards_all: bool,
     /// Connections to published ports are passed on by netd instead of being led by rules, so that the
     /// host's own rules for incoming packets decide about them.
     pub relays_ports: bool,

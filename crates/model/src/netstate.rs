@@ -20,6 +20,9 @@ use std::path::PathBuf;
 
 pub mod change;
 
+/// The bridge by which tasks reach the world and published ports reach tasks.
+pub const GATEWAY_NETWORK: &str = "docker_gwbridge";
+
 /// How a network is carried.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -300,6 +303,8 @@ pub struct LocalNetState {
     pub leaves_forwarding: bool,
     /// The same of the packet filters that this host has besides ours.
     pub leaves_filters: bool,
+    /// The host may route between its own links, although it was skep that turned forwarding on.
+    pub forwards_all: bool,
 }
 
 /// netd's identity and health.
@@ -315,6 +320,29 @@ pub struct NetdStatus {
     /// Objects that could not be made so, with the reason.
     pub failing: Vec<String>,
     pub counters: NetdCounters,
+    /// Found by the last verification.
+    pub host_findings: Vec<HostFinding>,
+}
+
+/// A conflict between the host's own network setup and skep's, for the doctor.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HostFinding {
+    pub subject: String,
+    pub severity: Severity,
+    pub found: String,
+    /// The consequence for the user.
+    pub cost: String,
+    pub remedy: String,
+}
+
+/// How much a [`HostFinding`] matters.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Severity {
+    /// Probably as intended.
+    Note,
+    Warning,
+    Problem,
 }
 
 /// Counts of DNS queries and of dropped packets.

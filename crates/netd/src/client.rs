@@ -8,7 +8,7 @@ use skep_model::netstate::{ClusterNetState, ConnectRequest, DesiredNetwork, Endp
 use skep_model::{Error, ErrorKind, Result};
 use skep_proto::codec;
 use skep_proto::netd::netd_client::NetdClient as Rpc;
-use skep_proto::netd::{Empty, ObjectId, Silence, State};
+use skep_proto::netd::{Caller, Empty, ObjectId, Silence, State};
 use std::future::Future;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
@@ -158,7 +158,8 @@ impl NetdClient {
     }
 
     pub async fn status(&self) -> Result<NetdStatus> {
-        let answer = self.call(|mut rpc| async move { rpc.status(Empty {}).await }).await?;
+        let caller = || Caller { version: env!("CARGO_PKG_VERSION").to_owned() };
+        let answer = self.call(|mut rpc| async move { rpc.status(caller()).await }).await?;
         codec::decode(&answer.into_inner().body).map_err(|error| Error::internal(error.to_string()))
     }
 

@@ -23,7 +23,11 @@ pub enum Command {
     ClearCluster(Reply<()>),
     /// Whether no manager has been heard of for a while.
     SetSilence(bool, Reply<()>),
-    Status(Reply<NetdStatus>),
+    Status {
+        /// The caller is of a version before 0.4.
+        is_for_old_daemon: bool,
+        reply: Reply<NetdStatus>,
+    },
     Verify(Reply<Vec<String>>),
     /// By a service's id or name.
     Trace(String, Reply<ServiceTrace>),

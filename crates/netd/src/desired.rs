@@ -47,6 +47,9 @@ pub struct Desired {
     pub namespaces: BTreeMap<PathBuf, u64>,
     /// Sysctls of the host that we changed, each with all that changed by it.
     pub changed_sysctls: BTreeMap<String, Changes>,
+    /// Internal networks that had endpoints when the swarm's section last changed. The swarm may withdraw a network
+    /// before its tasks have stopped, and they must stay confined.
+    pub internal_networks: BTreeSet<NetworkId>,
 }
 
 impl Desired {
@@ -65,8 +68,11 @@ impl Desired {
     }
 
     /// Links from which the host led packets on before we had it do so everywhere; `None` where it
-    /// was a router before us, and leads on between all of its links.
+    /// was a router before us or is allowed to be one, and leads on between all of its links.
     pub fn routed_links(&self, family: Family) -> Option<BTreeSet<&str>> {
+        if self.local.forwards_all {
+            return None;
+        }
         let (switch, start) = match family {
             Family::V4 => (FORWARDING_IPV4, "net/ipv4/conf/"),
             Family::V6 => (FORWARDING_IPV6, "net/ipv6/conf/"),
@@ -79,6 +85,16 @@ impl Desired {
     /// Returns the remote ends of the overlays' tunnels.
     pub fn tunnel_peers(&self) -> BTreeSet<IpAddr> {
         self.tunnels.keys().copied().collect()
+    }
+
+    /// Whether a network is internal, or was before it was withdrawn.
+    pub fn is_internal(&self, id: &NetworkId) -> bool {
+        self.network(id).map_or_else(|| self.internal_networks.contains(id), |network| network.internal)
+    }
+
+    fn note_internal_networks(&mut self) {
+        let in_use: BTreeSet<&NetworkId> = self.local.endpoints.iter().map(|endpoint| &endpoint.network).collect();
+        self.internal_networks = in_use.into_iter().filter(|id| self.is_internal(id)).cloned().collect();
     }
 
     fn count_tunnels(&mut self) {
@@ -124,7 +140,8 @@ impl Desired {
         Ok(())
     }
 
-    /// Adds a container's endpoints, replacing those with the same ids.
+    /// Adds a container's endpoints, replacing those with the same ids. One with the default route takes that route
+    /// and the published ports from the container's other endpoints.
     ///
     /// # Errors
     /// When an endpoint is malformed or its network unknown; nothing was changed then.
@@ -136,6 +153,12 @@ impl Desired {
             check_endpoint(endpoint)?;
             if self.network(&endpoint.network).is_none() {
                 return Err(Error::not_found(format!("network {} not found", endpoint.network)));
+            }
+        }
+        for main in request.endpoints.iter().filter(|endpoint| endpoint.default_route) {
+            for other in self.local.endpoints.iter_mut().filter(|other| other.container == main.container) {
+                other.default_route = false;
+                other.ports.clear();
             }
         }
         for endpoint in &request.endpoints {
@@ -178,6 +201,7 @@ impl Desired {
         }
         state.networks.iter().try_for_each(check_network)?;
         state.sort();
+        self.note_internal_networks();
         self.keys = Some(std::mem::take(&mut state.keys));
         self.cluster = state;
         self.count_tunnels();
@@ -197,6 +221,9 @@ impl Desired {
             });
             touched.map(|remote| remote.tunnel).collect()
         };
+        if change.frame.is_some() {
+            self.note_internal_networks();
+        }
         let before = present(&self.cluster);
         self.cluster.change(change)?;
         for tunnel in present(&self.cluster) {
@@ -212,6 +239,7 @@ impl Desired {
 
     /// Forgets the swarm's section.
     pub fn clear_cluster(&mut self) {
+        self.note_internal_networks();
         self.cluster = ClusterNetState::default();
         self.keys = None;
         self.managers_are_silent = false;

@@ -221,11 +221,11 @@ fn removals(wanted: &Wanted, seen: &Seen, ops: &mut Vec<Op>) {
                 let extra = have.links.iter().filter(|(name, link)| is_leftover(place, name, link, want));
                 ops.extend(extra.map(|(name, _)| Op::DeleteLink { place: place.clone(), name: name.clone() }));
                 stale_routing(place, want, have, ops);
-                if !wanted.places.contains_key(place) && have.table.is_some() {
-                    let (family, changes) = (TableFamily::Inet, vec![Change::DeleteTable]);
-                    ops.push(Op::Rules { place: place.clone(), family, changes });
-                }
                 if !wanted.places.contains_key(place) {
+                    let tables = [(TableFamily::Inet, &have.table), (TableFamily::Bridge, &have.guard)];
+                    for (family, _) in tables.into_iter().filter(|(_, table)| table.is_some()) {
+                        ops.push(Op::Rules { place: place.clone(), family, changes: vec![Change::DeleteTable] });
+                    }
                     balance(place, want, have, ops, |_| true);
                     encrypt(want, have, ops);
                 }

@@ -3,6 +3,9 @@
 //! chains jump to, and everything else there stays as it is. Whether a packet may pass is still decided
 //! in our own table, which it passes as well.
 
+mod extensions;
+pub mod packet;
+pub mod probe;
 mod reading;
 
 use crate::desired::Desired;

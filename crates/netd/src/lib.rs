@@ -10,7 +10,9 @@
 pub mod balance;
 pub mod client;
 pub mod command;
+pub mod confinement;
 pub mod desired;
+mod diagnosis;
 pub mod diff;
 pub mod dns;
 pub mod encryption;

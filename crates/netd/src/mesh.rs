@@ -15,9 +15,12 @@ const HOPS_PREFIX: u8 = 16;
 const HOPS_IPV6: Ipv6Addr = Ipv6Addr::new(0xfd73, 0x6b65, 0x702d, 0x6d65, 0x7368, 0, 0, 0);
 const HOPS_PREFIX_IPV6: u8 = 112;
 
-/// Marks of connections from the tunnel; the lower half is the node's number.
-pub const MARK: u32 = 0x7946_0000;
-pub const MARK_MASK: u32 = 0xffff_0000;
+/// The bits of the packet mark that route a reply into the tunnel: [`MARK`], then the node's 16-bit number. The low
+/// 12 bits stay the host's.
+pub const MARK_MASK: u32 = 0xffff_f000;
+pub const MARK: u32 = 0x7000_0000;
+/// The bits that are the same for all nodes.
+pub const MARK_PREFIX_MASK: u32 = 0xf000_0000;
 
 /// Another node of the mesh.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -26,6 +29,13 @@ pub struct Peer {
     pub mac: [u8; 6],
     /// The address of its tunnel endpoint.
     pub node: IpAddr,
+}
+
+impl Peer {
+    /// The packet mark of replies that go back through this node, within [`MARK_MASK`].
+    pub fn mark(&self) -> u32 {
+        MARK | u32::from(self.number) << MARK_MASK.trailing_zeros()
+    }
 }
 
 /// This node's view of the mesh.

@@ -266,7 +266,7 @@ pub struct SeenPlace {
     /// Only the keys that were asked for.
     pub sysctls: BTreeMap<String, String>,
     pub table: Option<Table>,
-    /// The bridge's filter table; in overlays only.
+    /// The table that filters bridged frames; not read in containers.
     pub guard: Option<Table>,
     /// `None` where the kernel has no IPVS or nobody looked.
     pub balanced: Option<SeenBalancing>,

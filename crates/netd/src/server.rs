@@ -7,7 +7,7 @@ use crate::{NetdConfig, kernel};
 use skep_model::error::{Error, Result};
 use skep_proto::codec;
 use skep_proto::netd::netd_server::{Netd, NetdServer};
-use skep_proto::netd::{Ack, Differences, Empty, ObjectId, Silence, State};
+use skep_proto::netd::{Ack, Caller, Differences, Empty, ObjectId, Silence, State};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::sync::Arc;
@@ -166,8 +166,9 @@ impl Netd for Service {
         self.ask(|reply| Command::SetSilence(is_silent, reply)).await.map(ack)
     }
 
-    async fn status(&self, _: Request<Empty>) -> Result<Response<State>, Status> {
-        let status = self.ask(Command::Status).await?;
+    async fn status(&self, request: Request<Caller>) -> Result<Response<State>, Status> {
+        let is_for_old_daemon = request.into_inner().version.is_empty();
+        let status = self.ask(|reply| Command::Status { is_for_old_daemon, reply }).await?;
         Ok(Response::new(State { body: codec::encode(&status) }))
     }
 

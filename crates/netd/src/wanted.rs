@@ -1,6 +1,7 @@
 //! Desired state to what each namespace must hold: pure.
 
 use crate::balance::Balancer;
+use crate::confinement;
 use crate::desired::Desired;
 use crate::encryption::{self, Wish};
 use crate::ingress_port::{IngressPort, Target};
@@ -20,7 +21,7 @@ use crate::sockets::any;
 use ipnet::IpNet;
 use skep_model::netstate::{DesiredEndpoint, DesiredNetwork, NetworkKind};
 use skep_model::network::{Protocol, mac_of};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 
@@ -52,6 +53,10 @@ pub struct Circumstances<'a> {
     pub encrypts: bool,
     /// Ports that other programs of this host serve.
     pub foreign_ports: &'a BTreeSet<PortNumber>,
+    /// The host's own VXLAN links.
+    pub foreign_tunnels: &'a BTreeMap<String, TunnelId>,
+    /// A version before 0.4 is about to take over.
+    pub prepares_downgrade: bool,
 }
 
 impl Circumstances<'_> {
@@ -117,6 +122,7 @@ pub fn wanted(desired: &Desired, circumstances: &Circumstances<'_>) -> Wanted {
             None => wanted.impossible.push(format!("endpoint {}: no network {}", endpoint.id, endpoint.network)),
         }
     }
+    remove_confined_routes(desired, &mut wanted);
     if desired.local.leaves_forwarding
         && let Some(host) = wanted.places.get_mut(&PlaceId::Host)
     {
@@ -136,11 +142,11 @@ pub fn wanted(desired: &Desired, circumstances: &Circumstances<'_>) -> Wanted {
     let published = published(desired).flat_map(|endpoint| endpoint.addresses.iter().map(IpNet::addr));
     wanted.backends.extend(published.map(|address| (PlaceId::Host, address, None)));
     encrypt(desired, circumstances, &mut wanted);
-    let HostRules { table, balanced, entrances } = host_table(desired, mesh.as_ref(), &ingress, circumstances);
+    let HostRules { table, guard, balanced, entrances } = host_table(desired, mesh.as_ref(), &ingress, circumstances);
     wanted.entrances.extend(entrances);
     if let Some(table) = table {
         let host = wanted.places.entry(PlaceId::Host).or_default();
-        host.table = Some(table);
+        (host.table, host.guard) = (Some(table), guard);
         if balanced.is_some() {
             let settings = circumstances.balancer.settings().iter();
             host.sysctls.extend(settings.map(|(key, value)| ((*key).to_owned(), (*value).to_owned())));
@@ -168,6 +174,8 @@ fn encrypt(desired: &Desired, circumstances: &Circumstances<'_>, wanted: &mut Wa
 /// All that published ports need.
 pub struct HostRules {
     pub table: Option<Table>,
+    /// The host's bridge table.
+    pub guard: Option<Table>,
     /// The host's IPVS services.
     pub balanced: Option<Services>,
     /// The host's part of [`Wanted::entrances`].
@@ -191,18 +199,21 @@ fn host_table(
     // Without a published port the host's IPVS is left to others.
     let balanced =
         if ingress.is_empty() { None } else { circumstances.balancer.mesh(ingress, &hops, circumstances.families()) };
+    let confined = confinement::confined(desired);
     let facts = rules::host::Facts {
         ingress,
         mesh,
-        tunnels: tunnels(desired, circumstances.source),
+        tunnels: tunnels(desired, circumstances),
         encrypted: desired.cluster.networks.iter().filter_map(encrypted_tunnel).collect(),
         marked: balanced.is_some(),
         routed: [Family::V4, Family::V6].map(|family| desired.routed_links(family)),
+        confined: &confined,
+        prepares_downgrade: circumstances.prepares_downgrade,
         astray: answers::astray(desired),
         relays_loopback_ipv6: circumstances.bridges_are_filtered,
     };
     let table = rules::host::table(desired.networks(), published(desired), &facts);
-    HostRules { table, balanced, entrances: udp_ports(desired, ingress) }
+    HostRules { table, guard: rules::confined::guard(&confined), balanced, entrances: udp_ports(desired, ingress) }
 }
 
 /// Ports of the host that lead into containers.
@@ -215,14 +226,28 @@ fn udp_ports(desired: &Desired, ingress: &[IngressPort]) -> Flows {
     own.chain(of_mesh).map(|address| (PlaceId::Host, address.ip(), Some(address.port()))).collect()
 }
 
-fn tunnels(desired: &Desired, source: Option<IpAddr>) -> Option<Tunnels> {
-    let port = |network: &DesiredNetwork| match network.kind {
-        NetworkKind::Overlay { vxlan_port, .. } | NetworkKind::Mesh { vxlan_port, .. } => Some(vxlan_port),
+/// Returns this node's end of the tunnels; `None` without any, or while its address is unknown.
+pub(crate) fn tunnels(desired: &Desired, circumstances: &Circumstances<'_>) -> Option<Tunnels> {
+    let ids: Vec<TunnelId> = desired.cluster.networks.iter().filter_map(tunnel_of).collect();
+    let address = circumstances.source.or(desired.cluster.data_path_address)?;
+    // The kernel refuses our link where the host's own has its VNI, and that one must keep working.
+    let own = ids.iter().filter(|id| !circumstances.foreign_tunnels.values().any(|foreign| foreign == *id));
+    (!ids.is_empty()).then(|| Tunnels {
+        address,
+        is_translated: circumstances.underlay.is_none(),
+        ports: ids.iter().map(|id| id.port).collect(),
+        vnis: own.map(|id| id.vni).collect(),
+        peers: desired.tunnel_peers(),
+    })
+}
+
+pub(crate) fn tunnel_of(network: &DesiredNetwork) -> Option<TunnelId> {
+    match network.kind {
+        NetworkKind::Overlay { vni, vxlan_port } | NetworkKind::Mesh { vni, vxlan_port } => {
+            Some(TunnelId { vni, port: vxlan_port })
+        }
         NetworkKind::Bridge { .. } | NetworkKind::Direct { .. } => None,
-    };
-    let ports: BTreeSet<u16> = desired.cluster.networks.iter().filter_map(port).collect();
-    let address = source.or(desired.cluster.data_path_address)?;
-    (!ports.is_empty()).then(|| Tunnels { address, ports, peers: desired.tunnel_peers() })
+    }
 }
 
 fn encrypted_tunnel(network: &DesiredNetwork) -> Option<TunnelId> {
@@ -248,7 +273,18 @@ pub fn containers(desired: &Desired, circumstances: &Circumstances<'_>, namespac
             add_endpoint(desired, endpoint, network, circumstances, &mut wanted);
         }
     }
+    remove_confined_routes(desired, &mut wanted);
     wanted
+}
+
+/// Without a default route a confined container's connections fail at once, instead of after a timeout.
+fn remove_confined_routes(desired: &Desired, wanted: &mut Wanted) {
+    let ids = confinement::without_default_route(desired);
+    for endpoint in desired.local.endpoints.iter().filter(|endpoint| ids.contains(&endpoint.id)) {
+        if let Some(container) = wanted.places.get_mut(&PlaceId::Container(endpoint.netns.clone())) {
+            container.routes.clear();
+        }
+    }
 }
 
 fn add_bridge(network: &DesiredNetwork, bridge: &str, circumstances: &Circumstances<'_>, wanted: &mut Wanted) {

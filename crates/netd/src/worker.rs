@@ -11,13 +11,14 @@ use crate::failing::Failing;
 use crate::kernel::apply::Kernel;
 use crate::kernel::{sysctl, xfrm};
 use crate::nft::table::{Table, TableFamily};
-use crate::plan::{Flows, PlaceId, Seen, Wanted};
+use crate::plan::{Flows, MESH_TUNNEL, PlaceId, Seen, Wanted};
 use crate::ports::{self, Ports};
+use crate::rules::encrypted::TunnelId;
 use crate::wanted::{Circumstances, Underlay};
-use crate::{NetdConfig, names, sockets};
+use crate::{NetdConfig, confinement, names, sockets};
 use skep_model::error::{Error, Result};
-use skep_model::id::NetworkId;
-use skep_model::netstate::{DesiredNetwork, LocalNetState, NetworkKind};
+use skep_model::id::{EndpointId, NetworkId};
+use skep_model::netstate::{DesiredNetwork, HostFinding, LocalNetState, NetworkKind};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -78,6 +79,14 @@ pub struct Worker {
     underlay: Option<Underlay>,
     /// See [`Circumstances::source`].
     source: Option<IpAddr>,
+    /// The host's own VXLAN links, as seen at the last convergence.
+    foreign_tunnels: BTreeMap<String, TunnelId>,
+    /// See [`Circumstances::prepares_downgrade`].
+    prepares_downgrade: bool,
+    /// Endpoints that [`confinement::without_default_route`] returned last.
+    routeless: BTreeSet<EndpointId>,
+    /// Found by the last verification.
+    host_findings: Vec<HostFinding>,
     /// The kernel can encrypt overlays; asked when one is wanted, for asking loads modules.
     encrypts: OnceLock<bool>,
     runtime: tokio::runtime::Handle,
@@ -121,6 +130,10 @@ impl Worker {
             balancer,
             underlay: None,
             source: None,
+            foreign_tunnels: BTreeMap::new(),
+            prepares_downgrade: false,
+            routeless: BTreeSet::new(),
+            host_findings: Vec::new(),
             encrypts: OnceLock::new(),
             runtime,
             tables: BTreeMap::new(),
@@ -207,7 +220,11 @@ impl Worker {
                 drop(reply.send(self.save()));
                 return false;
             }
-            Command::Status(reply) => {
+            Command::Status { is_for_old_daemon, reply } => {
+                // A daemon asks for the status just before it replaces a netd of another version.
+                if std::mem::replace(&mut self.prepares_downgrade, is_for_old_daemon) != is_for_old_daemon {
+                    self.converge(Scope::Networks, Cause::Edit);
+                }
                 drop(reply.send(Ok(self.status())));
                 return false;
             }
@@ -286,7 +303,8 @@ impl Worker {
             (self.last_check, self.next_check, self.check_deadline) = (Instant::now(), None, None);
             return Vec::new();
         }
-        let scope = if was_held { Scope::Everything } else { scope };
+        let needs_route = self.note_routeless();
+        let scope = if was_held || needs_route { Scope::Everything } else { scope };
         let mut wanted = self.wanted_now();
         if self.exchange_sysctls(&wanted) {
             wanted = self.wanted_now();
@@ -296,6 +314,8 @@ impl Worker {
             wanted.places.retain(|place, _| !matches!(place, PlaceId::Container(_)));
         }
         let new_failures = match self.kernel.observe_all(&wanted) {
+            // The rules depend on them.
+            Ok(seen) if self.note_foreign_tunnels(&seen) => return self.converge(scope, cause),
             Ok(seen) => {
                 self.failing.unreadable.clone_from(&seen.unreadable);
                 self.note_forged_frames(&seen);
@@ -319,6 +339,25 @@ impl Worker {
             self.check_deadline = None;
         }
         new_failures
+    }
+
+    /// Returns whether a confined endpoint that had no default route needs one now.
+    fn note_routeless(&mut self) -> bool {
+        let now = self.read(confinement::without_default_route);
+        let before = std::mem::replace(&mut self.routeless, now);
+        let is_affected = |id: &EndpointId| before.contains(id) && !self.routeless.contains(id);
+        self.read(|desired| desired.local.endpoints.iter().any(|endpoint| is_affected(&endpoint.id)))
+    }
+
+    /// Returns whether the host's own VXLAN links have changed.
+    fn note_foreign_tunnels(&mut self, seen: &Seen) -> bool {
+        let links = seen.places.get(&PlaceId::Host).into_iter().flat_map(|host| &host.links);
+        let foreign =
+            links.filter(|(name, link)| !link.is_ours() && *name != MESH_TUNNEL).filter_map(|(name, link)| {
+                link.tunnel.as_ref().map(|tunnel| (name.clone(), TunnelId { vni: tunnel.vni, port: tunnel.port }))
+            });
+        let before = std::mem::replace(&mut self.foreign_tunnels, foreign.collect());
+        before != self.foreign_tunnels
     }
 
     /// Tunnels must end where other nodes expect them, on a link that takes their packets.
@@ -427,6 +466,8 @@ impl Worker {
             has_ipv6: has_ipv6(),
             encrypts: self.encrypts(),
             foreign_ports: self.ports.foreign(),
+            foreign_tunnels: &self.foreign_tunnels,
+            prepares_downgrade: self.prepares_downgrade,
         }
     }
 

@@ -54,6 +54,13 @@ pub(super) async fn ask_all(control: &Control, path: &str) -> Vec<Value> {
 pub(crate) async fn verify_here(State(backend): State<Backend>) -> Reply {
     let lines = backend.network.verify().await?;
     let status = backend.network.status().await?;
+    let findings = status.host_findings.iter().map(|finding| {
+        json!({
+            "Subject": finding.subject, "Level": finding.severity, "Found": finding.found,
+            "Cost": finding.cost, "Remedy": finding.remedy,
+        })
+    });
+    let findings: Vec<Value> = findings.collect();
     ok(&json!({
         "Balancer": status.balancer,
         "Generation": status.cluster_generation,
@@ -67,6 +74,7 @@ pub(crate) async fn verify_here(State(backend): State<Backend>) -> Reply {
             "ForeignTunnelPackets": status.counters.foreign_tunnel_packets,
         },
         "Differences": lines,
+        "HostFindings": findings,
     }))
 }
 

@@ -39,6 +39,8 @@ pub(super) struct Facts {
     pub(super) daemon: Result<Value, String>,
     /// The swarm's state, if this node is a manager.
     pub(super) swarm: Option<SwarmFacts>,
+    /// The answer of `/skep/networks/verify`; null without one.
+    pub(super) network: Value,
     /// Ports in use with their protocol: `(2377, "tcp")`.
     pub(super) ports: BTreeSet<(u16, &'static str)>,
     /// Drivers of the network cards, by interface.
@@ -73,6 +75,7 @@ pub(super) fn probe(
     data_root: &Path,
     daemon: Result<Value, String>,
     swarm: Option<SwarmFacts>,
+    network: Value,
 ) -> anyhow::Result<Facts> {
     let read = |path: &str| text(&root.join(path));
     let existing = data_root.ancestors().find(|folder| folder.exists()).unwrap_or_else(|| Path::new("/"));
@@ -86,6 +89,7 @@ pub(super) fn probe(
         controllers: controllers(root, &mounts),
         daemon,
         swarm,
+        network,
         ports: ports(root),
         network_drivers: network_drivers(root),
         now: Utc::now(),

@@ -313,6 +313,7 @@ mod tests {
             controllers: ["memory", "cpu", "pids", "cpuset", "io"].map(str::to_owned).into(),
             daemon: Ok(json!({"ServerVersion": env!("CARGO_PKG_VERSION"), "Swarm": {"LocalNodeState": "inactive"}})),
             swarm: None,
+            network: json!({}),
             ports: BTreeSet::new(),
             network_drivers: [("eth0".into(), "virtio_net".into())].into(),
             now: Utc.with_ymd_and_hms(2026, 11, 24, 12, 0, 0).unwrap(),
@@ -395,6 +396,17 @@ mod tests {
             },
             &[],
         );
+    }
+
+    #[test]
+    fn a_firewall_that_skep_cannot_open_is_a_problem() {
+        let warning = "WARNING: network: the firewall's table inet firewalld refuses packets of containers, and only its \
+                       program may change it: set NftablesTableOwner=no, then type: firewall-cmd --reload";
+        let mut facts = healthy();
+        facts.daemon = Ok(json!({"Warnings": [warning]}));
+        let found = network::judge(&facts);
+        assert_eq!((found.len(), found[0].level), (1, Level::Problem));
+        assert_eq!(found[0].remedy, "set NftablesTableOwner=no, then type: firewall-cmd --reload");
     }
 
     #[test]

@@ -38,7 +38,10 @@ pub(crate) async fn run(client: &Client, flags: &Doctor) -> Outcome {
         Ok(info) if info["Swarm"]["ControlAvailable"] == true => Some(swarm_facts(client).await),
         _ => None,
     };
-    let facts = facts::probe(&PathBuf::from("/"), &data_root, daemon, swarm)?;
+    // A daemon that does not answer is a finding of its own; Docker's has no such endpoint.
+    let network =
+        if info.is_ok() { client.get("/skep/networks/verify").await.unwrap_or_default() } else { Value::Null };
+    let facts = facts::probe(&PathBuf::from("/"), &data_root, daemon, swarm, network)?;
     let found = findings::judge(&facts);
     if flags.format == "json" {
         println!("{}", serde_json::to_string_pretty(&found.iter().map(json_of).collect::<Vec<_>>())?);

@@ -1,23 +1,48 @@
-//! Findings about the network: what the daemon reports as failing, and cards known to break tunnels. Pure.
+//! Findings about the network: what the daemon reports as failing or as a conflict with the host's own setup, and
+//! cards known to break tunnels. Pure.
 
 use super::facts::Facts;
 use super::verdict::{Finding, Level};
+use crate::cell::text;
+use serde_json::Value;
 
 /// Beginning of the warnings in `/info` that come from netd.
 const FAILING: &str = "WARNING: network: ";
 /// Stands between a failure and the commands that mend it.
 const COMMANDS: &str = ": type ";
+/// Part of each failure that names a firewall which skep cannot open.
+const FIREWALL_REFUSES: [&str; 2] = [" refuses packets of containers", " refuses what comes for ports"];
+/// Stands between such a failure and its remedy, if the firewall's table has an owner.
+const OWNED: &str = "only its program may change it: ";
 
 pub(super) fn judge(facts: &Facts) -> Vec<Finding> {
     let warnings = facts.daemon.iter().filter_map(|info| info["Warnings"].as_array()).flatten();
     let failures = warnings.filter_map(|warning| warning.as_str()?.strip_prefix(FAILING)).map(failure);
     let cards = facts.network_drivers.iter().filter(|(_, driver)| *driver == "vmxnet3");
-    failures.chain(cards.map(|(card, _)| vmware_card(card))).collect()
+    let conflicts = facts.network["HostFindings"].as_array().into_iter().flatten().map(conflict);
+    failures.chain(conflicts).chain(cards.map(|(card, _)| vmware_card(card))).collect()
 }
 
 fn failure(line: &str) -> Finding {
-    let (found, remedy) = line.split_once(COMMANDS).unwrap_or((line, "skep network verify"));
+    let (found, remedy) = match line.split_once(OWNED) {
+        Some((_, remedy)) => (line[..line.len() - remedy.len()].trim_end_matches([':', ' ']), remedy),
+        None => line.split_once(COMMANDS).unwrap_or((line, "skep network verify")),
+    };
+    if FIREWALL_REFUSES.iter().any(|words| found.contains(words)) {
+        let cost = "containers reach nothing outside this machine, or their published ports are closed";
+        return Finding::bad(Level::Problem, "network", found, cost, remedy);
+    }
     Finding::bad(Level::Warning, "network", found, "containers may not reach others, or not be reached", remedy)
+}
+
+fn conflict(finding: &Value) -> Finding {
+    let (subject, found) = (text(&finding["Subject"]), text(&finding["Found"]));
+    let level = match finding["Level"].as_str() {
+        Some("note") => return Finding::ok(&subject, format!("{found}; {}", text(&finding["Remedy"]))),
+        Some("problem") => Level::Problem,
+        _ => Level::Warning,
+    };
+    Finding::bad(level, &subject, found, &text(&finding["Cost"]), text(&finding["Remedy"]))
 }
 
 fn vmware_card(card: &str) -> Finding {

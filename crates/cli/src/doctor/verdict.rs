@@ -5,7 +5,7 @@ pub(super) enum Level {
     Ok,
     /// Something does not work or will not for long.
     Warning,
-    /// Containers cannot be run.
+    /// Containers cannot be run or reached.
     Problem,
 }
 

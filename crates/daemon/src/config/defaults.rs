@@ -85,6 +85,7 @@ pub(super) fn read(values: &Values, warnings: &mut Vec<String>) -> Result<Defaul
         network_options: network_options(list("default-network-opt"), warnings)?,
         bridge,
         leaves_forwarding: !is("ip-forward", true),
+        forwards_all: is("ip-forward-no-drop", false),
         relays_ports,
     })
 }

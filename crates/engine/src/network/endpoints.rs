@@ -2,10 +2,10 @@
 //! runs, released when it ended.
 
 use crate::network::legs::{has_legs, interface_of};
+use crate::network::main_leg::{leg_order, main_leg, publishes};
+use crate::network::ports::Bound;
 use crate::network::text::{self, Standpoint, Wishes};
-use crate::network::{
-    FindContainer, GATEWAY_NETWORK, Networks, OPTION_PUBLISH_ADDRESS, State, direct_mode, host_resolv_conf, links,
-};
+use crate::network::{FindContainer, Networks, OPTION_PUBLISH_ADDRESS, State, host_resolv_conf, links};
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 use skep_model::container::{ContainerInfo, EndpointInfo};
@@ -13,7 +13,6 @@ use skep_model::netstate::{ConnectRequest, DesiredEndpoint, DesiredPort, Resolve
 use skep_model::network::{PortBinding, PortKey, Protocol, mac_of};
 use skep_model::task::SERVICE_ID_LABEL;
 use skep_model::{Error, ErrorKind, Result};
-use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::path::Path;
@@ -81,18 +80,9 @@ impl Networks {
                 let leg = state.reserve_leg(info, name, wish)?;
                 plan.endpoints.insert(name.clone(), leg);
             }
-            let endpoint =
-                main_leg(info, &plan.endpoints).map(|(_, leg)| leg.endpoint_id.0.clone()).unwrap_or_default();
-            if self.is_on_hosts_network(&state, info, &plan.endpoints) {
-                return Ok(());
+            if publishes(&state, info, &plan.endpoints) {
+                plan.ports = reserve_ports(&mut state, info, &plan.endpoints)?;
             }
-            let usual = publish_address(&state, info, &plan.endpoints);
-            plan.ports = state.ports.reserve(info, usual, &is_free).map_err(|taken| {
-                Error::internal(format!(
-                    "driver failed programming external connectivity on endpoint {} ({endpoint}): {}",
-                    info.name, taken.0
-                ))
-            })?;
             Ok(())
         };
         let result = reserve_all();
@@ -103,13 +93,6 @@ impl Networks {
             plan.endpoints.clear();
         }
         result
-    }
-
-    /// Whether a container's first way out is an address of its own on the host's network, where
-    /// everybody reaches all of its ports and none is published.
-    fn is_on_hosts_network(&self, state: &State, info: &ContainerInfo, legs: &BTreeMap<String, EndpointInfo>) -> bool {
-        let network = main_leg(info, legs).and_then(|(_, leg)| state.find(&leg.network_id.0).ok());
-        network.is_some_and(|network| direct_mode(&network.spec).is_some())
     }
 
     fn resolver_wishes(&self, info: &ContainerInfo) -> Wishes {
@@ -165,15 +148,7 @@ impl Networks {
         with_plan.ports.clone_from(&plan.ports);
         let request = self.connect_request(&with_plan, Path::new(&namespace_of(shim_pid)));
         self.netd.connect(request).await.map_err(|error| match error.kind {
-            ErrorKind::Conflict => {
-                let endpoint = main_leg(info, &plan.endpoints).map(|(_, leg)| leg.endpoint_id.0.clone());
-                Error::internal(format!(
-                    "driver failed programming external connectivity on endpoint {} ({}): {}",
-                    info.name,
-                    endpoint.unwrap_or_default(),
-                    error.message
-                ))
-            }
+            ErrorKind::Conflict => cannot_publish(&self.lock(), info, &plan.endpoints, &error.message),
             _ => error,
         })?;
         for leg in plan.endpoints.values() {
@@ -195,7 +170,7 @@ impl Networks {
     /// Legs, in the order of their interfaces, as netd wants them.
     pub(crate) fn connect_request(&self, info: &ContainerInfo, netns: &Path) -> ConnectRequest {
         let order = leg_order(info, &info.endpoints);
-        let main = main_leg(info, &info.endpoints).map(|(name, _)| name.to_owned());
+        let main = main_leg(&self.lock(), info, &info.endpoints).map(|(name, _)| name.to_owned());
         let endpoints: Vec<DesiredEndpoint> = order
             .iter()
             // The network "none" is a leg for who looks at the container, and for nobody else.
@@ -266,9 +241,27 @@ impl Networks {
     }
 }
 
+/// Reserves all host ports that a container publishes, or none.
+pub(super) fn reserve_ports(
+    state: &mut State,
+    info: &ContainerInfo,
+    legs: &BTreeMap<String, EndpointInfo>,
+) -> Result<Bound> {
+    let usual = publish_address(state, info, legs);
+    state.ports.reserve(info, usual, &is_free).map_err(|taken| cannot_publish(state, info, legs, &taken.0))
+}
+
+fn cannot_publish(state: &State, info: &ContainerInfo, legs: &BTreeMap<String, EndpointInfo>, reason: &str) -> Error {
+    let endpoint = main_leg(state, info, legs).map(|(_, leg)| leg.endpoint_id.as_str()).unwrap_or_default();
+    let name = &info.name;
+    Error::internal(format!(
+        "driver failed programming external connectivity on endpoint {name} ({endpoint}): {reason}"
+    ))
+}
+
 /// Returns the main network's default address for published ports; `None` is everywhere.
 fn publish_address(state: &State, info: &ContainerInfo, legs: &BTreeMap<String, EndpointInfo>) -> Option<IpAddr> {
-    let network = main_leg(info, legs).and_then(|(_, leg)| state.find(&leg.network_id.0).ok())?;
+    let network = main_leg(state, info, legs).and_then(|(_, leg)| state.find(&leg.network_id.0).ok())?;
     let address: IpAddr = network.spec.options.get(OPTION_PUBLISH_ADDRESS)?.parse().ok()?;
     (!address.is_unspecified()).then_some(address)
 }
@@ -283,30 +276,6 @@ fn standpoint(mode: &str, legs: &BTreeMap<String, EndpointInfo>) -> Standpoint {
 /// The shim lives in its container's network.
 pub(crate) fn namespace_of(shim_pid: u32) -> String {
     format!("/proc/{shim_pid}/ns/net")
-}
-
-/// Interface order: the leg the mode names, others by name, the gateway bridge last.
-fn leg_order<'a>(info: &ContainerInfo, legs: &'a BTreeMap<String, EndpointInfo>) -> Vec<&'a str> {
-    let mut names: Vec<&str> = legs.keys().map(String::as_str).collect();
-    let mode = info.host.network_mode.as_str();
-    let is_main = |name: &str| name == mode || legs.get(name).is_some_and(|leg| leg.network_id.0 == mode);
-    names.sort_by_key(|&name| (name == GATEWAY_NETWORK, !is_main(name)));
-    names
-}
-
-/// The leg with the default route and the published ports: the gateway bridge, else of those
-/// that have a way out the one with the highest priority.
-fn main_leg<'a>(info: &ContainerInfo, legs: &'a BTreeMap<String, EndpointInfo>) -> Option<(&'a str, &'a EndpointInfo)> {
-    if let Some((name, leg)) = legs.get_key_value(GATEWAY_NETWORK) {
-        return Some((name, leg));
-    }
-    let mut order = leg_order(info, legs);
-    order.sort_by_key(|&name| Reverse(legs.get(name).map(|leg| leg.config.gateway_priority)));
-    let leads_out =
-        |has_gateway: fn(&EndpointInfo) -> bool| order.iter().find(|&&name| legs.get(name).is_some_and(has_gateway));
-    let with_gateway = leads_out(|leg| leg.gateway.is_some()).or_else(|| leads_out(|leg| leg.ipv6_gateway.is_some()));
-    let name = with_gateway.or_else(|| order.first()).copied()?;
-    legs.get_key_value(name).map(|(name, leg)| (name.as_str(), leg))
 }
 
 fn desired_endpoint(

@@ -1,20 +1,24 @@
 //! Changes the legs of running containers.
 
 use crate::network::Networks;
+use crate::network::endpoints::reserve_ports;
 use crate::network::legs::interface_of;
+use crate::network::main_leg::{has_way_out, publishes};
+use crate::network::ports::Bound;
 use skep_model::Result;
 use skep_model::container::{ContainerInfo, EndpointInfo};
-use skep_model::netstate::{ConnectRequest, EndpointNames};
+use skep_model::netstate::EndpointNames;
 use std::path::Path;
 
 impl Networks {
-    /// Gives a running container one more leg.
+    /// Gives a running container one more leg. Returns the leg and the container's published ports, which start
+    /// with its first way out.
     pub(crate) async fn connect_running(
         &self,
         info: &ContainerInfo,
         name: &str,
         wish: &EndpointInfo,
-    ) -> Result<EndpointInfo> {
+    ) -> Result<(EndpointInfo, Bound)> {
         let leg = self.lock().reserve_leg(info, name, wish)?;
         let mut with_leg = info.clone();
         with_leg.endpoints.insert(name.to_owned(), leg.clone());
@@ -29,16 +33,53 @@ impl Networks {
             endpoint.default_route &= info.endpoints.values().all(|leg| leg.gateway.is_none());
             endpoint.ports.clear();
         }
-        let request = ConnectRequest { endpoints: request.endpoints, resolver: request.resolver };
+        let takes_default_route = request.endpoints.iter().any(|endpoint| endpoint.default_route);
         if let Err(error) = self.netd.connect(request).await {
             self.lock().release_leg(info, &leg);
             return Err(error);
         }
+        let gains_way_out = {
+            let state = self.lock();
+            !has_way_out(&state, &info.endpoints) && has_way_out(&state, &with_leg.endpoints)
+        };
+        let ports = if gains_way_out || takes_default_route {
+            self.settle_main_leg(&with_leg).await
+        } else {
+            Ok(info.ports.clone())
+        };
+        if ports.is_err()
+            && let Err(error) = self.disconnect_running(info, &leg).await
+        {
+            tracing::warn!(id = %info.id, network = name, %error, "cannot undo a failed connect");
+        }
+        let ports = ports?;
         self.emit("connect", info, &leg);
         if !leg.dns_names.is_empty() {
             self.resolve_through_us(info)?;
         }
-        Ok(leg)
+        Ok((leg, ports))
+    }
+
+    /// Moves a running container's default route and published ports to its main leg, after its legs have changed.
+    /// Returns the ports: none without a way out.
+    pub(crate) async fn settle_main_leg(&self, info: &ContainerInfo) -> Result<Bound> {
+        let mut settled = info.clone();
+        {
+            let mut state = self.lock();
+            if !publishes(&state, info, &info.endpoints) {
+                settled.ports.clear();
+            } else if info.ports.is_empty() {
+                settled.ports = reserve_ports(&mut state, info, &info.endpoints)?;
+            }
+        }
+        let mut request = self.connect_request(&settled, Path::new(&info.sandbox_key));
+        request.endpoints.retain(|endpoint| endpoint.default_route);
+        let outcome = if request.endpoints.is_empty() { Ok(()) } else { self.netd.connect(request).await };
+        let held = if outcome.is_ok() { &settled.ports } else { &info.ports };
+        if held.is_empty() {
+            self.lock().ports.release(&info.id);
+        }
+        outcome.map(|()| settled.ports)
     }
 
     /// Others on its networks call a container by its new name, and no more by the old one.

@@ -8,6 +8,7 @@ mod ipam;
 pub(crate) mod legs;
 mod links;
 mod live;
+mod main_leg;
 mod mend;
 mod ports;
 mod text;
@@ -17,6 +18,7 @@ pub use legs::dns_names;
 pub use links::parts as link_parts;
 pub(crate) use links::{check_links, link_variables};
 pub(crate) use mend::mend;
+pub use skep_model::netstate::GATEWAY_NETWORK;
 
 use crate::config::EngineConfig;
 use crate::events::Events;
@@ -46,8 +48,6 @@ pub(crate) type FindContainer<'a> = &'a dyn Fn(&str) -> Result<Arc<ContainerInfo
 const RECORDS: &str = "network/networks.json";
 /// Networks that always exist and cannot be removed.
 pub(crate) const PREDEFINED: [&str; 3] = ["bridge", "host", "none"];
-/// The bridge by which tasks reach the world and published ports reach tasks.
-pub const GATEWAY_NETWORK: &str = "docker_gwbridge";
 
 const OPTION_GATEWAY_MODE: &str = "com.docker.network.bridge.gateway_mode_ipv4";
 const OPTION_GATEWAY_MODE_IPV6: &str = "com.docker.network.bridge.gateway_mode_ipv6";
@@ -155,6 +155,7 @@ impl Networks {
         let mut state = LocalNetState {
             networks: self.list().iter().filter_map(desired).collect(),
             leaves_forwarding: self.config.defaults.leaves_forwarding,
+            forwards_all: self.config.defaults.forwards_all,
             // Both are what `"iptables": false` says.
             leaves_filters: self.config.defaults.relays_ports,
             ..LocalNetState::default()

@@ -3,7 +3,7 @@
 use crate::nft::expression::{EXPRESSION_DATA, EXPRESSION_NAME, Rule};
 use crate::nlattr::{attribute_list, attributes, be32, text};
 
-const META_PROTOCOL: u32 = 1;
+pub(super) const META_PROTOCOL: u32 = 1;
 const META_NFPROTO: u32 = 15;
 const META_L4PROTO: u32 = 16;
 const REGISTER_VERDICT: u32 = 0;
@@ -70,7 +70,7 @@ pub(super) fn read(rule: &Rule) -> (Scope, Act) {
     (scope, act)
 }
 
-fn verdict(data: Option<&[u8]>) -> Act {
+pub(super) fn verdict(data: Option<&[u8]>) -> Act {
     let data = attributes(data.unwrap_or_default(), 0);
     let verdict = attributes(data.get(&2).copied().unwrap_or_default(), 0);
     let chain = || verdict.get(&2).map(|chain| text(chain)).unwrap_or_default();

@@ -80,7 +80,7 @@ impl Kernel {
             let reads_encryption = self.encrypted && id == PlaceId::Host;
             let observed = match self.place(&id) {
                 Ok(Some(place)) => observe::place(place, want).and_then(|mut seen| {
-                    if matches!(id, PlaceId::Overlay(_)) {
+                    if !matches!(id, PlaceId::Container(_)) {
                         seen.guard = nft::read_table(&mut place.netfilter, TableFamily::Bridge)?;
                     }
                     if reads_encryption {

@@ -15,6 +15,9 @@ const GROUP_IPV4_RULE: u32 = 8;
 const GROUP_IPV6_ADDRESS: u32 = 9;
 const GROUP_IPV6_ROUTE: u32 = 11;
 const GROUP_IPV6_RULE: u32 = 19;
+/// Changes of `forwarding` and `rp_filter`, among other sysctls.
+const GROUP_IPV4_NETCONF: u32 = 24;
+const GROUP_IPV6_NETCONF: u32 = 25;
 const GROUP_NFTABLES: u32 = 7;
 /// Associations and policies of IPsec.
 const GROUPS_XFRM: [u32; 2] = [3, 4];
@@ -41,6 +44,8 @@ impl Watch {
             GROUP_IPV6_ADDRESS,
             GROUP_IPV6_ROUTE,
             GROUP_IPV6_RULE,
+            GROUP_IPV4_NETCONF,
+            GROUP_IPV6_NETCONF,
         ];
         let mut others = vec![subscribe(NETLINK_NETFILTER, &[GROUP_NFTABLES])?];
         // Not every kernel has IPsec.

@@ -1,15 +1,16 @@
 //! Tables of nftables that are the host's own: looks for chains that decide about packets of ours, and
 //! changes the few rules there that are ours.
 
+use crate::firewall::probe::{HostSet, HostTable, Ruleset};
 use crate::firewall::{Change, SeenChain, SeenTable, TableId, is_of_interest};
 use crate::kernel::apply::Kernel;
 use crate::kernel::netlink::{APPEND, Answer, CREATE, Request, Socket};
 use crate::kernel::nft::{
-    BATCH_BEGIN, BATCH_END, DELETE_CHAIN, DELETE_RULE, FAMILY_INET, GET_CHAIN, GET_RULE, HEADER, NEW_CHAIN, NEW_RULE,
-    SUBSYSTEM, TABLE, VERDICT_DROP, batch_mark, hook_of,
+    BATCH_BEGIN, BATCH_END, DELETE_CHAIN, DELETE_RULE, FAMILY_INET, GET_CHAIN, GET_ELEMENT, GET_RULE, GET_SET, HEADER,
+    NEW_CHAIN, NEW_RULE, SUBSYSTEM, TABLE, VERDICT_DROP, batch_mark, hook_of,
 };
 use crate::nft::expression::{Family, Rule};
-use crate::nlattr::{Attrs, attributes, be32, text};
+use crate::nlattr::{Attrs, attribute_list, attributes, be32, text};
 use std::collections::BTreeMap;
 use std::io;
 
@@ -21,7 +22,22 @@ impl Kernel {
     /// # Errors
     /// A system call failed.
     pub fn filters(&mut self) -> io::Result<BTreeMap<TableId, SeenTable>> {
-        read(&mut self.host.netfilter)
+        let matters = |chains: &SeenTable| chains.iter().any(|(name, chain)| is_of_interest(name, chain.hook.as_ref()));
+        read(&mut self.host.netfilter, matters)
+    }
+
+    /// Reads all of the host's own tables with their sets, which may be large.
+    ///
+    /// # Errors
+    /// A system call failed.
+    pub fn ruleset(&mut self) -> io::Result<Ruleset> {
+        let socket = &mut self.host.netfilter;
+        let mut ruleset = Ruleset::new();
+        for (id, chains) in read(socket, |_| true)? {
+            let sets = read_sets(socket, &id)?;
+            ruleset.insert(id, HostTable { chains, sets });
+        }
+        Ok(ruleset)
     }
 
     /// Applies all changes of one of them or none.
@@ -33,14 +49,13 @@ impl Kernel {
     }
 }
 
-fn read(socket: &mut Socket) -> io::Result<BTreeMap<TableId, SeenTable>> {
+fn read(socket: &mut Socket, matters: fn(&SeenTable) -> bool) -> io::Result<BTreeMap<TableId, SeenTable>> {
     let mut tables: BTreeMap<TableId, SeenTable> = BTreeMap::new();
     for answer in socket.dump(&request(FAMILY_ANY, GET_CHAIN, 0, &Attrs::new()))? {
         if let Some((table, name, chain)) = chain_of(&answer) {
             tables.entry(table).or_default().insert(name, chain);
         }
     }
-    let matters = |chains: &SeenTable| chains.iter().any(|(name, chain)| is_of_interest(name, chain.hook.as_ref()));
     tables.retain(|_, chains| matters(chains));
     for (table, chains) in &mut tables {
         let mut which = Attrs::new();
@@ -57,6 +72,34 @@ fn read(socket: &mut Socket) -> io::Result<BTreeMap<TableId, SeenTable>> {
         }
     }
     Ok(tables)
+}
+
+fn read_sets(socket: &mut Socket, table: &TableId) -> io::Result<BTreeMap<String, HostSet>> {
+    let mut dump = |kind: u16, set: Option<&str>| {
+        let mut which = Attrs::new();
+        which.text(1, &table.name);
+        if let Some(set) = set {
+            which.text(2, set);
+        }
+        match socket.dump(&request(table.family, kind, 0, &which)) {
+            // Its owner has deleted it meanwhile.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
+            answers => answers,
+        }
+    };
+    let mut sets = BTreeMap::new();
+    for answer in dump(GET_SET, None)? {
+        let found = attributes(&answer.body, HEADER);
+        let Some(name) = found.get(&2).map(|name| text(name)) else { continue };
+        let number = |kind: u16| found.get(&kind).and_then(|value| be32(value)).unwrap_or_default();
+        let mut set = HostSet::new(number(3), number(5));
+        for answer in dump(GET_ELEMENT, Some(&name))? {
+            let elements = attributes(&answer.body, HEADER).get(&3).copied().unwrap_or_default();
+            attribute_list(elements).into_iter().for_each(|(_, element)| set.add(element));
+        }
+        sets.insert(name, set);
+    }
+    Ok(sets)
 }
 
 fn chain_of(answer: &Answer) -> Option<(TableId, String, SeenChain)> {

@@ -3,7 +3,8 @@
 
 use crate::kernel::netlink::{APPEND, Answer, CREATE, Request, Socket};
 use crate::nft::expression::{Rule, Verdict};
-use crate::nft::table::{Chain, Change, DataType, Hook, Set, SetKind, Table, TableFamily, Value};
+use crate::nft::listing;
+use crate::nft::table::{Chain, Change, DataType, Hook, RECENT_MINUTES, Set, SetKind, Table, TableFamily, Value};
 use crate::nlattr::{Attrs, attribute_list, attributes, be32, text};
 use std::collections::BTreeMap;
 use std::io;
@@ -23,19 +24,21 @@ pub(super) const NEW_RULE: u16 = 6;
 pub(super) const GET_RULE: u16 = 7;
 pub(super) const DELETE_RULE: u16 = 8;
 const NEW_SET: u16 = 9;
-const GET_SET: u16 = 10;
+pub(super) const GET_SET: u16 = 10;
 const DELETE_SET: u16 = 11;
 const NEW_ELEMENT: u16 = 12;
-const GET_ELEMENT: u16 = 13;
+pub(super) const GET_ELEMENT: u16 = 13;
 const DELETE_ELEMENT: u16 = 14;
 const GET_TABLE: u16 = 1;
 
-/// nft's own notes: type 0 (byte order of the key) or 1 (of the data), length 4, value 1 (host).
-const USER_DATA_KEY_HOST_ORDER: [u8; 6] = [0, 4, 1, 0, 0, 0];
-const USER_DATA_VALUE_HOST_ORDER: [u8; 6] = [1, 4, 1, 0, 0, 0];
 pub(super) const FAMILY_INET: u8 = 1;
 const FAMILY_BRIDGE: u8 = 7;
+const SET_FLAG_ANONYMOUS: u32 = 1;
 const SET_FLAG_MAP: u32 = 8;
+const SET_FLAG_TIMEOUT: u32 = 0x10;
+const SET_FLAG_DYNAMIC: u32 = 0x20;
+/// Elements of a set that rules fill.
+const RECENT_ELEMENTS_MAX: u32 = 4096;
 const TYPE_VERDICT: u32 = 0xffff_ff00;
 pub(super) const HEADER: usize = 4;
 /// An attribute holds at most 64 KiB; larger element lists go in several messages.
@@ -119,8 +122,15 @@ fn encode(family: TableFamily, index: usize, change: &Change) -> Vec<Request> {
                 SetKind::Set => a.be32(3, 0),
                 SetKind::Map(data) => a.be32(3, SET_FLAG_MAP).be32(6, data.number).be32(7, data.length),
                 SetKind::VerdictMap => a.be32(3, SET_FLAG_MAP).be32(6, TYPE_VERDICT),
+                SetKind::Recent => {
+                    let timeout_ms = RECENT_MINUTES * 60_000;
+                    a.be32(3, SET_FLAG_TIMEOUT | SET_FLAG_DYNAMIC).bytes(11, &timeout_ms.to_be_bytes());
+                    a.nest(9, |description| {
+                        description.be32(1, RECENT_ELEMENTS_MAX);
+                    })
+                }
             };
-            let notes = order_notes(*key, *kind);
+            let notes = listing::user_data(*key, *kind);
             if !notes.is_empty() {
                 a.bytes(13, &notes);
             }
@@ -157,18 +167,6 @@ fn encode(family: TableFamily, index: usize, change: &Change) -> Vec<Request> {
             vec![request(family, DELETE_SET, 0, &a)]
         }
     }
-}
-
-/// Only listings look at it; without it names and numbers read backwards.
-fn order_notes(key: DataType, kind: SetKind) -> Vec<u8> {
-    let mut notes = Vec::new();
-    if key.is_host_order() {
-        notes.extend_from_slice(&USER_DATA_KEY_HOST_ORDER);
-    }
-    if matches!(kind, SetKind::Map(data) if data.is_host_order()) {
-        notes.extend_from_slice(&USER_DATA_VALUE_HOST_ORDER);
-    }
-    notes
 }
 
 fn encode_elements(
@@ -220,11 +218,14 @@ pub(super) fn hook_of(chain: &BTreeMap<u16, &[u8]>) -> Option<Hook> {
 
 fn set_of(answer: &Answer) -> Option<(String, Set)> {
     let found = attributes(&answer.body, HEADER);
-    if text(found.get(&1)?) != TABLE {
+    let flags = found.get(&3).and_then(|flags| be32(flags)).unwrap_or_default();
+    // An anonymous set is part of a rule that nft wrote: it cannot be changed, and is deleted with that rule.
+    if text(found.get(&1)?) != TABLE || flags & SET_FLAG_ANONYMOUS != 0 {
         return None;
     }
     let key = DataType { number: be32(found.get(&4)?)?, length: be32(found.get(&5)?)? };
     let kind = match found.get(&6).and_then(|number| be32(number)) {
+        None if flags & SET_FLAG_DYNAMIC != 0 => SetKind::Recent,
         None => SetKind::Set,
         Some(TYPE_VERDICT) => SetKind::VerdictMap,
         Some(number) => SetKind::Map(DataType { number, length: be32(found.get(&7)?)? }),

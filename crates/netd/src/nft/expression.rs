@@ -12,32 +12,23 @@ pub(crate) const EXPRESSION_DATA: u16 = 2;
 const DATA_VALUE: u16 = 1;
 const DATA_VERDICT: u16 = 2;
 
-const META_MARK: u32 = 3;
-const META_OIFNAME: u32 = 7;
-const META_IIFNAME: u32 = 6;
-const META_NFPROTO: u32 = 15;
-const META_L4PROTO: u32 = 16;
+pub(crate) const META_OIFNAME: u32 = 7;
+pub(crate) const META_IIFNAME: u32 = 6;
+pub(crate) const META_NFPROTO: u32 = 15;
+pub(crate) const META_L4PROTO: u32 = 16;
 const META_DECRYPTED: u32 = 25;
-/// Offset of the VNI from the start of the UDP header.
-const VXLAN_IDENTIFIER_OFFSET: u32 = 8 + 4;
 
 pub(super) const BASE_LINK: u32 = 0;
-pub(super) const BASE_NETWORK: u32 = 1;
-pub(super) const BASE_TRANSPORT: u32 = 2;
+pub(crate) const BASE_NETWORK: u32 = 1;
+pub(crate) const BASE_TRANSPORT: u32 = 2;
 
-const CT_STATE: u32 = 0;
-const CT_DIRECTION: u32 = 1;
-const CT_STATUS: u32 = 2;
-const CT_MARK: u32 = 3;
-const CT_DIRECTION_REPLY: u8 = 1;
+pub(crate) const CT_STATE: u32 = 0;
+pub(crate) const CT_STATUS: u32 = 2;
 pub const CT_ESTABLISHED: u32 = 2;
 pub const CT_RELATED: u32 = 4;
 pub const CT_NEW: u32 = 8;
+pub const CT_UNTRACKED: u32 = 64;
 pub const CT_STATUS_DNAT: u32 = 0x20;
-
-const FIB_RESULT_ADDRESS_TYPE: u32 = 3;
-const FIB_FLAG_DESTINATION: u32 = 2;
-const ADDRESS_TYPE_LOCAL: u32 = 2;
 
 const ROUTE_TCP_MSS: u32 = 3;
 const BYTE_ORDER_TO_NETWORK: u32 = 1;
@@ -164,6 +155,11 @@ impl Rule {
     }
 
     pub(crate) fn mask(self, mask: &[u8]) -> Self {
+        self.mask_and_flip(mask, &vec![0; mask.len()])
+    }
+
+    /// Replaces the value at word 0 by `value & mask ^ flip`.
+    pub(super) fn mask_and_flip(self, mask: &[u8], flip: &[u8]) -> Self {
         let length = u32::try_from(mask.len()).unwrap_or_default();
         self.push("bitwise", |a| {
             a.be32(1, register(0)).be32(2, register(0)).be32(3, length);
@@ -171,7 +167,7 @@ impl Rule {
                 data.bytes(DATA_VALUE, mask);
             });
             a.nest(5, |data| {
-                data.bytes(DATA_VALUE, &vec![0; mask.len()]);
+                data.bytes(DATA_VALUE, flip);
             });
         })
     }
@@ -235,7 +231,7 @@ impl Rule {
     /// A VXLAN packet of this network; the rule must match UDP and the port before.
     pub fn tunnel_identifier_is(self, vni: u32) -> Self {
         let [_, identifier @ ..] = vni.to_be_bytes();
-        self.payload(BASE_TRANSPORT, VXLAN_IDENTIFIER_OFFSET, 3, 0).compare(true, &identifier)
+        self.load_vni().compare(true, &identifier)
     }
 
     /// IPsec did not decrypt it.
@@ -265,24 +261,6 @@ impl Rule {
         // The kernel keeps a full mask as it is sent, but it would be work per packet.
         let rule = if mask.iter().all(|byte| *byte == 255) { rule } else { rule.mask(&mask) };
         rule.compare(true, &address)
-    }
-
-    /// The packet is for an address of this namespace.
-    pub fn destination_is_local(self) -> Self {
-        self.push("fib", |a| {
-            a.be32(1, register(0)).be32(2, FIB_RESULT_ADDRESS_TYPE).be32(3, FIB_FLAG_DESTINATION);
-        })
-        .compare(true, &ADDRESS_TYPE_LOCAL.to_ne_bytes())
-    }
-
-    /// The packet's mark has this value in the masked bits.
-    pub fn mark_is(self, value: u32, mask: u32) -> Self {
-        self.meta(META_MARK, 0).mask(&mask.to_ne_bytes()).compare(true, &value.to_ne_bytes())
-    }
-
-    /// The packet carries a mark.
-    pub fn is_marked(self) -> Self {
-        self.meta(META_MARK, 0).compare(false, &[0; 4])
     }
 
     /// Any of the connection-state bits.
@@ -342,11 +320,6 @@ impl Rule {
         })
     }
 
-    /// Puts the frame's source station at word 0; what has none ends the rule.
-    pub fn load_source_station(self) -> Self {
-        self.payload(BASE_LINK, 6, 6, 0)
-    }
-
     /// The source address is in the set; the rule must match the family before.
     pub fn source_in_set(self, family: Family, set: &str) -> Self {
         self.load_source_address(family).in_set(set)
@@ -355,40 +328,6 @@ impl Rule {
     fn load_source_address(self, family: Family) -> Self {
         let offset = if family == Family::V4 { 12 } else { 8 };
         self.payload(BASE_NETWORK, offset, family.words() * 4, 0)
-    }
-
-    /// The packet goes against the direction that its connection was opened in.
-    pub fn is_reply(self) -> Self {
-        self.push("ct", |a| {
-            a.be32(1, register(0)).be32(2, CT_DIRECTION);
-        })
-        .compare(true, &[CT_DIRECTION_REPLY])
-    }
-
-    /// The connection's mark has this value in the masked bits.
-    pub fn connection_mark_is(self, value: u32, mask: u32) -> Self {
-        self.load_connection_mark().mask(&mask.to_ne_bytes()).compare(true, &value.to_ne_bytes())
-    }
-
-    /// Puts the connection's mark at word 0.
-    pub fn load_connection_mark(self) -> Self {
-        self.push("ct", |a| {
-            a.be32(1, register(0)).be32(2, CT_MARK);
-        })
-    }
-
-    /// Marks the connection with the number at word 0.
-    pub fn set_connection_mark(self) -> Self {
-        self.push("ct", |a| {
-            a.be32(4, register(0)).be32(2, CT_MARK);
-        })
-    }
-
-    /// Marks the packet with the number at word 0.
-    pub fn set_mark(self) -> Self {
-        self.push("meta", |a| {
-            a.be32(3, register(0)).be32(2, META_MARK);
-        })
     }
 
     /// A segment that opens a connection announces no larger segments than its route takes.

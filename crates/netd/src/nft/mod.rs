@@ -3,5 +3,7 @@
 pub mod compare;
 pub mod expression;
 pub mod frame;
+pub mod listing;
+pub mod routing;
 pub mod stateless;
 pub mod table;

@@ -32,11 +32,6 @@ impl DataType {
         Self { number: (self.number << TYPE_BITS) | next.number, length: self.length + next.length }
     }
 
-    /// Whether nftables prints a key of this type from the machine's byte order.
-    pub const fn is_host_order(self) -> bool {
-        self.number == TYPE_INTERFACE || self.number == TYPE_MARK
-    }
-
     pub const PROTOCOL: Self = Self::single(TYPE_PROTOCOL, 4);
     pub const PORT: Self = Self::single(TYPE_PORT, 4);
     pub const INTERFACE: Self = Self::single(TYPE_INTERFACE, INTERFACE_NAME_LENGTH as u32);
@@ -48,7 +43,9 @@ impl DataType {
     /// Tells connections apart that are equal otherwise.
     pub const ZONE: Self = Self::single(TYPE_INTEGER, 2);
     /// A number from `numgen`.
-    pub const INDEX: Self = Self::single(TYPE_MARK, 4);
+    pub const INDEX: Self = Self::single(TYPE_INTEGER, 4);
+    /// A VXLAN network identifier.
+    pub const VNI: Self = Self::single(TYPE_INTEGER, 3);
 
     pub const fn address(family: Family) -> Self {
         match family {
@@ -64,7 +61,12 @@ pub enum SetKind {
     Set,
     Map(DataType),
     VerdictMap,
+    /// A set that rules fill with the keys of recent packets. Its elements belong to the kernel.
+    Recent,
 }
+
+/// How long an element stays in a [`SetKind::Recent`] set after its last packet.
+pub const RECENT_MINUTES: u64 = 10;
 
 /// One element's value.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -226,7 +228,7 @@ fn update(want: &Table, have: &Table) -> Vec<Change> {
         changes.push(Change::FlushChain { name: name.clone() });
     }
     let empty = BTreeMap::new();
-    for (name, set) in &have.sets {
+    for (name, set) in have.sets.iter().filter(|(_, set)| set.kind != SetKind::Recent) {
         let wanted = want.sets.get(name).map_or(&empty, |set| &set.elements);
         let gone = elements_missing_in(wanted, &set.elements);
         if !gone.is_empty() {

@@ -6,11 +6,13 @@
 
 use super::answers::{self, Astray};
 use super::loopback::{loopback, loopbacks};
+use super::routed::{self, Routed};
 use super::tunnel::Tunnels;
 use super::{
-    PRIORITY_DESTINATION_NAT, PRIORITY_FILTER, PRIORITY_RAW, PRIORITY_SOURCE_NAT, address_of, address_port, encrypted,
-    ingress, marked, protocol_port_key,
+    BRIDGES, PRIORITY_DESTINATION_NAT, PRIORITY_FILTER, PRIORITY_RAW, PRIORITY_SOURCE_NAT, address_of, address_port,
+    confined, encrypted, ingress, marked, protocol_port_key,
 };
+use crate::confinement::Confined;
 use crate::ingress_port::IngressPort;
 use crate::mesh::Mesh;
 use crate::nft::expression::{
@@ -22,15 +24,11 @@ use crate::nft::table::{
 };
 use crate::plan::MESH_TUNNEL;
 use skep_model::netstate::{DesiredEndpoint, DesiredNetwork, DesiredPort, NetworkKind};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
-const BRIDGES: &str = "bridges";
 const OPEN_BRIDGES: &str = "open_bridges";
 const INTERNAL: &str = "internal";
 const PUBLISH: &str = "publish";
-const RAW: &str = "raw";
-/// For each family.
-const ROUTED: [&str; 2] = ["routed4", "routed6"];
 
 /// The inputs of the host's table besides its bridges.
 pub struct Facts<'a> {
@@ -43,8 +41,10 @@ pub struct Facts<'a> {
     pub encrypted: Vec<encrypted::TunnelId>,
     /// IPVS balances the mesh's ports.
     pub marked: bool,
-    /// Links of others that this host is a router for, for IPv4 and IPv6; `None`: for all of them.
-    pub routed: [Option<BTreeSet<&'a str>>; 2],
+    pub routed: Routed<'a>,
+    pub confined: &'a [Confined<'a>],
+    /// A version before 0.4 is about to take over.
+    pub prepares_downgrade: bool,
     /// Clients whose replies would take a route that does not lead back to them.
     pub astray: Astray,
     /// Answers from containers to `::1` do not arrive: where bridged frames pass the rules for
@@ -67,26 +67,28 @@ pub fn table<'a>(
     let mut table = Table::default();
     add_bridge_sets(&bridges, &mut table);
     add_published(published, &mut table);
-    add_routed(&bridges, &facts.routed, &mut table);
     ingress::add_ports(facts.ingress, &mut table);
     if facts.marked {
         marked::add(facts.ingress, &mut table);
     }
     if let Some(tunnels) = &facts.tunnels {
-        tunnels.add_peers(&mut table);
+        tunnels.add(&mut table);
     }
     add_base_chains(&bridges, facts, &mut table);
     if let Some(mesh) = facts.mesh {
         ingress::add_mesh(mesh, &mut table);
+        if facts.prepares_downgrade {
+            ingress::add_old_connection_marks(mesh, &mut table);
+        }
     }
     encrypted::add(&facts.encrypted, &mut table);
     Some(table)
 }
 
-/// Packets for the tunnels that came from nobody of the swarm, as the kernel counted them.
+/// Returns how many packets for the tunnels came from no node of the swarm. Only those rules have counters.
 pub fn dropped(table: &Table) -> u64 {
-    let rules = table.chains.get(RAW).map_or(&[][..], |chain| &chain.rules);
-    rules.iter().filter_map(Rule::counted).map(|counted| counted.packets).sum()
+    let rules = table.chains.values().flat_map(|chain| &chain.rules);
+    rules.filter_map(Rule::counted).map(|counted| counted.packets).sum()
 }
 
 struct Bridge<'a> {
@@ -122,18 +124,6 @@ fn add_bridge_sets(bridges: &[Bridge<'_>], table: &mut Table) {
         open.elements.insert(interface_name(bridge.name).repeat(2), Value::None);
     }
     table.sets.insert(OPEN_BRIDGES.into(), open);
-}
-
-/// Links of ours are there to be routed.
-fn add_routed(bridges: &[Bridge<'_>], links: &[Option<BTreeSet<&str>>; 2], table: &mut Table) {
-    let ours = || bridges.iter().map(|bridge| bridge.name).chain([MESH_TUNNEL]);
-    for (name, links) in ROUTED.into_iter().zip(links) {
-        let Some(links) = links else { continue };
-        let mut set = Set::new(DataType::INTERFACE, SetKind::Set);
-        let all = links.iter().copied().chain(ours());
-        set.elements.extend(all.map(|link| (interface_name(link).to_vec(), Value::None)));
-        table.sets.insert(name.into(), set);
-    }
 }
 
 fn published_map(family: Family) -> &'static str {
@@ -203,29 +193,34 @@ fn add_base_chains(bridges: &[Bridge<'_>], facts: &Facts<'_>, table: &mut Table)
     let mut publish = publish_rules();
     // What comes in stays for IPVS then.
     if marked { &mut output } else { &mut publish }.push(ingress::publish_rule());
-    let input = ingress::input_rules(mesh, marked);
     let tunnels = facts.tunnels.iter();
-    let raw = std::iter::once(loopback_guard()).chain(tunnels.clone().flat_map(Tunnels::in_rules)).collect();
+    let confined = confined::add(facts.confined, table);
+    let input = tunnels.clone().flat_map(Tunnels::input_rules).chain(confined.clone());
+    let input = input.chain(ingress::input_rules(mesh, marked)).collect();
+    let forward = confined.into_iter().chain(forward_rules(bridges, facts, table)).collect();
+    let raw = loopback_guards().into_iter().chain(tunnels.clone().flat_map(Tunnels::raw_rules)).collect();
     let raw_output = tunnels.flat_map(Tunnels::out_rules).collect();
     let mut postrouting = answers::add(&facts.astray, BRIDGES, marked, table);
     postrouting.extend(postrouting_rules(bridges, mesh, marked));
     let chains: BTreeMap<&str, Chain> = [
         (PUBLISH, Chain::plain(publish)),
-        (RAW, Chain::at("filter", HOOK_PREROUTING, PRIORITY_RAW, raw)),
+        ("raw", Chain::at("filter", HOOK_PREROUTING, PRIORITY_RAW, raw)),
         ("raw_output", Chain::at("filter", HOOK_OUTPUT, PRIORITY_RAW, raw_output)),
         ("prerouting", Chain::at("nat", HOOK_PREROUTING, PRIORITY_DESTINATION_NAT, prerouting)),
         ("output", Chain::at("nat", HOOK_OUTPUT, PRIORITY_DESTINATION_NAT, output)),
         ("input", Chain::at("filter", HOOK_INPUT, PRIORITY_FILTER, input)),
-        ("forward", Chain::at("filter", HOOK_FORWARD, PRIORITY_FILTER, forward_rules(mesh, &facts.routed))),
+        ("forward", Chain::at("filter", HOOK_FORWARD, PRIORITY_FILTER, forward)),
         ("postrouting", Chain::at("nat", HOOK_POSTROUTING, PRIORITY_SOURCE_NAT, postrouting)),
     ]
     .into();
     table.chains.extend(chains.into_iter().map(|(name, chain)| (name.to_owned(), chain)));
 }
 
-/// `route_localnet` on a bridge would let a container reach the host's loopback.
-fn loopback_guard() -> Rule {
-    Rule::new().iif_is_not("lo").destination_in(loopback()).verdict(&Verdict::Drop)
+/// `route_localnet` on our links would let a container reach the host's loopback.
+fn loopback_guards() -> [Rule; 2] {
+    let to_loopback = || Rule::new().destination_in(loopback());
+    [to_loopback().load_iif_name(0).in_set(BRIDGES), to_loopback().iif_is(MESH_TUNNEL)]
+        .map(|rule| rule.verdict(&Verdict::Drop))
 }
 
 fn publish_rules() -> Vec<Rule> {
@@ -249,10 +244,15 @@ fn publish_rules() -> Vec<Rule> {
     [Family::V4, Family::V6].into_iter().flat_map(translate).collect()
 }
 
-fn forward_rules(mesh: bool, routed: &[Option<BTreeSet<&str>>; 2]) -> Vec<Rule> {
+fn forward_rules(bridges: &[Bridge<'_>], facts: &Facts<'_>, table: &mut Table) -> Vec<Rule> {
     let mut rules = vec![
         Rule::new().ct_state_any(CT_ESTABLISHED | CT_RELATED).verdict(&Verdict::Accept),
         Rule::new().load_iif_name(0).load_oif_name(4).in_set(OPEN_BRIDGES).verdict(&Verdict::Accept),
+    ];
+    let families = [Family::V4, Family::V6].into_iter().filter(|_| facts.mesh.is_some());
+    let mesh_nodes: Vec<_> = families.map(|family| (family, ingress::nodes_set(family))).collect();
+    rules.extend(facts.tunnels.iter().flat_map(|tunnels| tunnels.forward_rules(&mesh_nodes)));
+    rules.extend([
         Rule::new().load_iif_name(0).in_set(INTERNAL).verdict(&Verdict::Drop),
         Rule::new().load_oif_name(0).in_set(INTERNAL).verdict(&Verdict::Drop),
         Rule::new().ct_status_any(CT_STATUS_DNAT).verdict(&Verdict::Accept),
@@ -260,16 +260,10 @@ fn forward_rules(mesh: bool, routed: &[Option<BTreeSet<&str>>; 2]) -> Vec<Rule> 
         // the outside reach a container's other ports, nor each other without
         // inter-container traffic.
         Rule::new().load_oif_name(0).in_set(BRIDGES).verdict(&Verdict::Drop),
-    ];
-    // To forward packets for containers must not make a router of a host that was none, nor of its
-    // links that are still to come.
-    let families = [Family::V4, Family::V6].into_iter().zip(ROUTED).zip(routed);
-    rules.extend(families.filter(|(_, links)| links.is_some()).map(|((family, routed), _)| {
-        let between =
-            Rule::new().family_is(family).load_iif_name(0).not_in_set(routed).load_oif_name(0).not_in_set(routed);
-        between.verdict(&Verdict::Drop)
-    }));
-    if mesh {
+    ]);
+    let ours: Vec<&str> = bridges.iter().map(|bridge| bridge.name).chain([MESH_TUNNEL]).collect();
+    rules.extend(routed::add(&facts.routed, &ours, table));
+    if facts.mesh.is_some() {
         rules.push(ingress::forward_guard());
     }
     rules
@@ -281,6 +275,9 @@ fn postrouting_rules(bridges: &[Bridge<'_>], mesh: bool, marked: bool) -> Vec<Ru
     if mesh {
         rules.extend(ingress::postrouting_rules(marked));
     }
+    // With br_netfilter, frames inside a foreign bridge come here too, and their addresses may be in our ranges.
+    let in_foreign_bridge = Rule::new().oif_is_bridge().load_oif_name(0).not_in_set(BRIDGES).has_no_iif();
+    rules.push(in_foreign_bridge.source_is_not_local().verdict(&Verdict::Accept));
     for bridge in bridges {
         for subnet in &bridge.network.subnets {
             // A container that comes back to its own bridge by a published port: the

@@ -2,22 +2,20 @@
 //! and on other nodes, and the way back of what came through the tunnel.
 
 use super::spread::Spread;
-use super::{PRIORITY_MANGLE, PRIORITY_RAW, address_port, protocol_port_key};
+use super::{PRIORITY_LAST, PRIORITY_RAW, address_port, protocol_number, protocol_port_key};
 use crate::ingress_port::{IngressPort, Target};
-use crate::mesh::{MARK, MARK_MASK, Mesh};
-use crate::nft::expression::{
-    CT_ESTABLISHED, CT_NEW, CT_RELATED, CT_STATUS_DNAT, Family, PROTOCOL_TCP, Rule, Verdict, octets,
-};
+use crate::mesh::{MARK_MASK, Mesh};
+use crate::nft::expression::{CT_ESTABLISHED, CT_RELATED, CT_STATUS_DNAT, Family, PROTOCOL_TCP, Rule, Verdict, octets};
 use crate::nft::table::{Chain, DataType, HOOK_OUTPUT, HOOK_POSTROUTING, HOOK_PREROUTING, Set, SetKind, Table, Value};
 use crate::plan::MESH_TUNNEL;
 
 const INGRESS: &str = "ingress";
 const INGRESS_HERE: &str = "ingress_here";
 const INGRESS_PORTS: &str = "ingress_ports";
-const STATIONS: &str = "mesh_stations";
 const ZONES: &str = "mesh_zones";
-/// After the translation of sources.
-const PRIORITY_LAST: i32 = 300;
+const REPLIES: &str = "mesh_replies";
+/// The connection mark by which versions before 0.4 route replies; the lower half is the node's number.
+const CONNECTION_MARK_BEFORE_0_4: u32 = 0x7946_0000;
 
 /// Adds the maps of all ports.
 pub(super) fn add_ports(ports: &[IngressPort], table: &mut Table) {
@@ -31,10 +29,10 @@ pub(super) fn add_ports(ports: &[IngressPort], table: &mut Table) {
             reserved.elements.insert(key.clone(), Value::None);
         }
         let name = format!("ingress_{}_{}", port.protocol.as_str(), port.published_port);
-        if let Some(verdict) = add_balancer(&name, &port.everywhere, port.by_source, table) {
+        if let Some(verdict) = add_balancer(&name, port, &port.everywhere, table) {
             everywhere.elements.insert(key.clone(), verdict);
         }
-        if let Some(verdict) = add_balancer(&format!("{name}_here"), &port.here, port.by_source, table) {
+        if let Some(verdict) = add_balancer(&format!("{name}_here"), port, &port.here, table) {
             here.elements.insert(key, verdict);
         }
     }
@@ -44,16 +42,18 @@ pub(super) fn add_ports(ports: &[IngressPort], table: &mut Table) {
 }
 
 /// A chain that spreads connections over the targets of a packet's family; `None` without any.
-fn add_balancer(chain: &str, targets: &[Target], by_source: bool, table: &mut Table) -> Option<Value> {
+fn add_balancer(chain: &str, port: &IngressPort, targets: &[Target], table: &mut Table) -> Option<Value> {
     let mut rules = Vec::new();
     for (family, ending) in [(Family::V4, ""), (Family::V6, "_ipv6")] {
         let own = targets.iter().filter(|target| Family::of(target.address) == family).copied().collect();
-        let Some(spread) = Spread::over(own, by_source) else { continue };
+        let Some(spread) = Spread::over(own, port.by_source) else { continue };
         let map = format!("{chain}_backends{ending}");
         let mut backends = Set::new(DataType::INDEX, SetKind::Map(DataType::address(family).and(DataType::PORT)));
         backends.elements = spread.elements(|target| address_port(target.address, target.port));
         table.sets.insert(map.clone(), backends);
-        rules.push(spread.pick(Rule::new().family_is(family), family).map_value(&map).destination_nat(family, true));
+        // nft loads a translation of the port only after a match of the protocol.
+        let rule = Rule::new().family_is(family).protocol_is(protocol_number(port.protocol));
+        rules.push(spread.pick(rule, family).map_value(&map).destination_nat(family, true));
     }
     if rules.is_empty() {
         return None;
@@ -96,51 +96,58 @@ pub(super) fn forward_guard() -> Rule {
     Rule::new().iif_is(MESH_TUNNEL).verdict(&Verdict::Drop)
 }
 
-/// The chains of the way through the tunnel and back.
+/// Adds the chains of the way through the tunnel and back. A connection's zone remembers the node that it came
+/// through, so the connection mark is left to the host.
 pub(super) fn add_mesh(mesh: &Mesh<'_>, table: &mut Table) {
-    let mut stations = Set::new(DataType::STATION, SetKind::Map(DataType::MARK));
     let mut zones = Set::new(DataType::STATION, SetKind::Map(DataType::ZONE));
+    let mut replies = Set::new(DataType::ZONE, SetKind::VerdictMap);
     let mut nodes = [Family::V4, Family::V6].map(|family| Set::new(DataType::address(family), SetKind::Set));
     for peer in &mesh.peers {
-        let mark = MARK | u32::from(peer.number);
-        stations.elements.insert(peer.mac.to_vec(), Value::Data(mark.to_ne_bytes().to_vec()));
-        zones.elements.insert(peer.mac.to_vec(), Value::Data(peer.number.to_ne_bytes().to_vec()));
+        let zone = peer.number.to_ne_bytes().to_vec();
+        zones.elements.insert(peer.mac.to_vec(), Value::Data(zone.clone()));
+        // A map's value can only replace the whole mark, so each node has a rule that sets some bits.
+        let chain = format!("mesh_reply_{}", peer.number);
+        table.chains.insert(chain.clone(), Chain::plain(vec![Rule::new().set_mark_bits(peer.mark(), MARK_MASK)]));
+        replies.elements.insert(zone, Value::Verdict(Verdict::Goto(chain)));
     }
     for node in &mesh.node_addresses {
         let [v4, v6] = &mut nodes;
         let set = if node.is_ipv4() { v4 } else { v6 };
         set.elements.insert(octets(*node), Value::None);
     }
-    table.sets.insert(STATIONS.into(), stations);
+    table.sets.insert(REPLIES.into(), replies);
     table.sets.insert(ZONES.into(), zones);
     for (family, set) in [Family::V4, Family::V6].into_iter().zip(nodes) {
         table.sets.insert(nodes_set(family).into(), set);
     }
-    let to_mark = |rule: Rule| rule.connection_mark_is(MARK, MARK_MASK).is_reply().load_connection_mark().set_mark();
-    let came_from = Rule::new()
-        .iif_is(MESH_TUNNEL)
-        .ct_state_any(CT_NEW)
-        .load_source_station()
-        .map_value(STATIONS)
-        .set_connection_mark();
+    let mark_reply = |rule: Rule| vec![rule.is_reply().load_original_zone().map_verdict(REPLIES)];
     // A client may use one port of its own for connections through several nodes.
     let apart = Rule::new().iif_is(MESH_TUNNEL).load_source_station().map_value(ZONES).set_original_zone();
     let chains = [
         ("mesh_zone", Chain::at("filter", HOOK_PREROUTING, PRIORITY_RAW, vec![apart])),
         (
             "mesh_in",
-            Chain::at(
-                "filter",
-                HOOK_PREROUTING,
-                PRIORITY_MANGLE,
-                vec![came_from, to_mark(Rule::new().iif_is_not(MESH_TUNNEL))],
-            ),
+            Chain::at("filter", HOOK_PREROUTING, PRIORITY_LAST, mark_reply(Rule::new().iif_is_not(MESH_TUNNEL))),
         ),
         // Refusals are this host's own packets.
-        ("mesh_own", Chain::at("route", HOOK_OUTPUT, PRIORITY_MANGLE, vec![to_mark(Rule::new())])),
+        ("mesh_own", Chain::at("route", HOOK_OUTPUT, PRIORITY_LAST, mark_reply(Rule::new()))),
         ("mesh_out", Chain::at("filter", HOOK_POSTROUTING, PRIORITY_LAST, last_rules())),
     ];
     table.chains.extend(chains.map(|(name, chain)| (name.to_owned(), chain)));
+}
+
+/// Marks connections from the tunnel as versions before 0.4 expect, so that they survive a downgrade.
+pub(super) fn add_old_connection_marks(mesh: &Mesh<'_>, table: &mut Table) {
+    const STATIONS: &str = "mesh_stations";
+    let mut stations = Set::new(DataType::STATION, SetKind::Map(DataType::MARK));
+    for peer in &mesh.peers {
+        let mark = CONNECTION_MARK_BEFORE_0_4 | u32::from(peer.number);
+        stations.elements.insert(peer.mac.to_vec(), Value::Data(mark.to_ne_bytes().to_vec()));
+    }
+    table.sets.insert(STATIONS.into(), stations);
+    let from_client = Rule::new().iif_is(MESH_TUNNEL).is_original();
+    let rule = from_client.load_source_station().map_value(STATIONS).set_connection_mark();
+    table.chains.insert("mesh_downgrade".into(), Chain::at("filter", HOOK_PREROUTING, PRIORITY_LAST, vec![rule]));
 }
 
 /// The tunnel would route its outer packet by the inner one's mark, which leads into the
@@ -165,7 +172,7 @@ pub(super) fn postrouting_rules(marked: bool) -> Vec<Rule> {
     rules
 }
 
-fn nodes_set(family: Family) -> &'static str {
+pub(super) fn nodes_set(family: Family) -> &'static str {
     match family {
         Family::V4 => "mesh_nodes4",
         Family::V6 => "mesh_nodes6",

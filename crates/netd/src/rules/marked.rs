@@ -9,11 +9,16 @@ use crate::nft::expression::{Family, Rule, Verdict};
 use crate::nft::table::{Chain, DataType, HOOK_INPUT, Set, SetKind, Table, Value};
 use crate::plan::MESH_TUNNEL;
 
+/// The host's filters accept by the mark, and its mangle rules must not overwrite it before.
+const PRIORITY_BEFORE_FILTERS: i32 = PRIORITY_MANGLE + 10;
+/// IPVS (at 98 and 99) compares all 32 bits, and a filter of the host may have changed some.
+const PRIORITY_BEFORE_IPVS: i32 = 90;
+
 /// Adds the marking. A port without a target of a packet's family is left alone, and refused as
 /// everywhere.
 pub(super) fn add(ports: &[IngressPort], table: &mut Table) {
     let rules = [Family::V4, Family::V6].map(|family| {
-        let mut marks = Set::new(DataType::PROTOCOL.and(DataType::PORT), SetKind::Map(DataType::INDEX));
+        let mut marks = Set::new(DataType::PROTOCOL.and(DataType::PORT), SetKind::Map(DataType::MARK));
         let has_target =
             |port: &&IngressPort| port.everywhere.iter().any(|target| Family::of(target.address) == family);
         for port in ports.iter().filter(has_target) {
@@ -28,7 +33,9 @@ pub(super) fn add(ports: &[IngressPort], table: &mut Table) {
         let rule = from_others().family_is(family).destination_is_local();
         rule.load_protocol(0).load_destination_port(1).map_value(name).set_mark()
     });
-    table.chains.insert("ingress_mark".into(), Chain::at("filter", HOOK_INPUT, PRIORITY_MANGLE, rules.into()));
+    for (name, priority) in [("ingress_mark", PRIORITY_BEFORE_FILTERS), ("ingress_mark_again", PRIORITY_BEFORE_IPVS)] {
+        table.chains.insert(name.into(), Chain::at("filter", HOOK_INPUT, priority, rules.to_vec()));
+    }
 }
 
 /// Matches packets from neither the tunnel nor this host. The former end here or nowhere; the latter, if they still

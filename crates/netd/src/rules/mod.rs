@@ -1,6 +1,7 @@
 //! Desired state to nftables tables: pure functions, one per kind of namespace.
 
 pub mod answers;
+pub mod confined;
 pub mod encrypted;
 pub mod guard;
 pub mod host;
@@ -9,6 +10,7 @@ mod loopback;
 mod marked;
 pub mod overlay;
 pub mod resolver;
+pub mod routed;
 mod spread;
 pub mod tunnel;
 
@@ -16,12 +18,17 @@ use crate::nft::expression::{Family, PROTOCOL_SCTP, PROTOCOL_TCP, PROTOCOL_UDP, 
 use skep_model::network::Protocol;
 use std::net::IpAddr;
 
+/// The set of our bridges in the host's table.
+const BRIDGES: &str = "bridges";
+
 /// Priorities of the base chains, by nftables' names.
 const PRIORITY_RAW: i32 = -300;
 const PRIORITY_MANGLE: i32 = -150;
 const PRIORITY_DESTINATION_NAT: i32 = -100;
 const PRIORITY_FILTER: i32 = 0;
 const PRIORITY_SOURCE_NAT: i32 = 100;
+/// After the host's own rules, which may overwrite a packet's mark.
+const PRIORITY_LAST: i32 = 300;
 /// Filters frames before the bridge learns from them.
 const PRIORITY_BRIDGE_FILTER: i32 = -200;
 

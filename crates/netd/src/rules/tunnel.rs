@@ -1,50 +1,93 @@
-//! Packets between the ends of the overlays' tunnels. Who sends them where is known: others are not
-//! heard, and the kernel need not track them as connections. Each inner connection would be another
-//! one, with a look at every rule that translates.
+//! Packets between the ends of the overlays' tunnels. Only nodes of the swarm may send them, and the kernel need
+//! not track them as connections: each inner connection would be another one, with a look at every rule that
+//! translates. The host's own VXLAN links may use the same port, so our packets are known by their VNI.
 
+use super::BRIDGES;
 use crate::nft::expression::{Family, PROTOCOL_UDP, Rule, Verdict, octets};
-use crate::nft::table::{DataType, Set, SetKind, Table, Value};
+use crate::nft::table::{Chain, DataType, Set, SetKind, Table, Value};
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 const PEERS: &str = "tunnel_peers";
+const VNIS: &str = "tunnel_vnis";
+const SENDERS: &str = "tunnel_senders";
 
 /// This node's end of all tunnels.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Tunnels {
     pub address: IpAddr,
+    /// Other nodes know this one by an address that is translated on the way, to any of the host's addresses.
+    pub is_translated: bool,
     /// UDP ports, the same on both ends.
     pub ports: BTreeSet<u16>,
+    pub vnis: BTreeSet<u32>,
     /// The other ends.
     pub peers: BTreeSet<IpAddr>,
 }
 
 impl Tunnels {
-    pub(super) fn add_peers(&self, table: &mut Table) {
+    /// Adds the sets and the chain that the other rules refer to.
+    pub(super) fn add(&self, table: &mut Table) {
         let mut set = Set::new(DataType::address(self.family()), SetKind::Set);
         // One of another family is not reached at all.
         let peers = self.peers.iter().filter(|peer| Family::of(**peer) == self.family());
         set.elements.extend(peers.map(|peer| (octets(*peer), Value::None)));
         table.sets.insert(PEERS.into(), set);
+        let mut vnis = Set::new(DataType::VNI, SetKind::Set);
+        vnis.elements.extend(self.vnis.iter().map(|vni| (vni.to_be_bytes()[1..].to_vec(), Value::None)));
+        table.sets.insert(VNIS.into(), vnis);
+        let to_us = match self.is_translated {
+            true => Rule::new().family_is(self.family()),
+            false => Rule::new().destination_in(self.address.into()),
+        };
+        let from_peer = to_us.source_in_set(self.family(), PEERS).verdict(&Verdict::Accept);
+        table.chains.insert(SENDERS.into(), Chain::plain(vec![from_peer, counted_drop(Rule::new())]));
     }
 
-    pub(super) fn in_rules(&self) -> impl Iterator<Item = Rule> {
-        let ours = || Rule::new().destination_in(self.address.into());
-        let foreign = self.rules(ours).map(|rule| rule.load_source(self.family(), 0).not_in_set(PEERS));
-        let dropped = foreign.map(|rule| rule.counter().verdict(&Verdict::Drop));
-        dropped.chain(self.rules(ours).map(Rule::untracked))
+    /// Returns the rules for prerouting, before connection tracking.
+    pub(super) fn raw_rules(&self) -> impl Iterator<Item = Rule> {
+        // A container with raw sockets can write a peer's address into its packets.
+        let forged = self.ours(Rule::new).map(|rule| {
+            counted_drop(rule.load_iif_name(0).in_set(BRIDGES).destination_is_local().lacks_reverse_path())
+        });
+        // Others may tunnel through this host, and need what it translates for them.
+        forged.chain(self.ours(|| Rule::new().destination_in(self.address.into())).map(Rule::untracked))
+    }
+
+    /// Returns the rules for input. The kernel's socket listens on every address, broadcast and multicast too.
+    pub(super) fn input_rules(&self) -> impl Iterator<Item = Rule> {
+        self.ours(Rule::new).map(|rule| rule.verdict(&Verdict::Goto(SENDERS.into())))
+    }
+
+    /// Returns the rules that keep containers from the tunnel port of other nodes, which would take the masqueraded
+    /// packets for this node's. They cover every VNI, since other nodes have networks that this one lacks.
+    pub(super) fn forward_rules(&self, more_nodes: &[(Family, &str)]) -> Vec<Rule> {
+        let sets = || more_nodes.iter().copied().chain([(self.family(), PEERS)]);
+        let to_nodes = |port: u16, (family, set): (Family, &str)| {
+            let rule = to_port(Rule::new(), port).load_iif_name(0).in_set(BRIDGES);
+            counted_drop(rule.family_is(family).load_destination(family, 0).in_set(set))
+        };
+        self.ports.iter().flat_map(|port| sets().map(move |set| to_nodes(*port, set))).collect()
     }
 
     pub(super) fn out_rules(&self) -> impl Iterator<Item = Rule> {
-        self.rules(|| Rule::new().source_in(self.address.into())).map(Rule::untracked)
+        self.ours(|| Rule::new().source_in(self.address.into())).map(Rule::untracked)
     }
 
-    /// Others may tunnel through this host, and need what it translates for them.
-    fn rules(&self, ours: impl Fn() -> Rule) -> impl Iterator<Item = Rule> {
-        self.ports.iter().map(move |port| ours().protocol_is(PROTOCOL_UDP).destination_port_is(*port))
+    /// Matches the packets of our networks, a rule for each port.
+    fn ours(&self, start: impl Fn() -> Rule) -> impl Iterator<Item = Rule> {
+        self.ports.iter().map(move |port| to_port(start(), *port).load_vni().in_set(VNIS))
     }
 
     fn family(&self) -> Family {
         Family::of(self.address)
     }
+}
+
+fn to_port(rule: Rule, port: u16) -> Rule {
+    rule.protocol_is(PROTOCOL_UDP).destination_port_is(port)
+}
+
+fn counted_drop(rule: Rule) -> Rule {
+    rule.counter().verdict(&Verdict::Drop)
 }

@@ -1,15 +1,15 @@
 //! The routing mesh's way between nodes: a tunnel in the host's namespace.
 //!
 //! The node that a connection came to translates its destination to the *hop* address
-//! of a node with a task and leaves the client's address alone. The task's node marks the
-//! connection with the number of the node it came through, and the answers take the
-//! routing table of that number back through the tunnel.
+//! of a node with a task and leaves the client's address alone. The task's node gives the
+//! connection the number of the node it came through as its conntrack zone. Replies get a
+//! packet mark with that number, which selects a routing table back through the tunnel.
 //!
 //! Hop addresses are the tunnel's own, outside of every range that networks use: the
 //! mesh's network is often the same as the one that the hosts are in.
 
 use super::{Circumstances, alias, mtu};
-use crate::mesh::{MARK, MARK_MASK, Mesh, Peer, hop, own_hops};
+use crate::mesh::{MARK, MARK_MASK, MARK_PREFIX_MASK, Mesh, Peer, hop, own_hops};
 use crate::nft::expression::Family;
 use crate::plan::{
     FORWARDING_IPV4, FORWARDING_IPV6, Forwarding, Link, LinkKind, MESH_TUNNEL, PlaceId, PolicyRule, RuleAction,
@@ -66,7 +66,7 @@ pub(super) fn add(mesh: &Mesh<'_>, circumstances: &Circumstances<'_>, wanted: &m
 /// Packets without a mark of ours need not pass a rule for each node.
 fn add_skip(host: &mut WantedPlace, family: Family) {
     let rule = |priority, mark, mask, action| PolicyRule { family, priority, mark, mask, action };
-    host.policy_rules.insert(rule(PRIORITY_SKIP, MARK, MARK_MASK, RuleAction::OthersGoto(PRIORITY_END)));
+    host.policy_rules.insert(rule(PRIORITY_SKIP, MARK, MARK_PREFIX_MASK, RuleAction::OthersGoto(PRIORITY_END)));
     host.policy_rules.insert(rule(PRIORITY_END, 0, 0, RuleAction::Nothing));
 }
 
@@ -79,8 +79,8 @@ fn add_peer(host: &mut WantedPlace, peer: &Peer, family: Family) {
     host.policy_rules.insert(PolicyRule {
         family,
         priority: PRIORITY_NODES,
-        mark: MARK | u32::from(peer.number),
-        mask: u32::MAX,
+        mark: peer.mark(),
+        mask: MARK_MASK,
         action: RuleAction::Table(table),
     });
 }

@@ -273,6 +273,8 @@ mod tests {
                 has_ipv6: true,
                 encrypts: false,
                 foreign_ports: &BTreeSet::new(),
+                foreign_tunnels: &BTreeMap::new(),
+                prepares_downgrade: false,
             };
             let (mut tasks, mut apart) = (0x0421_u16, 0);
             for round in 0..60_u64 {

@@ -2,13 +2,14 @@
 //! they are about.
 
 use super::{Cause, Scope, Worker};
+use crate::desired::Desired;
 use crate::diff::{self, Op};
 use crate::ipvs::table::Services;
 use crate::kernel::conntrack::Stale;
 use crate::nft::table::{self, TableFamily};
 use crate::plan::{self, Flows, PlaceId, SeenPlace, WantedPlace};
 use crate::wanted::{self, HostRules};
-use crate::{ports, rules};
+use crate::{confinement, ports, rules};
 use skep_model::error::{Error, Result};
 use skep_model::id::{EndpointId, NetworkId};
 use skep_model::netstate::{ConnectRequest, DesiredEndpoint, DesiredNetwork, EndpointNames, NetworkKind};
@@ -22,7 +23,12 @@ impl Worker {
         if let Some(reason) = self.failing.hold {
             return Err(Error::unavailable(reason));
         }
-        // An endpoint with new settings is a new endpoint.
+        if let [endpoint] = request.endpoints.as_slice()
+            && let Some(changed) = self.read(|desired| with_new_role(desired, endpoint))
+        {
+            return self.change_role(&ConnectRequest { endpoints: vec![changed], resolver: request.resolver.clone() });
+        }
+        // An endpoint with other new settings is a new endpoint.
         let is_replaced = |old: &DesiredEndpoint| request.endpoints.iter().any(|new| new.id == old.id && new != old);
         self.disconnect(is_replaced)?;
         self.check_encryption(request)?;
@@ -42,6 +48,29 @@ impl Worker {
             return Err(error);
         }
         Ok(())
+    }
+
+    /// Gives a connected endpoint the container's default route or published ports, or takes the ports away. Its
+    /// link and its open connections stay.
+    fn change_role(&mut self, request: &ConnectRequest) -> Result<()> {
+        let before = self.read(|desired| desired.local.endpoints.clone());
+        let is_sibling = |old: &&DesiredEndpoint| request.endpoints.iter().any(|new| new.container == old.container);
+        let siblings: Vec<DesiredEndpoint> = before.iter().filter(is_sibling).cloned().collect();
+        self.ports.release(|holder| siblings.iter().any(|old| holder.endpoint() == Some(&old.id)));
+        let ports: Vec<_> = request.endpoints.iter().flat_map(ports::of_endpoint).collect();
+        let outcome = self
+            .ports
+            .take(&ports)
+            .and_then(|()| self.edit(|desired| desired.connect(request)))
+            .and_then(|()| self.connect_in_kernel(request))
+            .and_then(|()| self.update_host_rules())
+            .and_then(|()| self.save());
+        if outcome.is_err() {
+            self.write(|desired| desired.local.endpoints = before);
+            self.converge(Scope::Everything, Cause::Edit);
+        }
+        self.forget_flows(&siblings);
+        outcome
     }
 
     /// The resolver finds the new names from here on; the kernel knows none.
@@ -104,10 +133,18 @@ impl Worker {
             return Err(Error::internal(format!("cannot attach: {op}: {error}")));
         }
         let needs_rules = request.endpoints.iter().any(|endpoint| !endpoint.ports.is_empty());
-        if needs_rules || self.read(|desired| !desired.cluster.ingress.is_empty()) {
+        if needs_rules || self.host_rules_follow_endpoints() {
             self.update_host_rules()?;
         }
+        let routeless = self.read(confinement::without_default_route);
+        self.routeless.extend(routeless);
         Ok(())
+    }
+
+    /// Whether the host's rules may depend on an endpoint that publishes no port.
+    fn host_rules_follow_endpoints(&self) -> bool {
+        self.tables.contains_key(&(PlaceId::Host, TableFamily::Bridge))
+            || self.read(|desired| !desired.cluster.ingress.is_empty() || !confinement::confined(desired).is_empty())
     }
 
     /// Removes the endpoints that `gone` names.
@@ -124,7 +161,7 @@ impl Worker {
         }
         let removed_ids: BTreeSet<&EndpointId> = removed.iter().map(|endpoint| &endpoint.id).collect();
         let had_rules = removed.iter().any(|endpoint| !endpoint.ports.is_empty());
-        if had_rules || self.read(|desired| !desired.cluster.ingress.is_empty()) {
+        if had_rules || self.host_rules_follow_endpoints() {
             self.update_host_rules()?;
         }
         self.update_guards(removed.iter())?;
@@ -162,20 +199,10 @@ impl Worker {
     /// Makes the host's table right by the difference to what it was left at, or, when
     /// somebody changed it, to what it is.
     fn update_host_rules(&mut self) -> Result<()> {
-        let HostRules { table: want, balanced, entrances } =
+        let HostRules { table, guard, balanced, entrances } =
             self.read(|desired| wanted::host_rules(desired, &self.circumstances()));
         self.update_balanced(balanced)?;
-        let host = (PlaceId::Host, TableFamily::Inet);
-        let changes = table::difference(want.as_ref(), self.tables.get(&host));
-        if changes.is_empty() {
-            return Ok(());
-        }
-        let failed = self.kernel.apply(&[Op::Rules { place: PlaceId::Host, family: TableFamily::Inet, changes }]);
-        if failed.is_empty() {
-            match want {
-                Some(table) => self.tables.insert(host, table),
-                None => self.tables.remove(&host),
-            };
+        if self.update_host_table(TableFamily::Bridge, guard) && self.update_host_table(TableFamily::Inet, table) {
             let of_host = self.entrances.iter().filter(|(place, ..)| *place == PlaceId::Host).cloned().collect();
             self.replace_entrances(&of_host, entrances);
             return Ok(());
@@ -185,6 +212,23 @@ impl Worker {
             Some((op, reason)) => Err(Error::internal(format!("{op}: {reason}"))),
             None => Ok(()),
         }
+    }
+
+    /// Returns whether the kernel accepted the difference to the table as last written.
+    fn update_host_table(&mut self, family: TableFamily, want: Option<table::Table>) -> bool {
+        let key = (PlaceId::Host, family);
+        let changes = table::difference(want.as_ref(), self.tables.get(&key));
+        if changes.is_empty() {
+            return true;
+        }
+        if !self.kernel.apply(&[Op::Rules { place: PlaceId::Host, family, changes }]).is_empty() {
+            return false;
+        }
+        match want {
+            Some(table) => self.tables.insert(key, table),
+            None => self.tables.remove(&key),
+        };
+        true
     }
 }
 
@@ -230,6 +274,14 @@ impl Worker {
             None => Ok(()),
         }
     }
+}
+
+/// Returns the connected endpoint with the default route and ports of `new`, if only those differ. The interface
+/// keeps its name: the engine numbers interfaces by their order, which changes when one is disconnected.
+fn with_new_role(desired: &Desired, new: &DesiredEndpoint) -> Option<DesiredEndpoint> {
+    let old = desired.local.endpoints.iter().find(|old| old.id == new.id)?;
+    let changed = DesiredEndpoint { default_route: new.default_route, ports: new.ports.clone(), ..old.clone() };
+    (changed == DesiredEndpoint { interface: old.interface.clone(), ..new.clone() }).then_some(changed)
 }
 
 fn delete_port(endpoint: &DesiredEndpoint, network: &DesiredNetwork) -> Op {

@@ -1,6 +1,7 @@
 //! Questions that change nothing: status, verification, traces.
 
 use super::Worker;
+use crate::diagnosis;
 use crate::diff;
 use crate::plan::{PlaceId, Seen};
 use crate::rules::{self, guard};
@@ -19,6 +20,7 @@ impl Worker {
             cluster_generation: self.read(|desired| desired.cluster.generation),
             repairs: self.repairs,
             failing: self.failing.lines(),
+            host_findings: self.host_findings.clone(),
             counters: NetdCounters {
                 forged_frames: self.forged_frames.clone(),
                 foreign_tunnel_packets: self.foreign_tunnel_packets,
@@ -34,12 +36,21 @@ impl Worker {
         let wanted = self.read(|desired| wanted(desired, &self.circumstances()));
         let seen = self.kernel.observe_all(&wanted)?;
         self.note_forged_frames(&seen);
+        self.diagnose_host(&seen)?;
         let mut lines: Vec<String> = diff::difference(&wanted, &seen).iter().map(ToString::to_string).collect();
         lines.extend(wanted.impossible);
         lines.extend(self.closed_filters()?);
         lines.extend(self.failing.ports.values().cloned());
         lines.extend(self.failing.resolvers.iter().cloned());
         Ok(lines)
+    }
+
+    /// Looks for the host's own rules and links that conflict with ours.
+    fn diagnose_host(&mut self, seen: &Seen) -> Result<()> {
+        let Some(host) = seen.places.get(&PlaceId::Host) else { return Ok(()) };
+        let tables = self.kernel.ruleset()?;
+        self.host_findings = self.read(|desired| diagnosis::findings(desired, &self.circumstances(), host, &tables));
+        Ok(())
     }
 
     pub(super) fn trace(&mut self, service: &str) -> Result<ServiceTrace> {

@@ -278,6 +278,10 @@ impl Lab {
         lab
     }
 
+    pub fn socket(&self) -> PathBuf {
+        self.directory.join("netd.sock")
+    }
+
     pub fn names_directory(&self) -> PathBuf {
         self.directory.join("netns")
     }

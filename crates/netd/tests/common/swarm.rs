@@ -2,7 +2,7 @@
 
 use super::{Namespace, bridge_network, endpoint};
 use skep_model::id::{ContainerId, EndpointId, NetworkId, ServiceId};
-use skep_model::netstate::{DesiredEndpoint, DesiredNetwork, NetworkKind, Subnet};
+use skep_model::netstate::{DesiredEndpoint, DesiredNetwork, GATEWAY_NETWORK, NetworkKind, Subnet};
 use skep_model::network::mac_of;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -32,6 +32,7 @@ pub fn overlay() -> DesiredNetwork {
 /// The gateway bridge: containers do not see each other there.
 pub fn gateway_bridge() -> DesiredNetwork {
     let mut network = bridge_network(9);
+    network.name = GATEWAY_NETWORK.into();
     network.dns = false;
     if let NetworkKind::Bridge { inter_container, .. } = &mut network.kind {
         *inter_container = false;

@@ -12,6 +12,7 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
     ("networks_come_and_go", networks_come_and_go),
     ("containers_find_each_other_by_name", containers_find_each_other_by_name),
     ("way_out", way_out),
+    ("ports_are_published_only_with_a_way_out", ports_are_published_only_with_a_way_out),
     ("a_container_on_the_hosts_own_network", a_container_on_the_hosts_own_network),
 ];
 
@@ -198,4 +199,40 @@ fn way_out(host: &mut Host) -> Result<()> {
     host.refused(&["run", "--rm", "--network", "inside", "busybox", "ping", "-c", "1", "-W", "1", "10.99.0.254"])
         .map(drop)
         .context("an internal network has a way out")
+}
+
+fn ports_are_published_only_with_a_way_out(host: &mut Host) -> Result<()> {
+    host.import_busybox()?;
+    host.ok(&["network", "create", "--internal", "inside"])?;
+    for network in ["one", "two"] {
+        host.ok(&["network", "create", network])?;
+    }
+    let server = "mkdir /www && echo page > /www/index.html && exec httpd -f -h /www";
+    host.ok(&["run", "-d", "--name", "web", "--network", "inside", "-p", "8080:80", "busybox", "sh", "-c", server])?;
+    let get = |address: &str| host.inside_ok(&["curl", "-sS", "--max-time", "2", &format!("http://{address}:8080/")]);
+    let is_closed = || {
+        ensure!(host.ok(&["port", "web"])?.is_empty());
+        ensure!(get("127.0.0.1").is_err() && get("[::1]").is_err(), "the port answers");
+        Ok(())
+    };
+    let is_open = || {
+        ensure!(host.ok(&["port", "web"])?.contains(":8080"));
+        let url = format!("http://{HOST_ADDRESS}:8080/");
+        wait::until("the port", || host.outside_ok(&["curl", "-sS", "--max-time", "2", &url]))?;
+        host.ok(&["exec", "web", "ping", "-c", "1", "-W", "5", "10.99.0.254"]).map(drop)
+    };
+    is_closed()?;
+    // A port that is taken fails the connect, and leaves nothing of it.
+    host.ok(&["run", "-d", "--name", "rival", "-p", "8080:80", "busybox", "sleep", "1000"])?;
+    ensure!(host.refused(&["network", "connect", "one", "web"])?.contains("port is already allocated"));
+    host.ok(&["rm", "-f", "rival"])?;
+    host.ok(&["network", "connect", "one", "web"])?;
+    is_open()?;
+    host.ok(&["restart", "-t", "0", "web"])?;
+    is_open().context("after a restart")?;
+    host.ok(&["network", "connect", "two", "web"])?;
+    host.ok(&["network", "disconnect", "one", "web"])?;
+    is_open().context("by the remaining network")?;
+    host.ok(&["network", "disconnect", "two", "web"])?;
+    is_closed()
 }

@@ -36,13 +36,14 @@ impl Containers {
         }
         check_address(&network, &config)?;
         let wish = EndpointInfo { network_id: network.id.clone(), config, ..EndpointInfo::default() };
-        let leg = if info.state.status.is_running() && !info.sandbox_key.is_empty() {
+        let (leg, ports) = if info.state.status.is_running() && !info.sandbox_key.is_empty() {
             self.networks.connect_running(&info, &name, &wish).await?
         } else {
-            wish
+            (wish, info.ports.clone())
         };
         let info = container.change(|info| {
             info.endpoints.insert(name.clone(), leg);
+            info.ports = ports;
             // With its first real network, a container without one has left `none`.
             info.endpoints.remove("none");
             if info.host.network_mode == "none" {
@@ -71,14 +72,20 @@ impl Containers {
         let Some(mut leg) = info.endpoints.get(name).cloned() else {
             return Err(Error::internal(format!("container {} is not connected to network {name}", info.id)));
         };
-        if !leg.endpoint_id.is_empty() {
+        let was_connected = !leg.endpoint_id.is_empty();
+        if was_connected {
             self.networks.disconnect_running(&info, &leg).await?;
             clear_leg(&mut leg);
         }
-        let info = container.change(|info| drop(info.endpoints.remove(name)));
+        let mut info = container.change(|info| drop(info.endpoints.remove(name)));
+        let ports = if was_connected { self.networks.settle_main_leg(&info).await } else { Ok(info.ports.clone()) };
+        if let Ok(ports) = &ports {
+            info = container.change(|info| info.ports.clone_from(ports));
+        }
         record::save(&self.paths.container_dir(&info.id), &info, true)?;
         self.networks.emit("disconnect", &info, &leg);
-        Ok(())
+        let step = format!("container {} left network {name}, but cannot use its other networks instead", info.name);
+        ports.map(drop).map_err(|error| error.context(&step))
     }
 
     pub(crate) async fn unlink(&self, name: &str, alias: &str) -> Result<()> {

@@ -39,7 +39,7 @@ impl Balancer for Ipvs {
     fn rules(&self, services: &[&DesiredService], own: &[IpAddr]) -> Table {
         let mut table = Table::default();
         for family in [Family::V4, Family::V6] {
-            let mut marks = Set::new(DataType::address(family), SetKind::Map(DataType::INDEX));
+            let mut marks = Set::new(DataType::address(family), SetKind::Map(DataType::MARK));
             for (vip, service) in services.iter().filter_map(|service| takes_connections(service, family)) {
                 marks.elements.insert(octets(vip), Value::Data(service.mark.to_ne_bytes().to_vec()));
             }

@@ -1,0 +1,52 @@
+//! Chooses the leg that carries a container's default route and published ports.
+
+use crate::network::{GATEWAY_NETWORK, State, direct_mode};
+use skep_model::container::{ContainerInfo, EndpointInfo};
+use skep_model::network::{NetworkInfo, NetworkScope};
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+type Legs = BTreeMap<String, EndpointInfo>;
+
+/// Returns the main leg: the gateway bridge, else of those that lead out the one with the highest priority.
+pub(super) fn main_leg<'a>(state: &State, info: &ContainerInfo, legs: &'a Legs) -> Option<(&'a str, &'a EndpointInfo)> {
+    let in_order = leg_order(info, legs).into_iter().filter_map(|name| Some((name, legs.get(name)?)));
+    // Of equal ones the first is taken.
+    in_order.min_by_key(|(name, leg)| {
+        let leads_out = state.records.get(&leg.network_id).is_some_and(leads_out);
+        let lacks_gateway = (leg.gateway.is_none(), leg.gateway.or(leg.ipv6_gateway).is_none());
+        (*name != GATEWAY_NETWORK, !leads_out, lacks_gateway, Reverse(leg.config.gateway_priority))
+    })
+}
+
+/// Whether one of a container's networks leads out. The gateway bridge does not if all others are internal: netd
+/// then lets only replies through.
+pub(super) fn has_way_out(state: &State, legs: &Legs) -> bool {
+    let network = |leg: &EndpointInfo| state.records.get(&leg.network_id);
+    let mut others = legs.iter().filter(|(name, _)| *name != GATEWAY_NETWORK).map(|(_, leg)| network(leg)).peekable();
+    if legs.contains_key(GATEWAY_NETWORK) {
+        return others.peek().is_none() || !others.all(|network| network.is_some_and(|network| network.spec.internal));
+    }
+    others.flatten().any(leads_out)
+}
+
+/// Whether a container's ports are published. With an address of its own on the host's network, all of its ports
+/// are reachable there and none is published.
+pub(super) fn publishes(state: &State, info: &ContainerInfo, legs: &Legs) -> bool {
+    let network = main_leg(state, info, legs).and_then(|(_, leg)| state.records.get(&leg.network_id));
+    has_way_out(state, legs) && network.is_some_and(|network| direct_mode(&network.spec).is_none())
+}
+
+/// An overlay leads out only by the gateway bridge beside it.
+fn leads_out(network: &NetworkInfo) -> bool {
+    network.scope == NetworkScope::Local && !network.spec.internal && network.spec.driver != "null"
+}
+
+/// Interface order: the leg the mode names, others by name, the gateway bridge last.
+pub(super) fn leg_order<'a>(info: &ContainerInfo, legs: &'a Legs) -> Vec<&'a str> {
+    let mut names: Vec<&str> = legs.keys().map(String::as_str).collect();
+    let mode = info.host.network_mode.as_str();
+    let is_main = |name: &str| name == mode || legs.get(name).is_some_and(|leg| leg.network_id.0 == mode);
+    names.sort_by_key(|&name| (name == GATEWAY_NETWORK, !is_main(name)));
+    names
+}

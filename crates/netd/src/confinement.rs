@@ -1,0 +1,45 @@
+//! Containers whose networks are all internal, apart from the gateway bridge. Pure.
+//!
+//! Such a container keeps its endpoint on the gateway bridge, because the routing mesh and the HTTPS proxy reach
+//! tasks through it. The endpoint is *confined*: it may reply, but cannot open a connection to the host or beyond.
+
+use crate::desired::Desired;
+use skep_model::id::{ContainerId, EndpointId};
+use skep_model::netstate::{DesiredEndpoint, GATEWAY_NETWORK, NetworkKind};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// A confined endpoint and its bridge.
+#[derive(Debug, Clone, Copy)]
+pub struct Confined<'a> {
+    pub endpoint: &'a DesiredEndpoint,
+    pub bridge: &'a str,
+}
+
+/// Returns all confined endpoints.
+pub fn confined(desired: &Desired) -> Vec<Confined<'_>> {
+    let gateway = desired.local.networks.iter().find_map(|network| match &network.kind {
+        NetworkKind::Bridge { bridge, .. } if network.name == GATEWAY_NETWORK => Some((&network.id, bridge.as_str())),
+        _ => None,
+    });
+    let has_internal = !desired.internal_networks.is_empty() || desired.networks().any(|network| network.internal);
+    let Some((gateway, bridge)) = gateway.filter(|_| has_internal) else {
+        return Vec::new();
+    };
+    let mut is_internal: BTreeMap<&ContainerId, bool> = BTreeMap::new();
+    for endpoint in desired.local.endpoints.iter().filter(|endpoint| endpoint.network != *gateway) {
+        *is_internal.entry(&endpoint.container).or_insert(true) &= desired.is_internal(&endpoint.network);
+    }
+    let on_gateway = desired.local.endpoints.iter().filter(|endpoint| endpoint.network == *gateway);
+    let confined = on_gateway.filter(|endpoint| is_internal.get(&endpoint.container) == Some(&true));
+    confined.map(|endpoint| Confined { endpoint, bridge }).collect()
+}
+
+/// Returns the confined endpoints that get no default route. The others belong to services with a port in the
+/// routing mesh, and need the route to reply to its clients.
+pub fn without_default_route(desired: &Desired) -> BTreeSet<EndpointId> {
+    let is_published = |endpoint: &DesiredEndpoint| {
+        desired.cluster.ingress.iter().any(|port| Some(&port.service) == endpoint.service.as_ref())
+    };
+    let endpoints = confined(desired).into_iter().map(|confined| confined.endpoint);
+    endpoints.filter(|endpoint| !is_published(endpoint)).map(|endpoint| endpoint.id.clone()).collect()
+}

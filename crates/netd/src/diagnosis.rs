@@ -1,0 +1,198 @@
+//! Conflicts between the host's own network setup and ours, for the doctor. Pure.
+
+use crate::desired::Desired;
+use crate::firewall::packet::{LinkId, Packet};
+use crate::firewall::probe::{self, Refusal, Ruleset};
+use crate::mesh::{Mesh, hop};
+use crate::nft::expression::{CT_ESTABLISHED, CT_NEW, CT_UNTRACKED, Family, PROTOCOL_TCP, PROTOCOL_UDP};
+use crate::nft::table::{HOOK_FORWARD, HOOK_INPUT, HOOK_OUTPUT, HOOK_PREROUTING, RECENT_MINUTES};
+use crate::plan::{MESH_TUNNEL, SeenPlace};
+use crate::rules::{protocol_number, routed};
+use crate::wanted::{self, Circumstances};
+use skep_model::netstate::{GATEWAY_NETWORK, HostFinding, NetworkKind, Severity};
+use std::collections::BTreeSet;
+
+/// Nodes, and published ports, whose packets are evaluated against the host's rules.
+const PROBES_MAX: usize = 32;
+/// Pairs of links that one finding names.
+const PAIRS_MAX: usize = 8;
+
+pub(crate) fn findings(
+    desired: &Desired,
+    circumstances: &Circumstances<'_>,
+    host: &SeenPlace,
+    ruleset: &Ruleset,
+) -> Vec<HostFinding> {
+    let mut found = Vec::new();
+    found.extend(closed_tunnel_port(desired, circumstances, host, ruleset));
+    let mut families =
+        [Family::V4, Family::V6].into_iter().filter(|family| *family == Family::V4 || circumstances.has_ipv6);
+    // A rule that drops both families is named once.
+    found.extend(families.find_map(|family| broken_mesh(desired, family, host, ruleset)));
+    found.extend(taken_vnis(desired, circumstances));
+    found.extend(blocked_links(desired, host));
+    found
+}
+
+fn closed_tunnel_port(
+    desired: &Desired,
+    circumstances: &Circumstances<'_>,
+    host: &SeenPlace,
+    ruleset: &Ruleset,
+) -> Option<HostFinding> {
+    let tunnels = wanted::tunnels(desired, circumstances)?;
+    let (own, port) = (tunnels.address, *tunnels.ports.first()?);
+    let link = link(host, &host.addresses.iter().find(|(_, address)| address.addr() == own)?.0)?;
+    let peers = tunnels.peers.iter().filter(|peer| peer.is_ipv4() == own.is_ipv4());
+    let (refusal, way, peer) = peers.take(PROBES_MAX).find_map(|peer| {
+        let incoming = Packet {
+            family: Family::of(own),
+            input: link,
+            output: LinkId::default(),
+            source: Some(*peer),
+            destination: Some(own),
+            protocol: PROTOCOL_UDP,
+            port: Some(port),
+            state: CT_UNTRACKED,
+            is_translated: false,
+            has_reverse_path: true,
+        };
+        let outgoing =
+            Packet { input: LinkId::default(), output: link, source: Some(own), destination: Some(*peer), ..incoming };
+        let probes =
+            [(HOOK_PREROUTING, incoming, "from"), (HOOK_INPUT, incoming, "from"), (HOOK_OUTPUT, outgoing, "to")];
+        probes.iter().find_map(|(hook, packet, way)| Some((probe::refusal(ruleset, *hook, packet)?, *way, peer)))
+    })?;
+    let remedy = if refusal.table.name == "firewalld" {
+        format!("firewall-cmd --permanent --add-port={port}/udp && firewall-cmd --reload")
+    } else {
+        format!("accept {port}/udp {way} all nodes, in any connection state; {}", listing(&refusal))
+    };
+    Some(HostFinding {
+        subject: format!("port {port}/udp"),
+        severity: Severity::Problem,
+        found: format!("{} drops packets {way} node {peer}", place(&refusal)),
+        cost: "overlay networks and published ports do not work between the nodes".into(),
+        remedy,
+    })
+}
+
+/// Evaluates a client's packet that another node passes on, and the reply that comes back from another node.
+fn broken_mesh(desired: &Desired, family: Family, host: &SeenPlace, ruleset: &Ruleset) -> Option<HostFinding> {
+    let mesh = Mesh::of(desired)?;
+    let request = Packet {
+        family,
+        input: link(host, MESH_TUNNEL)?,
+        output: LinkId::default(),
+        source: None,
+        destination: Some(hop(family, mesh.number)),
+        protocol: PROTOCOL_TCP,
+        port: None,
+        state: CT_NEW,
+        is_translated: false,
+        has_reverse_path: false,
+    };
+    let source = Some(hop(family, mesh.peers.first()?.number));
+    let reply = Packet { source, destination: None, state: CT_ESTABLISHED, has_reverse_path: true, ..request };
+    let published = desired.cluster.ingress.iter().take(PROBES_MAX);
+    let requests = published.map(|port| Packet {
+        protocol: protocol_number(port.protocol),
+        port: Some(port.published_port),
+        ..request
+    });
+    let forwarded = gateway_bridge(desired)
+        .and_then(|bridge| link(host, bridge))
+        .map(|output| (HOOK_FORWARD, Packet { output, destination: None, is_translated: true, ..request }));
+    let mut probes = requests.chain([request, reply]).map(|packet| (HOOK_PREROUTING, packet)).chain(forwarded);
+    let (hook, packet, refusal) =
+        probes.find_map(|(hook, packet)| Some((hook, packet, probe::refusal(ruleset, hook, &packet)?)))?;
+    let is_reverse_path_filter =
+        probe::refusal(ruleset, hook, &Packet { has_reverse_path: true, ..packet }).as_ref() != Some(&refusal);
+    let kind = if is_reverse_path_filter { ", a reverse-path filter (fib saddr . iif, or rpfilter)," } else { "" };
+    let remedy = if refusal.table.name == "firewalld" && is_reverse_path_filter {
+        "set IPv6_rpfilter=loose (before firewalld 2.2: no) in /etc/firewalld/firewalld.conf, and reload".to_owned()
+    } else {
+        format!("exempt the link from it: iifname != \"{MESH_TUNNEL}\"; {}", listing(&refusal))
+    };
+    let (severity, packets) = match family {
+        Family::V4 => (Severity::Problem, "packets"),
+        Family::V6 => (Severity::Warning, "IPv6 packets"),
+    };
+    Some(HostFinding {
+        subject: "routing mesh".into(),
+        severity,
+        found: format!("{}{kind} stops {packets} from {MESH_TUNNEL}", place(&refusal)),
+        cost: "a published port fails when the client and the task are at different nodes".into(),
+        remedy,
+    })
+}
+
+fn taken_vnis(desired: &Desired, circumstances: &Circumstances<'_>) -> Vec<HostFinding> {
+    let conflicts = desired.cluster.networks.iter().filter_map(|network| {
+        let id = wanted::tunnel_of(network)?;
+        let (link, _) = circumstances.foreign_tunnels.iter().find(|(_, foreign)| **foreign == id)?;
+        Some(HostFinding {
+            subject: format!("network {}", network.name),
+            severity: Severity::Problem,
+            found: format!("the host's link {link} has its VNI {} on {}/udp", id.vni, id.port),
+            cost: "the network does not reach other nodes".into(),
+            remedy: "create the network with another VNI: --opt com.docker.network.driver.overlay.vxlanid_list=VNI"
+                .into(),
+        })
+    });
+    conflicts.collect()
+}
+
+/// Names the links between which the guard against becoming a router drops packets.
+fn blocked_links(desired: &Desired, host: &SeenPlace) -> Option<HostFinding> {
+    let is_ours = |name: &str| {
+        let is_it = |kind: &NetworkKind| matches!(kind, NetworkKind::Bridge { bridge, .. } if bridge == name);
+        name == MESH_TUNNEL || desired.networks().any(|network| is_it(&network.kind))
+    };
+    let is_guarded = |name: &str, family| desired.routed_links(family).is_some_and(|routed| !routed.contains(name));
+    let addresses = host.addresses.iter().filter(|(name, address)| {
+        let is_local = matches!(address.addr(), std::net::IpAddr::V6(address) if address.is_unicast_link_local());
+        name != "lo" && !is_local && !is_ours(name) && is_guarded(name, Family::of(address.addr()))
+    });
+    let links: BTreeSet<&str> = addresses.map(|(name, _)| name.as_str()).collect();
+    let pairs = host.table.as_ref().map(routed::blocked).unwrap_or_default();
+    let (is_likely_needed, found) = if !pairs.is_empty() {
+        let pairs: Vec<String> =
+            pairs.iter().take(PAIRS_MAX).map(|(from, to)| format!("from {from} to {to}")).collect();
+        (true, format!("skep dropped packets {} in the last {RECENT_MINUTES} minutes", pairs.join(", ")))
+    } else if links.len() > 1 {
+        // A bridge with an address is usually the gateway of virtual machines.
+        let has_bridge = links.iter().any(|name| host.links.get(*name).is_some_and(|link| link.kind == "bridge"));
+        (has_bridge, format!("skep drops packets routed between {}", Vec::from_iter(links).join(", ")))
+    } else {
+        return None;
+    };
+    Some(HostFinding {
+        subject: "forwarding".into(),
+        severity: if is_likely_needed { Severity::Warning } else { Severity::Note },
+        found,
+        cost: "virtual machines and VPN clients that this host routes for reach nothing".into(),
+        remedy: "if this host is meant to route, start the daemon with --ip-forward-no-drop".into(),
+    })
+}
+
+fn gateway_bridge(desired: &Desired) -> Option<&str> {
+    match &desired.local.networks.iter().find(|network| network.name == GATEWAY_NETWORK)?.kind {
+        NetworkKind::Bridge { bridge, .. } => Some(bridge),
+        NetworkKind::Overlay { .. } | NetworkKind::Direct { .. } | NetworkKind::Mesh { .. } => None,
+    }
+}
+
+fn link<'a>(host: &'a SeenPlace, name: &str) -> Option<LinkId<'a>> {
+    host.links.get_key_value(name).map(|(name, link)| LinkId { name, index: link.index })
+}
+
+fn place(refusal: &Refusal) -> String {
+    let rule =
+        refusal.handle.map_or_else(|| "the policy".to_owned(), |handle| format!("the rule with handle {handle}"));
+    format!("{rule} of chain {} in table {}", refusal.chain, refusal.table)
+}
+
+fn listing(refusal: &Refusal) -> String {
+    format!("see nft -a list chain {} {}", refusal.table, refusal.chain)
+}

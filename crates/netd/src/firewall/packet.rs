@@ -1,0 +1,102 @@
+//! A description of packets that skep needs, and the values that nftables expressions load from them.
+
+use super::reading::META_PROTOCOL;
+use crate::nft::expression::{
+    BASE_NETWORK, BASE_TRANSPORT, CT_STATE, CT_STATUS, CT_STATUS_DNAT, Family, META_IIFNAME, META_L4PROTO,
+    META_NFPROTO, META_OIFNAME, interface_name, octets,
+};
+use crate::nft::frame::{PROTOCOL_IPV4, PROTOCOL_IPV6};
+use crate::nft::routing::{
+    ADDRESS_TYPE_LOCAL, FIB_DESTINATION, FIB_INPUT_LINK, FIB_PRESENT, FIB_RESULT_ADDRESS_TYPE, LINK_ETHERNET, META_IIF,
+    META_IIFTYPE, META_OIF,
+};
+use std::net::IpAddr;
+
+const META_PKTTYPE: u32 = 19;
+const ADDRESS_TYPE_UNICAST: u32 = 1;
+
+/// A link by name and index; the default is no link.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct LinkId<'a> {
+    pub name: &'a str,
+    pub index: u32,
+}
+
+/// Packets at one hook. A field that is `None` may have any value.
+#[derive(Debug, Clone, Copy)]
+pub struct Packet<'a> {
+    pub family: Family,
+    pub input: LinkId<'a>,
+    pub output: LinkId<'a>,
+    pub source: Option<IpAddr>,
+    pub destination: Option<IpAddr>,
+    pub protocol: u8,
+    pub port: Option<u16>,
+    /// One of the `CT_*` state bits.
+    pub state: u32,
+    /// The destination has been translated.
+    pub is_translated: bool,
+    /// The route to the source uses the input link.
+    pub has_reverse_path: bool,
+}
+
+impl Packet<'_> {
+    pub(super) fn meta(&self, key: u32) -> Option<Vec<u8>> {
+        Some(match key {
+            META_PROTOCOL if self.family == Family::V4 => PROTOCOL_IPV4.to_be_bytes().to_vec(),
+            META_PROTOCOL => PROTOCOL_IPV6.to_be_bytes().to_vec(),
+            META_IIF => self.input.index.to_ne_bytes().to_vec(),
+            META_OIF => self.output.index.to_ne_bytes().to_vec(),
+            META_IIFNAME => interface_name(self.input.name).to_vec(),
+            META_OIFNAME => interface_name(self.output.name).to_vec(),
+            META_IIFTYPE => LINK_ETHERNET.to_ne_bytes().to_vec(),
+            META_NFPROTO => vec![self.family.number()],
+            META_L4PROTO => vec![self.protocol],
+            // Unicast.
+            META_PKTTYPE => vec![0],
+            _ => return None,
+        })
+    }
+
+    /// Returns bytes of a header, if they lie within one known field.
+    pub(super) fn payload(&self, base: u32, offset: usize, length: usize) -> Option<Vec<u8>> {
+        let (protocol, source, destination) = if self.family == Family::V4 { (9, 12, 16) } else { (6, 8, 24) };
+        let fields = [
+            (BASE_NETWORK, protocol, Some(vec![self.protocol])),
+            (BASE_NETWORK, source, self.source.map(octets)),
+            (BASE_NETWORK, destination, self.destination.map(octets)),
+            (BASE_TRANSPORT, 2, self.port.map(|port| port.to_be_bytes().to_vec())),
+        ];
+        fields
+            .into_iter()
+            .filter(|(header, ..)| *header == base)
+            .find_map(|(_, start, bytes)| Some(bytes?.get(offset.checked_sub(start)?..)?.get(..length)?.to_vec()))
+    }
+
+    pub(super) fn connection(&self, key: u32) -> Option<Vec<u8>> {
+        match key {
+            CT_STATE => Some(self.state.to_ne_bytes().to_vec()),
+            CT_STATUS => Some((if self.is_translated { CT_STATUS_DNAT } else { 0 }).to_ne_bytes().to_vec()),
+            _ => None,
+        }
+    }
+
+    /// Returns the result of a route lookup.
+    pub(super) fn fib(&self, result: u32, flags: u32) -> Option<Vec<u8>> {
+        let is_of_destination = flags & FIB_DESTINATION != 0;
+        if result == FIB_RESULT_ADDRESS_TYPE {
+            return Some(self.address_type(is_of_destination).to_ne_bytes().to_vec());
+        }
+        match (is_of_destination, flags & FIB_INPUT_LINK != 0 && !self.has_reverse_path) {
+            (true, _) => None,
+            (false, true) => Some(interface_name("").to_vec()),
+            (false, false) => (flags & FIB_PRESENT != 0).then(|| vec![1]),
+        }
+    }
+
+    /// Returns the `RTN_*` type of the destination or the source address.
+    pub(super) fn address_type(&self, is_of_destination: bool) -> u32 {
+        let link = if is_of_destination { self.output } else { self.input };
+        if link.index == 0 { ADDRESS_TYPE_LOCAL } else { ADDRESS_TYPE_UNICAST }
+    }
+}

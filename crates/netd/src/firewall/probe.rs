@@ -1,0 +1,290 @@
+//! Finds the rule of the host that drops a [`Packet`], by evaluating the ruleset as the kernel would. Pure.
+//!
+//! A match that cannot be evaluated counts in the packet's favour, so a rule is named only when it drops for certain.
+
+use super::packet::Packet;
+use super::reading::{self, Act};
+use super::{JUMPS_MAX, SeenTable, TableId, extensions};
+use crate::nft::expression::{CT_UNTRACKED, EXPRESSION_DATA, EXPRESSION_NAME, Rule};
+use crate::nft::routing::META_MARK;
+use crate::nlattr::{attribute_list, attributes, be32, text};
+use std::collections::BTreeMap;
+
+const FAMILY_INET: u8 = 1;
+/// Bytes of the kernel's data registers.
+const REGISTER_BYTES: usize = 64;
+/// Rules that one packet is evaluated against; jumps can multiply them.
+const RULES_MAX: usize = 200_000;
+
+/// The host's own tables.
+pub type Ruleset = BTreeMap<TableId, HostTable>;
+
+#[derive(Debug, Clone, Default)]
+pub struct HostTable {
+    pub chains: SeenTable,
+    pub sets: BTreeMap<String, HostSet>,
+}
+
+/// A set or map of the host's.
+#[derive(Debug, Clone, Default)]
+pub struct HostSet {
+    key_length: usize,
+    has_intervals: bool,
+    /// It has a catch-all element or ranges of concatenations, which are not evaluated.
+    is_opaque: bool,
+    /// Each key with its verdict; `None` is the end of an interval.
+    elements: BTreeMap<Vec<u8>, Option<Act>>,
+}
+
+/// The place where a packet is dropped.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Refusal {
+    pub table: TableId,
+    pub chain: String,
+    /// The rule's handle; `None` is the chain's policy.
+    pub handle: Option<u64>,
+}
+
+/// Returns the rule or policy at a hook that drops the packet, or keeps it from a connection tracking that it needs.
+pub fn refusal(ruleset: &Ruleset, hook: u32, packet: &Packet<'_>) -> Option<Refusal> {
+    let tables = ruleset.iter().filter(|(id, _)| [FAMILY_INET, packet.family.number()].contains(&id.family));
+    for (id, table) in tables {
+        for (name, chain) in &table.chains {
+            if !chain.hook.as_ref().is_some_and(|at| at.hook == hook && at.chain_type != "nat") {
+                continue;
+            }
+            let mut walk = Walk { table, packet, rules_left: RULES_MAX, is_mark_known: true };
+            let (chain, handle) = match walk.chain(name, 0) {
+                Outcome::Refused(chain, handle) => (chain, Some(handle)),
+                Outcome::Undecided if chain.drops => (name.clone(), None),
+                Outcome::Undecided | Outcome::MayPass => continue,
+            };
+            return Some(Refusal { table: id.clone(), chain, handle });
+        }
+    }
+    None
+}
+
+impl HostSet {
+    /// Makes an empty set from the kernel's flags and key length.
+    pub fn new(flags: u32, key_length: u32) -> Self {
+        const INTERVAL: u32 = 4;
+        Self { key_length: key_length as usize, has_intervals: flags & INTERVAL != 0, ..Self::default() }
+    }
+
+    /// Adds an element from its netlink attributes.
+    pub fn add(&mut self, element: &[u8]) {
+        const INTERVAL_END: u32 = 1;
+        const KEY_END: u16 = 10;
+        let element = Fields(attributes(element, 0));
+        let Some(key) = element.data(1).filter(|_| !element.0.contains_key(&KEY_END)) else {
+            self.is_opaque = true;
+            return;
+        };
+        if element.number(3).unwrap_or_default() & INTERVAL_END == 0 {
+            self.elements.insert(key.to_vec(), Some(reading::verdict(element.0.get(&2).copied())));
+        } else {
+            // The next interval may start where this one ends.
+            self.elements.entry(key.to_vec()).or_insert(None);
+        }
+    }
+
+    fn find(&self, key: &[u8]) -> Option<&Act> {
+        if self.has_intervals {
+            return self.elements.range(..=key.to_vec()).next_back()?.1.as_ref();
+        }
+        self.elements.get(key)?.as_ref()
+    }
+}
+
+enum Outcome {
+    MayPass,
+    /// By the rule with this handle in this chain.
+    Refused(String, u64),
+    /// The calling chain or the policy decides.
+    Undecided,
+}
+
+/// One packet's way through one table.
+struct Walk<'a> {
+    table: &'a HostTable,
+    packet: &'a Packet<'a>,
+    rules_left: usize,
+    /// No rule has changed the packet's mark, which is 0 at first.
+    is_mark_known: bool,
+}
+
+impl Walk<'_> {
+    fn chain(&mut self, name: &str, depth: usize) -> Outcome {
+        let table = self.table;
+        for (handle, rule) in table.chains.get(name).into_iter().flat_map(|chain| &chain.rules) {
+            if depth > JUMPS_MAX || self.rules_left == 0 {
+                return Outcome::MayPass;
+            }
+            self.rules_left -= 1;
+            let Some((act, is_certain)) = self.rule(rule) else { continue };
+            match &act {
+                Act::Refuse if is_certain => return Outcome::Refused(name.to_owned(), *handle),
+                Act::Return if is_certain => return Outcome::Undecided,
+                Act::Refuse | Act::Nothing => {}
+                Act::Accept | Act::Return | Act::Other => return Outcome::MayPass,
+                Act::Jump(target) | Act::Goto(target) => match self.chain(target, depth + 1) {
+                    Outcome::MayPass => return Outcome::MayPass,
+                    refused @ Outcome::Refused(..) if is_certain => return refused,
+                    Outcome::Undecided if is_certain && matches!(act, Act::Goto(_)) => return Outcome::Undecided,
+                    Outcome::Refused(..) | Outcome::Undecided => {}
+                },
+            }
+        }
+        Outcome::Undecided
+    }
+
+    /// Returns what a rule does and whether it matches for certain; `None` if it does not match.
+    fn rule(&mut self, rule: &Rule) -> Option<(Act, bool)> {
+        let mut registers = Registers([None; REGISTER_BYTES]);
+        let (mut act, mut is_certain) = (Act::Nothing, true);
+        for (_, expression) in attribute_list(&rule.0) {
+            let expression = Fields(attributes(expression, 0));
+            let fields = Fields(attributes(expression.0.get(&EXPRESSION_DATA).copied().unwrap_or_default(), 0));
+            match self.expression(&expression.text(EXPRESSION_NAME), &fields, &mut registers, &mut act) {
+                Some(true) => {}
+                Some(false) => return None,
+                None => is_certain = false,
+            }
+        }
+        Some((act, is_certain))
+    }
+
+    /// Returns whether the rule goes on after an expression; `None` where that is not known.
+    fn expression(
+        &mut self,
+        name: &str,
+        fields: &Fields<'_>,
+        registers: &mut Registers,
+        act: &mut Act,
+    ) -> Option<bool> {
+        let needs_tracking = self.packet.state != CT_UNTRACKED;
+        match name {
+            "cmp" => return registers.compare(fields),
+            "range" => return registers.is_in_range(fields),
+            "lookup" => return self.lookup(fields, registers, act),
+            "match" => return extensions::matches(&fields.text(1), fields.number(2)?, fields.0.get(&3)?, self.packet),
+            // `limit rate over` matches only the excess.
+            "limit" => return Some(fields.number(5).unwrap_or_default() == 0),
+            "counter" | "log" => {}
+            "bitwise" => registers.store(fields.number(2)?, registers.bitwise(fields)),
+            "immediate" if fields.number(1) == Some(0) => *act = reading::verdict(fields.0.get(&2).copied()),
+            "immediate" => registers.store(fields.number(1)?, fields.data(2).map(<[u8]>::to_vec)),
+            "meta" | "ct" | "payload" | "fib" => match fields.number(1) {
+                Some(register) => registers.store(register, self.load(name, fields)),
+                // Without a register to load into, the expression writes.
+                None => self.is_mark_known &= name != "meta",
+            },
+            "reject" => *act = Act::Refuse,
+            "notrack" if needs_tracking => *act = Act::Refuse,
+            "queue" | "synproxy" | "tproxy" => *act = Act::Other,
+            "target" => match fields.text(1).as_str() {
+                "REJECT" | "DROP" => *act = Act::Refuse,
+                "NOTRACK" if needs_tracking => *act = Act::Refuse,
+                "NFQUEUE" | "SYNPROXY" | "TPROXY" => *act = Act::Other,
+                target => self.is_mark_known &= !target.ends_with("MARK"),
+            },
+            _ => {
+                *registers = Registers([None; REGISTER_BYTES]);
+                return None;
+            }
+        }
+        Some(true)
+    }
+
+    fn load(&self, name: &str, fields: &Fields<'_>) -> Option<Vec<u8>> {
+        let key = fields.number(2)?;
+        match name {
+            "meta" if key == META_MARK => self.is_mark_known.then(|| vec![0; 4]),
+            "meta" => self.packet.meta(key),
+            "ct" => self.packet.connection(key),
+            "fib" => self.packet.fib(key, fields.number(3)?),
+            _ => self.packet.payload(key, fields.number(3)? as usize, fields.number(4)? as usize),
+        }
+    }
+
+    fn lookup(&self, fields: &Fields<'_>, registers: &mut Registers, act: &mut Act) -> Option<bool> {
+        let set = self.table.sets.get(&fields.text(1)).filter(|set| !set.is_opaque);
+        let found = set.and_then(|set| match registers.read(fields.number(2)?, set.key_length) {
+            Some(key) => Some(set.find(&key)),
+            None => set.elements.is_empty().then_some(None),
+        });
+        match fields.number(3) {
+            Some(0) => *act = found.flatten().cloned().unwrap_or(Act::Other),
+            Some(register) => registers.store(register, None),
+            None => {}
+        }
+        let is_inverted = fields.number(5).unwrap_or_default() & 1 != 0;
+        Some(found?.is_some() != is_inverted)
+    }
+}
+
+/// The attributes of an expression or an element.
+struct Fields<'a>(BTreeMap<u16, &'a [u8]>);
+
+impl<'a> Fields<'a> {
+    fn number(&self, kind: u16) -> Option<u32> {
+        be32(self.0.get(&kind)?)
+    }
+
+    fn text(&self, kind: u16) -> String {
+        self.0.get(&kind).map(|bytes| text(bytes)).unwrap_or_default()
+    }
+
+    /// Returns the bytes of a nested `NFTA_DATA_VALUE`.
+    fn data(&self, kind: u16) -> Option<&'a [u8]> {
+        attributes(self.0.get(&kind)?, 0).get(&1).copied()
+    }
+}
+
+/// The data registers, with `None` for each unknown byte.
+struct Registers([Option<u8>; REGISTER_BYTES]);
+
+impl Registers {
+    /// Registers 1 to 4 have 16 bytes each; those from 8 on name the same memory in steps of 4 bytes.
+    fn offset(register: u32) -> usize {
+        let register = register as usize;
+        if register < 8 { register.saturating_sub(1) * 16 } else { (register - 8).saturating_mul(4) }
+    }
+
+    fn store(&mut self, register: u32, value: Option<Vec<u8>>) {
+        let slots = self.0.iter_mut().skip(Self::offset(register));
+        match value {
+            Some(mut bytes) => {
+                bytes.resize(bytes.len().next_multiple_of(4), 0);
+                slots.zip(bytes).for_each(|(slot, byte)| *slot = Some(byte));
+            }
+            // Its length is unknown too. The parts of a key are loaded in ascending order, so none is lost.
+            None => slots.for_each(|slot| *slot = None),
+        }
+    }
+
+    fn read(&self, register: u32, length: usize) -> Option<Vec<u8>> {
+        self.0.get(Self::offset(register)..)?.get(..length)?.iter().copied().collect()
+    }
+
+    fn compare(&self, fields: &Fields<'_>) -> Option<bool> {
+        let other = fields.data(3)?;
+        let order = self.read(fields.number(1)?, other.len())?.as_slice().cmp(other);
+        let results = [order.is_eq(), order.is_ne(), order.is_lt(), order.is_le(), order.is_gt(), order.is_ge()];
+        results.get(fields.number(2)? as usize).copied()
+    }
+
+    fn is_in_range(&self, fields: &Fields<'_>) -> Option<bool> {
+        let (first, last) = (fields.data(3)?, fields.data(4)?);
+        let value = self.read(fields.number(1)?, first.len())?;
+        Some((first..=last).contains(&value.as_slice()) == (fields.number(2)? == 0))
+    }
+
+    /// Evaluates `value & mask ^ flip`; shifts are unknown.
+    fn bitwise(&self, fields: &Fields<'_>) -> Option<Vec<u8>> {
+        let (mask, flip) = (fields.data(4)?, fields.data(5)?);
+        let value = self.read(fields.number(1)?, mask.len())?;
+        Some(value.iter().zip(mask).zip(flip).map(|((byte, mask), flip)| (byte & mask) ^ flip).collect())
+    }
+}

@@ -1,0 +1,150 @@
+//! Expressions about a packet's links, route, marks and connection.
+
+use crate::nft::expression::{BASE_LINK, BASE_TRANSPORT, Rule, interface_name, register};
+
+pub(crate) const META_MARK: u32 = 3;
+pub(crate) const META_IIF: u32 = 4;
+pub(crate) const META_OIF: u32 = 5;
+pub(crate) const META_IIFTYPE: u32 = 8;
+const META_IIFKIND: u32 = 26;
+const META_OIFKIND: u32 = 27;
+pub(crate) const LINK_ETHERNET: u16 = 1;
+
+const CT_DIRECTION: u32 = 1;
+const CT_MARK: u32 = 3;
+const CT_ZONE: u32 = 17;
+const ORIGINAL: u8 = 0;
+const REPLY: u8 = 1;
+
+const FIB_RESULT_LINK: u32 = 1;
+pub(crate) const FIB_RESULT_ADDRESS_TYPE: u32 = 3;
+pub(crate) const FIB_SOURCE: u32 = 1;
+pub(crate) const FIB_DESTINATION: u32 = 2;
+pub(crate) const FIB_INPUT_LINK: u32 = 8;
+pub(crate) const FIB_PRESENT: u32 = 32;
+pub(crate) const ADDRESS_TYPE_LOCAL: u32 = 2;
+
+const DYNSET_UPDATE: u32 = 1;
+/// Offset of the VNI from the start of the UDP header.
+const VNI_OFFSET: u32 = 8 + 4;
+
+impl Rule {
+    pub fn iif_is_bridge(self) -> Self {
+        self.meta(META_IIFKIND, 0).compare(true, &interface_name("bridge"))
+    }
+
+    pub fn oif_is_bridge(self) -> Self {
+        self.meta(META_OIFKIND, 0).compare(true, &interface_name("bridge"))
+    }
+
+    /// Matches packets without an input link: in postrouting, the host's own packets and bridged frames.
+    pub fn has_no_iif(self) -> Self {
+        self.meta(META_IIF, 0).compare(true, &[0; 4])
+    }
+
+    /// Matches packets without an output link, as in the input hook.
+    pub fn has_no_oif(self) -> Self {
+        self.meta(META_OIF, 0).compare(true, &[0; 4])
+    }
+
+    /// Matches packets from an Ethernet link. In an `inet` table, nft lists MAC addresses in a form that it
+    /// loads again only after this match.
+    pub fn iif_is_ethernet(self) -> Self {
+        self.meta(META_IIFTYPE, 0).compare(true, &LINK_ETHERNET.to_ne_bytes())
+    }
+
+    /// Puts the frame's source MAC address at word 0.
+    pub fn load_source_station(self) -> Self {
+        self.iif_is_ethernet().payload(BASE_LINK, 6, 6, 0)
+    }
+
+    /// Puts a VXLAN packet's network identifier at word 0; the rule must match UDP and the port before.
+    pub fn load_vni(self) -> Self {
+        self.payload(BASE_TRANSPORT, VNI_OFFSET, 3, 0)
+    }
+
+    /// The packet is for an address of this namespace.
+    pub fn destination_is_local(self) -> Self {
+        self.fib(FIB_RESULT_ADDRESS_TYPE, FIB_DESTINATION).compare(true, &ADDRESS_TYPE_LOCAL.to_ne_bytes())
+    }
+
+    pub fn source_is_not_local(self) -> Self {
+        self.fib(FIB_RESULT_ADDRESS_TYPE, FIB_SOURCE).compare(false, &ADDRESS_TYPE_LOCAL.to_ne_bytes())
+    }
+
+    /// No route to the source address uses the input link. Only valid in prerouting.
+    pub fn lacks_reverse_path(self) -> Self {
+        self.fib(FIB_RESULT_LINK, FIB_SOURCE | FIB_INPUT_LINK | FIB_PRESENT).compare(true, &[0; 4])
+    }
+
+    fn fib(self, result: u32, flags: u32) -> Self {
+        self.push("fib", |a| {
+            a.be32(1, register(0)).be32(2, result).be32(3, flags);
+        })
+    }
+
+    /// The packet's mark has this value in the masked bits.
+    pub fn mark_is(self, value: u32, mask: u32) -> Self {
+        self.meta(META_MARK, 0).mask(&mask.to_ne_bytes()).compare(true, &value.to_ne_bytes())
+    }
+
+    /// The packet carries a mark.
+    pub fn is_marked(self) -> Self {
+        self.meta(META_MARK, 0).compare(false, &[0; 4])
+    }
+
+    /// Marks the packet with the number at word 0.
+    pub fn set_mark(self) -> Self {
+        self.push("meta", |a| {
+            a.be32(3, register(0)).be32(2, META_MARK);
+        })
+    }
+
+    /// Sets the masked bits of the packet's mark and keeps the others.
+    pub fn set_mark_bits(self, value: u32, mask: u32) -> Self {
+        self.meta(META_MARK, 0).mask_and_flip(&(!mask).to_ne_bytes(), &value.to_ne_bytes()).set_mark()
+    }
+
+    /// Marks the connection with the number at word 0.
+    pub fn set_connection_mark(self) -> Self {
+        self.push("ct", |a| {
+            a.be32(4, register(0)).be32(2, CT_MARK);
+        })
+    }
+
+    /// The packet goes in the direction in which its connection was opened.
+    pub fn is_original(self) -> Self {
+        self.direction_is(ORIGINAL)
+    }
+
+    /// The packet goes against the direction in which its connection was opened.
+    pub fn is_reply(self) -> Self {
+        self.direction_is(REPLY)
+    }
+
+    fn direction_is(self, direction: u8) -> Self {
+        self.push("ct", |a| {
+            a.be32(1, register(0)).be32(2, CT_DIRECTION);
+        })
+        .compare(true, &[direction])
+    }
+
+    /// Puts the zone that [`Rule::set_original_zone`] gave the connection at word 0. A connection with a zone in
+    /// both directions, as other programs set it, ends the rule.
+    pub fn load_original_zone(self) -> Self {
+        self.zone(REPLY).compare(true, &[0; 2]).zone(ORIGINAL)
+    }
+
+    fn zone(self, direction: u8) -> Self {
+        self.push("ct", |a| {
+            a.be32(1, register(0)).be32(2, CT_ZONE).u8(3, direction);
+        })
+    }
+
+    /// Adds the key at word 0 to a set of recent keys. A full set ends the rule.
+    pub fn remember_in(self, set: &str) -> Self {
+        self.push("dynset", |a| {
+            a.text(1, set).be32(3, DYNSET_UPDATE).be32(4, register(0));
+        })
+    }
+}

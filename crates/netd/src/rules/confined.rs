@@ -1,0 +1,87 @@
+//! Rules for confined endpoints, which may reply but not open a connection: see [`crate::confinement`].
+//!
+//! The host's table knows such a container by its MAC address, and a bridge table ties that address to its port.
+
+use super::PRIORITY_BRIDGE_FILTER;
+use crate::confinement::Confined;
+use crate::nft::expression::{Family, PROTOCOL_ICMPV6, Rule, Verdict, interface_name, octets};
+use crate::nft::frame::{PROTOCOL_ARP, PROTOCOL_IPV4, PROTOCOL_IPV6};
+use crate::nft::table::{Chain, DataType, HOOK_PREROUTING, Set, SetKind, Table, Value};
+use crate::plan::port_name;
+use ipnet::{IpNet, Ipv6Net};
+use std::net::Ipv6Addr;
+
+const CONFINED: &str = "confined";
+const REPLIES_ONLY: &str = "replies_only";
+const PORTS: &str = "ports";
+const STATIONS: &str = "stations";
+const ADDRESSES: [(Family, &str); 2] = [(Family::V4, "addresses4"), (Family::V6, "addresses6")];
+/// ICMPv6 types of neighbour solicitation and advertisement (RFC 4861).
+const NEIGHBOUR_DISCOVERY: [u8; 2] = [135, 136];
+
+/// Adds the set and the chain to the host's table, and returns the rule for its input and forward chains.
+pub(super) fn add(confined: &[Confined<'_>], table: &mut Table) -> Option<Rule> {
+    if confined.is_empty() {
+        return None;
+    }
+    table.sets.insert(CONFINED.into(), stations(confined.iter().map(|one| (one.bridge.to_owned(), one.endpoint.mac))));
+    let mut rules = vec![Rule::new().is_reply().verdict(&Verdict::Accept)];
+    // Neighbour discovery belongs to no connection. It may reach the host, but is not forwarded.
+    rules.extend(NEIGHBOUR_DISCOVERY.map(|kind| {
+        let discovery = Rule::new().family_is(Family::V6).protocol_is(PROTOCOL_ICMPV6).icmp_type_is(kind);
+        discovery.has_no_oif().verdict(&Verdict::Accept)
+    }));
+    rules.push(Rule::new().verdict(&Verdict::Drop));
+    table.chains.insert(REPLIES_ONLY.into(), Chain::plain(rules));
+    let from_confined = Rule::new().iif_is_ethernet().load_iif_name(0).load_station(4).in_set(CONFINED);
+    Some(from_confined.verdict(&Verdict::Goto(REPLIES_ONLY.into())))
+}
+
+/// Returns the host's bridge table, which drops frames that a confined container sends from another address.
+pub fn guard(confined: &[Confined<'_>]) -> Option<Table> {
+    if confined.is_empty() {
+        return None;
+    }
+    let endpoints = || confined.iter().map(|one| (port_name(one.endpoint), one.endpoint));
+    let mut table = Table::default();
+    let mut ports = Set::new(DataType::INTERFACE, SetKind::Set);
+    ports.elements.extend(endpoints().map(|(port, _)| (interface_name(&port).to_vec(), Value::None)));
+    table.sets.insert(PORTS.into(), ports);
+    table.sets.insert(STATIONS.into(), stations(endpoints().map(|(port, endpoint)| (port, endpoint.mac))));
+    for (family, name) in ADDRESSES {
+        let mut set = Set::new(DataType::INTERFACE.and(DataType::address(family)), SetKind::Set);
+        for (port, endpoint) in endpoints() {
+            let own = endpoint.addresses.iter().map(IpNet::addr).filter(|address| Family::of(*address) == family);
+            let keys = own.map(|address| [interface_name(&port).as_slice(), &octets(address)].concat());
+            set.elements.extend(keys.map(|key| (key, Value::None)));
+        }
+        table.sets.insert(name.into(), set);
+    }
+    let chain = Chain::at("filter", HOOK_PREROUTING, PRIORITY_BRIDGE_FILTER, guard_rules());
+    table.chains.insert("from_confined".into(), chain);
+    Some(table)
+}
+
+fn guard_rules() -> Vec<Rule> {
+    let accept = |rule: Rule| rule.verdict(&Verdict::Accept);
+    let of = |protocol| Rule::new().frame_is(protocol);
+    let [(_, v4), (_, v6)] = ADDRESSES;
+    let link_local = Ipv6Net::new_assert(Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 0), 10);
+    vec![
+        accept(Rule::new().load_iif_name(0).not_in_set(PORTS)),
+        Rule::new().load_iif_name(0).load_station(4).not_in_set(STATIONS).verdict(&Verdict::Drop),
+        accept(of(PROTOCOL_IPV4).load_iif_name(0).load_source(Family::V4, 4).in_set(v4)),
+        accept(of(PROTOCOL_ARP).load_iif_name(0).load_arp_sender(4).in_set(v4)),
+        accept(of(PROTOCOL_IPV6).load_iif_name(0).load_source(Family::V6, 4).in_set(v6)),
+        accept(of(PROTOCOL_IPV6).frame_source_in(link_local.into())),
+        Rule::new().verdict(&Verdict::Drop),
+    ]
+}
+
+/// Returns a set of links, each with a MAC address.
+fn stations(pairs: impl Iterator<Item = (String, [u8; 6])>) -> Set {
+    let mut set = Set::new(DataType::INTERFACE.and(DataType::PADDED_STATION), SetKind::Set);
+    let keys = pairs.map(|(link, mac)| [interface_name(&link).as_slice(), &mac, &[0, 0]].concat());
+    set.elements.extend(keys.map(|key| (key, Value::None)));
+    set
+}
