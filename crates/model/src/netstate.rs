@@ -325,7 +325,8 @@ pub struct NetdStatus {
 }
 
 /// A conflict between the host's own network setup and skep's, for the doctor.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
 pub struct HostFinding {
     pub subject: String,
     pub severity: Severity,
@@ -336,11 +337,12 @@ pub struct HostFinding {
 }
 
 /// How much a [`HostFinding`] matters.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Severity {
     /// Probably as intended.
     Note,
+    #[default]
     Warning,
     Problem,
 }

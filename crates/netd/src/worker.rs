@@ -11,11 +11,11 @@ use crate::failing::Failing;
 use crate::kernel::apply::Kernel;
 use crate::kernel::{sysctl, xfrm};
 use crate::nft::table::{Table, TableFamily};
-use crate::plan::{Flows, MESH_TUNNEL, PlaceId, Seen, Wanted};
+use crate::plan::{Flows, PlaceId, Seen, Wanted};
 use crate::ports::{self, Ports};
 use crate::rules::encrypted::TunnelId;
 use crate::wanted::{Circumstances, Underlay};
-use crate::{NetdConfig, confinement, names, sockets};
+use crate::{NetdConfig, confinement, names};
 use skep_model::error::{Error, Result};
 use skep_model::id::{EndpointId, NetworkId};
 use skep_model::netstate::{DesiredNetwork, HostFinding, LocalNetState, NetworkKind};
@@ -64,6 +64,7 @@ mod firewall;
 mod look;
 mod recovery;
 mod sysctls;
+mod underlay;
 
 pub struct Worker {
     files: Files,
@@ -347,34 +348,6 @@ impl Worker {
         let before = std::mem::replace(&mut self.routeless, now);
         let is_affected = |id: &EndpointId| before.contains(id) && !self.routeless.contains(id);
         self.read(|desired| desired.local.endpoints.iter().any(|endpoint| is_affected(&endpoint.id)))
-    }
-
-    /// Returns whether the host's own VXLAN links have changed.
-    fn note_foreign_tunnels(&mut self, seen: &Seen) -> bool {
-        let links = seen.places.get(&PlaceId::Host).into_iter().flat_map(|host| &host.links);
-        let foreign =
-            links.filter(|(name, link)| !link.is_ours() && *name != MESH_TUNNEL).filter_map(|(name, link)| {
-                link.tunnel.as_ref().map(|tunnel| (name.clone(), TunnelId { vni: tunnel.vni, port: tunnel.port }))
-            });
-        let before = std::mem::replace(&mut self.foreign_tunnels, foreign.collect());
-        before != self.foreign_tunnels
-    }
-
-    /// Tunnels must end where other nodes expect them, on a link that takes their packets.
-    fn look_for_underlay(&mut self) {
-        let Some(address) = self.read(|desired| desired.cluster.data_path_address) else {
-            (self.underlay, self.source) = (None, None);
-            return;
-        };
-        match self.kernel.link_mtu_of(address) {
-            Ok(mtu) => self.underlay = mtu.map(|mtu| Underlay { address, mtu }),
-            // What was seen last is the best guess.
-            Err(error) => tracing::warn!(%error, "cannot read the host's addresses"),
-        }
-        let peer =
-            || self.read(|desired| desired.tunnels.keys().find(|peer| peer.is_ipv4() == address.is_ipv4()).copied());
-        let own = self.underlay.map(|underlay| underlay.address);
-        self.source = own.or_else(|| sockets::source_towards(peer()?).ok());
     }
 
     fn act(&mut self, wanted: &Wanted, seen: &Seen, cause: Cause) -> Vec<(Op, String)> {

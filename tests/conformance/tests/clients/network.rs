@@ -207,7 +207,7 @@ fn ports_are_published_only_with_a_way_out(host: &mut Host) -> Result<()> {
     for network in ["one", "two"] {
         host.ok(&["network", "create", network])?;
     }
-    let server = "mkdir /www && echo page > /www/index.html && exec httpd -f -h /www";
+    let server = "mkdir -p /www && echo page > /www/index.html && exec httpd -f -h /www";
     host.ok(&["run", "-d", "--name", "web", "--network", "inside", "-p", "8080:80", "busybox", "sh", "-c", server])?;
     let get = |address: &str| host.inside_ok(&["curl", "-sS", "--max-time", "2", &format!("http://{address}:8080/")]);
     let is_closed = || {

@@ -1,0 +1,37 @@
+//! Observes what the tunnels depend on: the link that carries them, and the host's own VXLAN links.
+
+use super::Worker;
+use crate::plan::{MESH_TUNNEL, PlaceId, Seen};
+use crate::rules::encrypted::TunnelId;
+use crate::sockets;
+use crate::wanted::Underlay;
+
+impl Worker {
+    /// Returns whether the host's own VXLAN links have changed.
+    pub(super) fn note_foreign_tunnels(&mut self, seen: &Seen) -> bool {
+        let links = seen.places.get(&PlaceId::Host).into_iter().flat_map(|host| &host.links);
+        let foreign =
+            links.filter(|(name, link)| !link.is_ours() && *name != MESH_TUNNEL).filter_map(|(name, link)| {
+                link.tunnel.as_ref().map(|tunnel| (name.clone(), TunnelId { vni: tunnel.vni, port: tunnel.port }))
+            });
+        let before = std::mem::replace(&mut self.foreign_tunnels, foreign.collect());
+        before != self.foreign_tunnels
+    }
+
+    /// Tunnels must end where other nodes expect them, on a link that takes their packets.
+    pub(super) fn look_for_underlay(&mut self) {
+        let Some(address) = self.read(|desired| desired.cluster.data_path_address) else {
+            (self.underlay, self.source) = (None, None);
+            return;
+        };
+        match self.kernel.link_mtu_of(address) {
+            Ok(mtu) => self.underlay = mtu.map(|mtu| Underlay { address, mtu }),
+            // What was seen last is the best guess.
+            Err(error) => tracing::warn!(%error, "cannot read the host's addresses"),
+        }
+        let peer =
+            || self.read(|desired| desired.tunnels.keys().find(|peer| peer.is_ipv4() == address.is_ipv4()).copied());
+        let own = self.underlay.map(|underlay| underlay.address);
+        self.source = own.or_else(|| sockets::source_towards(peer()?).ok());
+    }
+}
