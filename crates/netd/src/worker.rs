@@ -13,11 +13,12 @@ use crate::kernel::{sysctl, xfrm};
 use crate::nft::table::{Table, TableFamily};
 use crate::plan::{Flows, PlaceId, Seen, Wanted};
 use crate::ports::{self, Ports};
+use crate::rules::encrypted::TunnelId;
 use crate::wanted::{Circumstances, Underlay};
-use crate::{NetdConfig, names, sockets};
+use crate::{NetdConfig, confinement, names};
 use skep_model::error::{Error, Result};
-use skep_model::id::NetworkId;
-use skep_model::netstate::{DesiredNetwork, LocalNetState, NetworkKind};
+use skep_model::id::{EndpointId, NetworkId};
+use skep_model::netstate::{DesiredNetwork, HostFinding, LocalNetState, NetworkKind};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -63,6 +64,7 @@ mod firewall;
 mod look;
 mod recovery;
 mod sysctls;
+mod underlay;
 
 pub struct Worker {
     files: Files,
@@ -78,6 +80,14 @@ pub struct Worker {
     underlay: Option<Underlay>,
     /// See [`Circumstances::source`].
     source: Option<IpAddr>,
+    /// The host's own VXLAN links, as seen at the last convergence.
+    foreign_tunnels: BTreeMap<String, TunnelId>,
+    /// See [`Circumstances::prepares_downgrade`].
+    prepares_downgrade: bool,
+    /// Endpoints that [`confinement::without_default_route`] returned last.
+    routeless: BTreeSet<EndpointId>,
+    /// Found by the last verification.
+    host_findings: Vec<HostFinding>,
     /// The kernel can encrypt overlays; asked when one is wanted, for asking loads modules.
     encrypts: OnceLock<bool>,
     runtime: tokio::runtime::Handle,
@@ -121,6 +131,10 @@ impl Worker {
             balancer,
             underlay: None,
             source: None,
+            foreign_tunnels: BTreeMap::new(),
+            prepares_downgrade: false,
+            routeless: BTreeSet::new(),
+            host_findings: Vec::new(),
             encrypts: OnceLock::new(),
             runtime,
             tables: BTreeMap::new(),
@@ -207,7 +221,11 @@ impl Worker {
                 drop(reply.send(self.save()));
                 return false;
             }
-            Command::Status(reply) => {
+            Command::Status { is_for_old_daemon, reply } => {
+                // A daemon asks for the status just before it replaces a netd of another version.
+                if std::mem::replace(&mut self.prepares_downgrade, is_for_old_daemon) != is_for_old_daemon {
+                    self.converge(Scope::Networks, Cause::Edit);
+                }
                 drop(reply.send(Ok(self.status())));
                 return false;
             }
@@ -286,7 +304,8 @@ impl Worker {
             (self.last_check, self.next_check, self.check_deadline) = (Instant::now(), None, None);
             return Vec::new();
         }
-        let scope = if was_held { Scope::Everything } else { scope };
+        let needs_route = self.note_routeless();
+        let scope = if was_held || needs_route { Scope::Everything } else { scope };
         let mut wanted = self.wanted_now();
         if self.exchange_sysctls(&wanted) {
             wanted = self.wanted_now();
@@ -296,6 +315,8 @@ impl Worker {
             wanted.places.retain(|place, _| !matches!(place, PlaceId::Container(_)));
         }
         let new_failures = match self.kernel.observe_all(&wanted) {
+            // The rules depend on them.
+            Ok(seen) if self.note_foreign_tunnels(&seen) => return self.converge(scope, cause),
             Ok(seen) => {
                 self.failing.unreadable.clone_from(&seen.unreadable);
                 self.note_forged_frames(&seen);
@@ -321,21 +342,12 @@ impl Worker {
         new_failures
     }
 
-    /// Tunnels must end where other nodes expect them, on a link that takes their packets.
-    fn look_for_underlay(&mut self) {
-        let Some(address) = self.read(|desired| desired.cluster.data_path_address) else {
-            (self.underlay, self.source) = (None, None);
-            return;
-        };
-        match self.kernel.link_mtu_of(address) {
-            Ok(mtu) => self.underlay = mtu.map(|mtu| Underlay { address, mtu }),
-            // What was seen last is the best guess.
-            Err(error) => tracing::warn!(%error, "cannot read the host's addresses"),
-        }
-        let peer =
-            || self.read(|desired| desired.tunnels.keys().find(|peer| peer.is_ipv4() == address.is_ipv4()).copied());
-        let own = self.underlay.map(|underlay| underlay.address);
-        self.source = own.or_else(|| sockets::source_towards(peer()?).ok());
+    /// Returns whether a confined endpoint that had no default route needs one now.
+    fn note_routeless(&mut self) -> bool {
+        let now = self.read(confinement::without_default_route);
+        let before = std::mem::replace(&mut self.routeless, now);
+        let is_affected = |id: &EndpointId| before.contains(id) && !self.routeless.contains(id);
+        self.read(|desired| desired.local.endpoints.iter().any(|endpoint| is_affected(&endpoint.id)))
     }
 
     fn act(&mut self, wanted: &Wanted, seen: &Seen, cause: Cause) -> Vec<(Op, String)> {
@@ -427,6 +439,8 @@ impl Worker {
             has_ipv6: has_ipv6(),
             encrypts: self.encrypts(),
             foreign_ports: self.ports.foreign(),
+            foreign_tunnels: &self.foreign_tunnels,
+            prepares_downgrade: self.prepares_downgrade,
         }
     }
 
