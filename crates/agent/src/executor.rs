@@ -256,7 +256,9 @@ impl Executor for EngineExecutor {
             }
             health => health == HealthStatus::Healthy,
         };
-        Ok(Started { container: container_status(&info), ports: bound_ports(task, &info), healthy })
+        let awaits_ports = !healthy && health_of(&info) == HealthStatus::None;
+        let container = TaskContainerStatus { awaits_ports, ..container_status(&info) };
+        Ok(Started { container, ports: bound_ports(task, &info), healthy })
     }
 
     async fn watch(&self, task: &Task, until: Until) -> Result<Seen> {
@@ -436,6 +438,7 @@ fn container_status(info: &ContainerInfo) -> TaskContainerStatus {
         pid: info.state.pid,
         ipv6,
         exit_code: info.state.exit_code,
+        awaits_ports: false,
         unknown: Unknown::NONE,
     }
 }

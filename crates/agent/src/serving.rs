@@ -1,6 +1,7 @@
 //! When a task without a health check runs: as soon as something listens on its published ports.
 //! Balancers lead clients to it from then on, and a process needs a moment to open its socket.
-//! And how long they may take to let go of it again.
+//! DNS names do not wait for that: a program may look for its peers before it listens.
+//! Also how long balancers may take to let go of a task that stops.
 
 use skep_model::Timestamp;
 use skep_model::network::Protocol;

@@ -1,5 +1,7 @@
 //! Derives a node's assignments: exactly what its own tasks need, nothing else.
 
+mod task_lists;
+
 use crate::overlay::{Family, is_overlay};
 use crate::store::{Holder, Store};
 use ipnet::IpNet;
@@ -19,6 +21,7 @@ use skep_model::task::{Task, TaskState};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
+use task_lists::task_lists;
 
 /// Network options: the largest packet, and whether nodes encrypt.
 pub(crate) const MTU_OPTION: &str = "com.docker.network.driver.mtu";
@@ -320,6 +323,7 @@ fn services_on(store: &Store, network: &ClusterNetwork) -> Vec<DesiredService> {
         });
     }
     found.extend(containers_on(store, network));
+    found.extend(task_lists(store, &found));
     found
 }
 
@@ -368,7 +372,9 @@ fn owners_on<'a>(store: &'a Store, network: &ClusterNetwork) -> BTreeSet<&'a str
 
 fn backends(store: &Store, service: &Service, network: &NetworkId) -> Vec<Backend> {
     let mut backends = Vec::new();
-    for task in store.tasks_of_service(service.id.as_str()).filter(|task| is_serving(store, task)) {
+    let has_balancer = service.endpoint.spec.mode == EndpointMode::Vip;
+    let has_names = |task: &&Arc<Task>| is_serving(store, task) || (is_starting(task) && is_on_live_node(store, task));
+    for task in store.tasks_of_service(service.id.as_str()).filter(has_names) {
         let legs = task.attachments.iter().filter(|leg| leg.network == *network);
         let addresses = legs.flat_map(|leg| leg.addresses.iter().map(IpNet::addr));
         backends.extend(addresses.map(|address| Backend {
@@ -376,7 +382,7 @@ fn backends(store: &Store, service: &Service, network: &NetworkId) -> Vec<Backen
             address,
             name: task.container_name(),
             aliases: container_aliases(task),
-            weight: u16::from(takes_new_connections(task)),
+            weight: u16::from(takes_new_connections(task) && !(has_balancer && is_starting(task))),
         }));
     }
     backends
@@ -394,8 +400,18 @@ pub(crate) fn container_aliases(task: &Task) -> Vec<String> {
 
 /// Runs, and its node is not known to be away.
 fn is_serving(store: &Store, task: &Task) -> bool {
-    let node = store.node(task.node_id.as_str());
-    task.status.state == TaskState::Running && node.is_some_and(|node| node.status.state != NodeState::Down)
+    task.status.state == TaskState::Running && is_on_live_node(store, task)
+}
+
+fn is_on_live_node(store: &Store, task: &Task) -> bool {
+    store.node(task.node_id.as_str()).is_some_and(|node| node.status.state != NodeState::Down)
+}
+
+/// Whether a task without a health check has a process, and only balancers still wait for it to listen.
+pub(crate) fn is_starting(task: &Task) -> bool {
+    task.status.state == TaskState::Starting
+        && task.status.container.as_ref().is_some_and(|container| container.awaits_ports)
+        && takes_new_connections(task)
 }
 
 /// A task that is told to stop, or is unhealthy, drains: it keeps the connections it has.

@@ -1,8 +1,9 @@
 use super::*;
 use crate::testing::{World, spec};
 use skep_model::network::NetworkSpec;
-use skep_model::service::{NetworkAttachmentConfig, PortConfig};
-use skep_model::task::TaskStatus;
+use skep_model::secret::SecretSpec;
+use skep_model::service::{NetworkAttachmentConfig, PortConfig, SecretReference};
+use skep_model::task::{TaskContainerStatus, TaskStatus};
 
 #[test]
 fn every_node_opens_the_port_and_only_users_know_the_network() {
@@ -202,4 +203,75 @@ fn only_nodes_of_tasks_that_are_to_run_get_credentials() {
     world.remove(&id);
     world.settle();
     assert!(password(&world, task.node_id.as_str()).iter().all(String::is_empty));
+}
+
+/// Returns the number of addresses that netd has for a name without a VIP, and the weights behind the VIP of `web`.
+fn listed_and_balanced(world: &World, name: &str) -> (usize, Vec<u16>) {
+    let services = assignments(&world.store, &"n1".into()).network.services;
+    let called =
+        services.iter().filter(|service| service.name == name || service.aliases.iter().any(|own| own == name));
+    let listed = called.flat_map(|service| &service.backends).filter(|backend| backend.weight > 0).count();
+    let web = services.iter().find(|service| service.name == "web").unwrap();
+    (listed, web.backends.iter().map(|backend| backend.weight).collect())
+}
+
+#[test]
+fn a_task_that_waits_for_its_port_has_names_but_is_in_no_balancer() {
+    let mut world = World::current(1);
+    let net = NetworkSpec { name: "net".into(), ..NetworkSpec::default() };
+    let (_, writes) = crate::edit::create_network(&world.store, net, world.now, &mut world.ids).unwrap();
+    world.apply(writes).unwrap();
+    let on_net = |name| {
+        let mut spec = spec(name, 1);
+        let aliases = vec!["Peers".into()];
+        spec.task.networks.push(NetworkAttachmentConfig { target: "net".into(), aliases, ..Default::default() });
+        spec.endpoint.ports.push(PortConfig { target_port: 80, ..PortConfig::default() });
+        spec
+    };
+    world.create(on_net("other"));
+    world.work();
+    let id = world.create(on_net("web"));
+    world.settle();
+    let task = world.tasks(&id)[0].clone();
+    let report = |world: &mut World, state, awaits_ports| {
+        let container = Some(TaskContainerStatus { awaits_ports, ..TaskContainerStatus::default() });
+        let status = TaskStatus { state, container, ..TaskStatus::default() };
+        let writes = crate::edit::task_status(&world.store, &task.node_id, &[(task.id.0.clone(), status)]).unwrap();
+        world.apply(writes).unwrap();
+    };
+    report(&mut world, TaskState::Starting, false);
+    assert_eq!(listed_and_balanced(&world, "tasks.web"), (0, vec![]), "a health check has not passed yet");
+    report(&mut world, TaskState::Starting, true);
+    assert_eq!(listed_and_balanced(&world, "tasks.web"), (1, vec![0]));
+    assert_eq!(listed_and_balanced(&world, "tasks.peers").0, 2, "a shared alias keeps the other service's task");
+    let ingress = assignments(&world.store, &"n1".into()).network.ingress;
+    assert!(ingress.iter().all(|port| port.backends.is_empty() == (port.service == id)));
+    report(&mut world, TaskState::Running, true);
+    assert_eq!(listed_and_balanced(&world, "tasks.web"), (0, vec![1]), "netd lists running tasks by itself");
+}
+
+#[test]
+fn a_node_gets_only_the_secrets_of_its_own_tasks() {
+    let mut world = World::current(2);
+    let mut secret = |name: &str| {
+        let spec = SecretSpec { name: name.into(), data: b"value".to_vec(), ..SecretSpec::default() };
+        let (id, writes) = crate::edit::create_secret(&world.store, spec, &mut world.ids).unwrap();
+        world.apply(writes).unwrap();
+        id
+    };
+    let (secret_id, _) = (secret("password"), secret("bucket"));
+    let mut db = spec("db", 1);
+    let mut reference = SecretReference { secret_id, secret_name: "password".into(), ..SecretReference::default() };
+    reference.file.name = "password".into();
+    db.task.container.secrets.push(reference);
+    let backup = [("backup", "@daily"), ("backup-to", "https://store.example/b"), ("backup-secret", "bucket")];
+    db.labels.extend(backup.map(|(key, value)| (format!("skep.{key}"), value.to_owned())));
+    let id = world.create(db);
+    world.work();
+    let home = world.running(&id)[0].node_id.clone();
+    for node in ["n1", "n2"].map(NodeId::from) {
+        let secrets = assignments(&world.store, &node).secrets;
+        let names: Vec<&str> = secrets.values().map(|secret| secret.spec.name.as_str()).collect();
+        assert_eq!(names, if node == home { vec!["password"] } else { vec![] });
+    }
 }

@@ -1,7 +1,7 @@
 //! Finds the nodes that a command concerns, so that of ten thousand only those whose assignments may differ are
 //! woken. Kept next to [`crate::assign`], of which it must know every input.
 
-use crate::assign::{container_aliases, has_legs, is_published, takes_new_connections};
+use crate::assign::{container_aliases, has_legs, is_published, is_starting, takes_new_connections};
 use crate::command::{Command, Key, Kind};
 use crate::https::has_routes;
 use crate::store::Store;
@@ -187,8 +187,8 @@ fn node_face(node: &Node) -> impl PartialEq + use<'_> {
 /// Returns the fields of a task that other nodes are told.
 fn task_face(task: &Task) -> impl PartialEq + use<'_> {
     let status = &task.status;
-    // Names lead to what runs.
-    let aliases = (status.state == TaskState::Running).then(|| container_aliases(task));
+    let has_names = status.state == TaskState::Running || is_starting(task);
+    let aliases = has_names.then(|| (status.state, container_aliases(task)));
     (status.has_ipv6(), has_legs(task), aliases, takes_new_connections(task), &task.attachments)
 }
 

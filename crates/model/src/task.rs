@@ -97,6 +97,10 @@ pub struct TaskContainerStatus {
     /// Published ports may lead to it over IPv6.
     pub ipv6: bool,
     pub exit_code: i32,
+    /// It has no health check, and did not listen on its ports right after its start. Its task is STARTING until it
+    /// does, but has its DNS names already.
+    #[stored(sparse)]
+    pub awaits_ports: bool,
     pub unknown: Unknown,
 }
 

@@ -4,6 +4,7 @@ use super::not_found;
 use crate::command::{Object, Write};
 use crate::store::Store;
 use skep_model::id::NodeId;
+use skep_model::level::Level;
 use skep_model::node::{Node, NodeDescription, NodeState};
 use skep_model::task::TaskStatus;
 use skep_model::{Error, Result};
@@ -81,6 +82,11 @@ pub fn task_status(store: &Store, node: &NodeId, updates: &[(String, TaskStatus)
         let task = newest.entry(id).or_insert_with(|| (**present).clone());
         if status.state >= task.status.state && !task.status.state.is_terminal() {
             task.status = status.clone();
+            // A manager of 0.1 would drop the field, and its store would differ from the others'.
+            if let Some(container) = task.status.container.as_mut().filter(|container| container.awaits_ports) {
+                let mut managers = store.nodes().filter(|node| node.manager_status.is_some());
+                container.awaits_ports = !managers.any(|node| node.level() == Some(Level::FIRST));
+            }
         }
     }
     let changed = newest.into_iter().filter(|(id, task)| store.task(id).is_some_and(|present| **present != *task));

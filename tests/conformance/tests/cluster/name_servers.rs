@@ -1,6 +1,7 @@
-//! Name servers that a machine has, as its containers meet them.
+//! Name servers as containers meet them: those of their machine, and the swarm's.
 
 use crate::Scenario;
+use crate::swarm::{create, formed, tasks};
 use anyhow::{Context, Result, anyhow, ensure};
 use skep_conformance::{Lab, Options, wait};
 use std::io::Write;
@@ -8,15 +9,41 @@ use std::net::{Ipv6Addr, UdpSocket};
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
-pub(crate) const SCENARIOS: &[Scenario] = &[Scenario {
-    name: "a_slow_name_server_with_a_link_local_address",
-    options: || Options::for_test(1),
-    run: a_slow_name_server_with_a_link_local_address,
-    every_client: false,
-}];
+pub(crate) const SCENARIOS: &[Scenario] = &[
+    Scenario {
+        name: "starting_tasks_find_each_other",
+        options: || Options::for_test(2),
+        run: starting_tasks_find_each_other,
+        every_client: false,
+    },
+    Scenario {
+        name: "a_slow_name_server_with_a_link_local_address",
+        options: || Options::for_test(1),
+        run: a_slow_name_server_with_a_link_local_address,
+        every_client: false,
+    },
+];
 
 const DELAY: Duration = Duration::from_secs(3);
 const ANSWER: [u8; 4] = [192, 0, 2, 7];
+
+/// The tasks never listen on their published port, like programs that look for their cluster first.
+fn starting_tasks_find_each_other(lab: &mut Lab) -> Result<()> {
+    formed(lab, 1)?;
+    let manager = lab.node(1);
+    manager.ok(&["network", "create", "-d", "overlay", "net"])?;
+    create(manager, "agent", &["--mode", "global", "--network", "net", "-p", "9001:9001", "busybox", "sleep", "1000"])?;
+    wait::until("both tasks in the DNS of both", || {
+        lab.nodes().iter().try_for_each(|node| {
+            let found = node.ok(&["exec", &node.ok(&["ps", "-q"])?, "nslookup", "-type=a", "tasks.agent."])?;
+            ensure!(found.matches("Name:").count() == 2, "{found}");
+            Ok(())
+        })
+    })?;
+    let all = tasks(manager, "agent")?;
+    ensure!(all.iter().any(|task| task.current.starts_with("Starting")), "the names waited for the ports: {all:?}");
+    Ok(())
+}
 
 /// Uses a name server as routers announce it, as slow as a recursive one may be.
 fn a_slow_name_server_with_a_link_local_address(lab: &mut Lab) -> Result<()> {

@@ -1,0 +1,44 @@
+//! Adds tasks that do not listen yet to the DNS name `tasks.NAME`.
+
+use super::is_starting;
+use crate::store::Store;
+use skep_model::netstate::{Backend, DesiredService};
+use std::collections::BTreeSet;
+
+/// Start of the DNS name that lists a service's tasks.
+const TASKS_PREFIX: &str = "tasks.";
+
+/// Returns entries that answer `tasks.NAME` while a service of that name has starting tasks. netd would list only the
+/// backends that its balancer uses. An entry without a VIP is only a name, and nodes of every version understand it.
+pub(super) fn task_lists(store: &Store, services: &[DesiredService]) -> Vec<DesiredService> {
+    let is_early = |backend: &Backend| {
+        backend.weight == 0 && store.task(backend.task.as_str()).is_some_and(|task| is_starting(task))
+    };
+    let names = |service: &DesiredService| -> Vec<String> {
+        std::iter::once(&service.name).chain(&service.aliases).map(|name| name.to_ascii_lowercase()).collect()
+    };
+    let starting = services.iter().filter(|service| service.backends.iter().any(is_early));
+    let affected: BTreeSet<String> = starting.flat_map(names).collect();
+    if affected.is_empty() {
+        return Vec::new();
+    }
+    // Services may share an alias, and the list must have the tasks of all of them.
+    let list = |service: &DesiredService| {
+        let own = names(service).into_iter().filter(|name| affected.contains(name));
+        let mut own = own.map(|name| format!("{TASKS_PREFIX}{name}"));
+        let listed = service.backends.iter().filter(|backend| backend.weight > 0 || is_early(backend));
+        let unnamed =
+            |backend: &Backend| Backend { name: String::new(), aliases: Vec::new(), weight: 1, ..backend.clone() };
+        Some(DesiredService {
+            name: own.next()?,
+            aliases: own.collect(),
+            id: format!("{TASKS_PREFIX}{}", service.id).into(),
+            network: service.network.clone(),
+            vip: None,
+            vip_ipv6: None,
+            by_source: false,
+            backends: listed.map(unnamed).collect(),
+        })
+    };
+    services.iter().filter_map(list).collect()
+}
