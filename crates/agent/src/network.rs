@@ -4,14 +4,14 @@
 use crate::executor::Executor;
 use crate::serving::drain_max;
 use crate::swarm_view::SwarmView;
-use skep_model::id::NetworkId;
-use skep_model::netstate::ClusterNetState;
+use skep_model::id::{NetworkId, TaskId};
+use skep_model::netstate::{ClusterNetState, IngressBackend};
 use skep_model::service::PublishMode;
 use skep_model::task::Task;
 use skep_model::{Error, Result};
 use skep_recurring::{Backoff, Recurring};
 use std::collections::BTreeSet;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
@@ -34,6 +34,8 @@ struct Applied {
 #[derive(Debug)]
 pub(crate) struct NetworkKeeper {
     wanted: watch::Sender<Option<Arc<ClusterNetState>>>,
+    /// This node's tasks that have ended, while the managers still list them as backends.
+    ended: Mutex<BTreeSet<TaskId>>,
     applied: watch::Sender<Applied>,
     /// The newest assignments.
     assigned: watch::Sender<u64>,
@@ -48,6 +50,7 @@ impl NetworkKeeper {
     pub(crate) fn new() -> Self {
         Self {
             wanted: watch::Sender::new(None),
+            ended: Mutex::default(),
             applied: watch::Sender::default(),
             assigned: watch::Sender::default(),
             awaited: watch::Sender::default(),
@@ -115,13 +118,28 @@ impl NetworkKeeper {
     }
 
     /// Replaces what is wanted.
-    pub(crate) fn want(&self, state: ClusterNetState) {
+    pub(crate) fn want(&self, mut state: ClusterNetState) {
+        let mut ended = self.ended.lock().unwrap_or_else(PoisonError::into_inner);
+        ended.retain(|task| is_backend(&state, task));
+        ended.iter().for_each(|task| remove_backend(&mut state, task));
         self.wanted.send_if_modified(|wanted| {
             let changed = wanted.as_deref() != Some(&state);
             if changed {
                 *wanted = Some(Arc::new(state));
             }
             changed
+        });
+    }
+
+    /// Takes a task that has ended out of this node's balancers and names. The managers do so for all nodes, but only
+    /// while they have a quorum.
+    pub(crate) fn note_ended(&self, task: &TaskId) {
+        let mut ended = self.ended.lock().unwrap_or_else(PoisonError::into_inner);
+        self.wanted.send_if_modified(|wanted| {
+            let Some(state) = wanted.as_mut().filter(|state| is_backend(state, task)) else { return false };
+            remove_backend(Arc::make_mut(state), task);
+            ended.insert(task.clone());
+            true
         });
     }
 
@@ -233,6 +251,24 @@ impl NetworkKeeper {
     }
 }
 
+/// Whether this node's balancers send new connections to a task of its own. One that drains needs no change.
+fn is_backend(state: &ClusterNetState, task: &TaskId) -> bool {
+    let mut behind_names = state.services.iter().flat_map(|service| &service.backends);
+    let mut behind_ports = state.ingress.iter().flat_map(|port| &port.backends);
+    behind_names.any(|backend| backend.task == *task && backend.weight > 0)
+        || behind_ports
+            .any(|backend| matches!(backend, IngressBackend::Local { task: own, draining: false, .. } if own == task))
+}
+
+fn remove_backend(state: &mut ClusterNetState, task: &TaskId) {
+    for service in &mut state.services {
+        service.backends.retain(|backend| backend.task != *task);
+    }
+    for port in &mut state.ingress {
+        port.backends.retain(|backend| !matches!(backend, IngressBackend::Local { task: own, .. } if own == task));
+    }
+}
+
 /// Whether balancers anywhere may lead connections to the task.
 pub(crate) fn takes_connections(task: &Task) -> bool {
     let published = task.endpoint.ports.iter().any(|port| port.publish_mode == PublishMode::Ingress);
@@ -243,6 +279,7 @@ pub(crate) fn takes_connections(task: &Task) -> bool {
 mod tests {
     use super::*;
     use crate::testing::{FakeExecutor, overlay};
+    use skep_model::netstate::DesiredIngress;
     use skep_model::task::TaskAttachment;
 
     fn state(generation: u64, ids: &[&str]) -> ClusterNetState {
@@ -331,5 +368,34 @@ mod tests {
         keeper.note_assigned(9);
         keeper.drain_within(&task, Duration::from_millis(5)).await;
         assert_eq!(*keeper.everywhere.borrow(), 8, "given up");
+    }
+
+    #[test]
+    fn an_ended_task_stays_out_of_the_balancers_while_managers_still_list_it() {
+        let local = |task: &str| IngressBackend::Local {
+            task: task.into(),
+            container: task.into(),
+            draining: false,
+            target_port: None,
+        };
+        let listing = |generation, tasks: &[&str]| {
+            let port = DesiredIngress {
+                service: "web".into(),
+                published_port: 8080,
+                target_port: 80,
+                protocol: skep_model::network::Protocol::Tcp,
+                by_source: false,
+                backends: tasks.iter().copied().map(local).collect(),
+            };
+            ClusterNetState { generation, ingress: vec![port], ..ClusterNetState::default() }
+        };
+        let keeper = NetworkKeeper::new();
+        keeper.want(listing(1, &["a", "b"]));
+        keeper.note_ended(&"a".into());
+        assert_eq!(keeper.wanted.borrow().as_deref(), Some(&listing(1, &["b"])));
+        keeper.want(listing(2, &["a", "b", "c"]));
+        assert_eq!(keeper.wanted.borrow().as_deref(), Some(&listing(2, &["b", "c"])));
+        keeper.want(listing(3, &["b"]));
+        assert!(keeper.ended.lock().unwrap().is_empty());
     }
 }

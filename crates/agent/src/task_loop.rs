@@ -111,6 +111,9 @@ impl TaskLoop {
             self.failures = 0;
         }
         self.task.status = status;
+        if self.task.status.state.is_terminal() {
+            self.shared.network.note_ended(&self.task.id);
+        }
         // The container itself tells the state after a restart.
         self.note(self.shared.db.put_task(&self.task).await);
         self.status.send_replace(self.task.status.clone());
