@@ -1,7 +1,12 @@
 //! Keeps this node's HTTPS proxy as the managers' table says: runs one while there are routes, takes up the one
 //! that an earlier daemon left, and replaces one of another version without closing the ports.
+//!
+//! The table names each local task with its address and its process. The proxy stops using the address when that
+//! process ends, also while there is no daemon or no quorum.
 
+use crate::spec::TASK_ID_LABEL;
 use skep_engine::Engine;
+use skep_engine::events::Event;
 use skep_engine::network::GATEWAY_NETWORK;
 use skep_model::container::ContainerInfo;
 use skep_model::https::{ProxyStatus, ProxyTable};
@@ -18,12 +23,15 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::net::UnixStream;
-use tokio::sync::watch;
+use tokio::sync::broadcast::error::RecvError;
+use tokio::sync::{broadcast, watch};
 use tokio::time::timeout;
 
 const START_MAX: Duration = Duration::from_secs(30);
 /// A proxy that takes no table within this time hangs.
 const ORDER_MAX: Duration = Duration::from_secs(10);
+/// Time for a manager to send the table with which an older proxy is replaced, and the pause between checks after it.
+const FIRST_TABLE_MAX: Duration = Duration::from_secs(5);
 const RESTART_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
 
 /// How to start the proxy.
@@ -103,7 +111,10 @@ impl ProxyKeeper {
                 let has_sites =
                     |table: &Option<Arc<ProxyTable>>| table.as_ref().is_some_and(|table| !table.sites.is_empty());
                 let is_due = |table: &Option<_>| has_sites(table) || (table.is_some() && former.is_ok());
-                let is_needed = has_sites(&*wanted.wait_for(is_due).await.map_err(io::Error::other)?);
+                let is_needed = tokio::select! {
+                    table = wanted.wait_for(is_due) => has_sites(&*table.map_err(io::Error::other)?),
+                    () = self.until_stale(), if former.is_ok() => false,
+                };
                 match former {
                     Ok(former) if !is_needed => {
                         retire(former).await;
@@ -115,11 +126,11 @@ impl ProxyKeeper {
         };
         let (mut reports, mut orders) = proxy.into_split();
         let ordering = async {
-            let mut former = former;
+            let (mut former, mut events) = (former, self.engine.events().subscribe(None).1);
             loop {
                 let table = wanted.borrow_and_update().clone();
-                if let Some(table) = table {
-                    timeout(ORDER_MAX, control::write(&mut orders, &self.with_addresses(&table))).await??;
+                if let Some(table) = &table {
+                    timeout(ORDER_MAX, control::write(&mut orders, &self.with_addresses(table))).await??;
                     if let Some(former) = former.take() {
                         retire(former).await;
                     }
@@ -128,7 +139,10 @@ impl ProxyKeeper {
                         return std::fs::remove_file(self.command.socket());
                     }
                 }
-                wanted.changed().await.map_err(io::Error::other)?;
+                tokio::select! {
+                    changed = wanted.changed() => changed.map_err(io::Error::other)?,
+                    () = address_change(&mut events, table.as_deref()) => {}
+                }
             }
         };
         let listening = async {
@@ -140,6 +154,27 @@ impl ProxyKeeper {
             biased;
             ended = ordering => ended,
             ended = listening => ended,
+        }
+    }
+
+    /// Returns when a proxy of 0.3 has the address of a task that has ended. It cannot be told so without a whole
+    /// table, which only a manager has, and must not serve whichever container gets that address next.
+    async fn until_stale(&self) {
+        loop {
+            tokio::time::sleep(FIRST_TABLE_MAX).await;
+            let asked = async { control::read::<ProxyStatus>(&mut self.connect().await?).await };
+            // A proxy that is gone or hangs serves nothing.
+            let Ok(Ok(status)) = timeout(ORDER_MAX, asked).await else { continue };
+            if status.watches_tasks {
+                return std::future::pending().await;
+            }
+            let containers = self.engine.list();
+            let running = containers.iter().filter(|info| info.state.status.is_running());
+            let running: Vec<&String> = running.filter_map(|info| info.config.labels.get(TASK_ID_LABEL)).collect();
+            if let Some(task) = status.in_use.iter().find(|task| !running.contains(&&task.0)) {
+                tracing::warn!(%task, "an older HTTPS proxy routes to a task that has ended: it is stopped until a manager answers");
+                return;
+            }
         }
     }
 
@@ -170,15 +205,33 @@ impl ProxyKeeper {
         }
     }
 
-    /// Fills in the addresses of this node's containers.
+    /// Fills in the addresses and processes of this node's containers; one that does not run gets no address.
     fn with_addresses(&self, table: &ProxyTable) -> ProxyTable {
         let mut table = table.clone();
         for task in table.sites.iter_mut().flat_map(|site| &mut site.tasks) {
             if let Some(container) = &task.container {
-                task.address = self.engine.inspect(container.as_str()).ok().and_then(|info| address(&info));
+                let info = self.engine.inspect(container.as_str()).ok().filter(|info| info.state.status.is_running());
+                (task.address, task.pid) = info.map_or((None, 0), |info| (address(&info), info.state.pid));
             }
         }
         table
+    }
+}
+
+/// Returns when a container of the table may have lost or changed its address.
+async fn address_change(events: &mut broadcast::Receiver<Event>, table: Option<&ProxyTable>) {
+    let is_listed = |id: &String| {
+        let mut tasks = table.iter().flat_map(|table| &table.sites).flat_map(|site| &site.tasks);
+        tasks.any(|task| task.container.as_ref().is_some_and(|container| container.0 == *id))
+    };
+    loop {
+        match events.recv().await {
+            Ok(event) if event.action == "die" && is_listed(&event.id) => return,
+            Ok(event) if event.kind == "network" && event.attributes.get("container").is_some_and(is_listed) => return,
+            Ok(_) => {}
+            Err(RecvError::Lagged(_)) => return,
+            Err(RecvError::Closed) => std::future::pending().await,
+        }
     }
 }
 

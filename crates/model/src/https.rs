@@ -4,6 +4,7 @@ use crate::cluster::SecretBytes;
 use crate::error::{Error, Result};
 use crate::id::{ContainerId, TaskId};
 use serde::{Deserialize, Serialize};
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
@@ -77,16 +78,47 @@ impl Route {
         if !is_name || host.parse::<IpAddr>().is_ok() || host == PEER_NAME {
             return Err(bad("begin with one host name of ASCII letters, digits and dashes"));
         }
-        if !path.bytes().all(|byte| byte.is_ascii_graphic() && !b"?#*".contains(&byte)) {
+        let path = normalise_escapes(path);
+        let is_plain = path.bytes().all(|byte| byte.is_ascii_graphic() && !b"?#*".contains(&byte));
+        if !is_plain || path.split('/').any(is_dot_segment) {
             return Err(bad("give the path as the plain beginning of a URL's path"));
         }
         Ok(Self { host, path: path.trim_end_matches('/').to_owned(), port })
     }
 
-    /// Whether a request's path is this route's or below it.
+    /// Whether a request's path, which must be normalised, is this route's or below it.
     pub fn covers(&self, path: &str) -> bool {
         path.strip_prefix(&self.path).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
     }
+}
+
+pub fn is_dot_segment(segment: &str) -> bool {
+    matches!(segment, "." | "..")
+}
+
+/// Returns the byte that the percent-encoding at the start of `text` stands for.
+pub fn escaped_byte(text: &[u8]) -> Option<u8> {
+    let [b'%', high, low, ..] = *text else { return None };
+    u8::try_from(char::from(high).to_digit(16)? * 16 + char::from(low).to_digit(16)?).ok()
+}
+
+/// Decodes unreserved characters, and writes all other percent-encodings in upper case (RFC 3986, 6.2.2).
+pub fn normalise_escapes(path: &str) -> Cow<'_, str> {
+    if !path.contains('%') {
+        return path.into();
+    }
+    let (mut normal, mut rest) = (String::with_capacity(path.len()), path);
+    while let Some(at) = rest.find('%') {
+        normal.push_str(&rest[..at]);
+        let byte = escaped_byte(&rest.as_bytes()[at..]);
+        let (escape, after) = rest[at..].split_at(if byte.is_some() { 3 } else { 1 });
+        match byte {
+            Some(byte) if byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) => normal.push(byte.into()),
+            _ => normal.push_str(&escape.to_ascii_uppercase()),
+        }
+        rest = after;
+    }
+    (normal + rest).into()
 }
 
 /// Everything that one node's proxy serves. It is only ever in memory.
@@ -126,6 +158,8 @@ pub struct SiteTask {
     pub container: Option<ContainerId>,
     /// Address of that container, which the agent fills in; else of the task's node.
     pub address: Option<IpAddr>,
+    /// Main process of that container, which the agent fills in. The address is the task's only while it lives.
+    pub pid: u32,
 }
 
 /// The proxy's report to the agent.
@@ -136,6 +170,8 @@ pub struct ProxyStatus {
     pub in_use: BTreeSet<TaskId>,
     /// By service, of the requests that clients sent to this node. A change of these alone is not reported.
     pub requests: BTreeMap<String, RequestCounts>,
+    /// The proxy checks [`SiteTask::pid`] before it uses an address. That of 0.3 does not.
+    pub watches_tasks: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -156,6 +192,7 @@ mod tests {
         let route = Route::parse("App.Example.com./api/:8000").unwrap();
         assert_eq!(route, Route { host: "app.example.com".into(), path: "/api".into(), port: 8000 });
         assert!(route.covers("/api") && route.covers("/api/v1") && !route.covers("/apiary") && !route.covers("/"));
+        assert_eq!(Route::parse("localhost/%7eme/a%2fb:80").unwrap().path, "/~me/a%2Fb");
         assert!(Route::parse("localhost/:80").unwrap().covers("/anything"));
     }
 
@@ -170,6 +207,7 @@ mod tests {
             ("a\r\nb:80", "one host name"),
             (":80", "one host name"),
             ("app.example.com/api/*:80", "plain beginning"),
+            ("app.example.com/api/%2e.:80", "plain beginning"),
         ] {
             assert!(Route::parse(text).unwrap_err().message.contains(advice), "{text}");
         }

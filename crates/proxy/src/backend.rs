@@ -1,6 +1,7 @@
 //! A task of this node, or the proxy of another, with the connections to it.
 
 use crate::body::Upload;
+use crate::process::Process;
 use crate::workers;
 use http::{Request, Response};
 use hyper::body::Incoming;
@@ -44,6 +45,7 @@ pub(crate) enum Place {
 
 pub(crate) struct Backend {
     pub(crate) place: Place,
+    pub(crate) process: Process,
     /// For HTTP/1.1 and HTTP/2 to a node.
     tls: [Arc<ClientConfig>; 2],
     in_use: InUse,
@@ -89,12 +91,13 @@ trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
 
 impl Backend {
-    pub(crate) fn new(place: Place, tls: [Arc<ClientConfig>; 2], in_use: InUse) -> Self {
+    pub(crate) fn new(place: Place, process: Process, tls: [Arc<ClientConfig>; 2], in_use: InUse) -> Self {
         if let Place::Task(task, _) = &place {
             in_use.send_modify(|in_use| *in_use.entry(task.clone()).or_default() += 1);
         }
         Self {
             place,
+            process,
             tls,
             in_use,
             pools: (0..*workers::COUNT).map(|_| Mutex::default()).collect(),
@@ -180,7 +183,10 @@ impl Backend {
     async fn connect(&self, is_http2: bool) -> io::Result<TokioIo<Box<dyn Stream>>> {
         let connected = async {
             let (Place::Task(_, address) | Place::Node(address)) = self.place;
+            self.check_alive()?;
             let stream = TcpStream::connect(address).await?;
+            // An address is released only after its process has ended, so this connection leads to the task.
+            self.check_alive()?;
             stream.set_nodelay(true)?;
             if matches!(self.place, Place::Task(..)) {
                 return Ok(Box::new(stream) as Box<dyn Stream>);
@@ -191,6 +197,10 @@ impl Backend {
             io::Result::Ok(Box::new(connector.connect(name, stream).await?))
         };
         Ok(TokioIo::new(tokio::time::timeout(CONNECT_MAX, connected).await??))
+    }
+
+    fn check_alive(&self) -> io::Result<()> {
+        if self.process.check_ended() { Err(io::Error::other("its task has ended")) } else { Ok(()) }
     }
 }
 

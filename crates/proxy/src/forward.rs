@@ -4,6 +4,7 @@ use crate::backend::{Backend, Lease, Place};
 use crate::body::{Download, Meter, Upload};
 use crate::counts::Counts;
 use crate::headers::{self, Caller, Facts, HOPS};
+use crate::path::Miss;
 use crate::state::State;
 use bytes::Bytes;
 use http::{HeaderValue, Method, Request, Response, StatusCode, header};
@@ -12,6 +13,7 @@ use hyper::body::{Body, Incoming};
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
 use skep_model::https::CHALLENGE_PATH;
+use std::borrow::Cow;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,6 +32,8 @@ type Refusal = (StatusCode, &'static str);
 
 const MALFORMED: Refusal = (StatusCode::BAD_REQUEST, "the request names no single host, or no path");
 const NO_ROUTE: Refusal = (StatusCode::NOT_FOUND, "no service has this host name and path");
+const AMBIGUOUS: Refusal =
+    (StatusCode::BAD_REQUEST, "the path has an encoded dot segment or separator that could leave its route");
 const TOO_LARGE: Refusal = (StatusCode::PAYLOAD_TOO_LARGE, "the body is larger than this service takes");
 const NO_TASK: Refusal = (StatusCode::SERVICE_UNAVAILABLE, "no task of this service is running");
 const NO_ANSWER: Refusal = (StatusCode::BAD_GATEWAY, "the service gave no answer");
@@ -44,6 +48,13 @@ fn text(status: StatusCode, text: String) -> Answer {
 
 fn refuse((status, reason): Refusal) -> Answer {
     text(status, format!("{status}: {reason}\n"))
+}
+
+fn missed(miss: Miss) -> Refusal {
+    match miss {
+        Miss::NoRoute => NO_ROUTE,
+        Miss::Ambiguous => AMBIGUOUS,
+    }
 }
 
 /// Answers ACME's challenges, and sends everything else to HTTPS.
@@ -93,12 +104,15 @@ async fn forward(
     let host = headers::host_name(authority.host());
     let facts = headers::rewrite(&mut head, authority, caller).ok_or(MALFORMED)?;
     let upgrade = head.extensions.remove::<OnUpgrade>().filter(|_| facts.is_upgrade);
-    let limits = state.table().and_then(|table| {
-        let routed = table.route(&host, head.uri.path())?;
+    let (bytes_max, silence_max) = {
+        let table = state.table().ok_or(NO_ROUTE)?;
+        let (routed, path) = table.route(&host, head.uri.path()).map_err(missed)?;
+        if let Cow::Owned(path) = path {
+            head.uri = headers::with_path(&head.uri, path).ok_or(MALFORMED)?;
+        }
         *counts = Some(routed.counts.clone());
-        Some((routed.site.body_bytes_max, routed.site.timeout))
-    });
-    let (bytes_max, silence_max) = limits.ok_or(NO_ROUTE)?;
+        (routed.site.body_bytes_max, routed.site.timeout)
+    };
     if bytes_max > 0 && upload.size_hint().lower() > bytes_max {
         return Err(TOO_LARGE);
     }
@@ -166,12 +180,13 @@ async fn send(
             Place::Task(..) => request.headers_mut().remove(HOPS),
         };
         let again = is_repeatable.then(|| (request.method().clone(), request.version(), request.headers().clone()));
-        let failure = match backend.send(request, facts.is_grpc).await {
+        let failure = match backend.clone().send(request, facts.is_grpc).await {
             Ok(answer) => return Ok(answer),
             Err(failure) => *failure,
         };
         tracing::debug!(host, ?place, reason = failure.reason, "a backend gave no answer");
-        tried.extend((!failure.was_reused).then_some(place));
+        // A task that has ended is never chosen again, and the request may wait for its successor.
+        tried.extend((!failure.was_reused && !backend.process.check_ended()).then_some(place));
         let repeated = again.map(|(method, version, headers)| {
             let mut request = Request::new(Upload::default());
             (*request.method_mut(), *request.uri_mut()) = (method, uri);
@@ -191,7 +206,11 @@ async fn choose(
 ) -> Result<Arc<Backend>, Refusal> {
     let look = || {
         let table = state.table().ok_or(NO_ROUTE)?;
-        Ok(table.route(host, path).ok_or(NO_ROUTE)?.choose(facts.client, facts.hops, tried))
+        match table.route(host, path).map_err(missed)? {
+            (routed, sent) if sent == path => Ok(routed.choose(facts.client, facts.hops, tried)),
+            // The host's routes have changed since the path was normalised for them.
+            _ => Err(AMBIGUOUS),
+        }
     };
     match look()? {
         Some(backend) => return Ok(backend),

@@ -80,6 +80,14 @@ pub(crate) fn rewrite(head: &mut Parts, authority: Authority, caller: Caller) ->
     Some(Facts { client, hops, is_grpc, is_upgrade })
 }
 
+/// Returns `uri` with another path, and the same query.
+pub(crate) fn with_path(uri: &Uri, mut path: String) -> Option<Uri> {
+    path.extend(uri.query().into_iter().flat_map(|query| ["?", query]));
+    let mut parts = uri.clone().into_parts();
+    parts.path_and_query = Some(path.try_into().ok()?);
+    Uri::from_parts(parts).ok()
+}
+
 /// Whether a header says something that only a proxy may. Servers of the CGI family read `_` as `-`.
 fn is_claim(name: &str) -> bool {
     let begins = |start: &str| {

@@ -13,6 +13,8 @@ mod forward;
 pub mod fuzzing;
 mod headers;
 mod listen;
+mod path;
+mod process;
 mod state;
 mod table;
 mod workers;
@@ -101,7 +103,7 @@ async fn converse(state: Arc<State>, agent: UnixStream) -> io::Result<()> {
         let mut in_use = state.in_use.subscribe();
         loop {
             let tasks = in_use.borrow_and_update().keys().cloned().collect();
-            let status = ProxyStatus { in_use: tasks, requests: state.requests() };
+            let status = ProxyStatus { in_use: tasks, requests: state.requests(), watches_tasks: true };
             control::write(&mut reports, &status).await?;
             in_use.changed().await.map_err(io::Error::other)?;
         }

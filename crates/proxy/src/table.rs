@@ -2,11 +2,14 @@
 
 use crate::backend::{Backend, InUse, Place};
 use crate::counts::Counts;
+use crate::path::{self, Miss};
+use crate::process::Process;
 use rustls::{ClientConfig, ServerConfig};
 use skep_model::Result;
 use skep_model::cluster::SecretBytes;
-use skep_model::https::{HTTPS_PORT, PEER_NAME, PEER_SECRET, ProxyTable, Site};
+use skep_model::https::{HTTPS_PORT, PEER_NAME, PEER_SECRET, ProxyTable, Site, normalise_escapes};
 use skep_tls::{Own, Trust};
+use std::borrow::Cow;
 use std::collections::{BTreeMap, HashMap};
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::net::{IpAddr, SocketAddr};
@@ -77,15 +80,19 @@ impl Table {
         let (mut routes, mut backends) = (HashMap::<String, Vec<Routed>>::new(), BTreeMap::new());
         let mut counts = BTreeMap::<String, Arc<Counts>>::new();
         for mut site in given.sites {
+            // A manager of 0.3 sends the path as the user wrote it.
+            site.route.path = normalise_escapes(&site.route.path).into_owned();
             let counted = || before.and_then(|before| before.counts.get(&site.service).cloned()).unwrap_or_default();
             let counts = counts.entry(site.service.clone()).or_insert_with(counted).clone();
             let places = std::mem::take(&mut site.tasks).into_iter().filter_map(|task| match task.container {
-                Some(_) => Some(Place::Task(task.task, SocketAddr::new(task.address?, site.route.port))),
-                None => Some(Place::Node(SocketAddr::new(task.address?, HTTPS_PORT))),
+                Some(_) => Some((Place::Task(task.task, SocketAddr::new(task.address?, site.route.port)), task.pid)),
+                None => Some((Place::Node(SocketAddr::new(task.address?, HTTPS_PORT)), 0)),
             });
-            let backend = |place: Place| {
+            let backend = |(place, pid): (Place, u32)| {
                 let known = same_peers.and_then(|before| before.backends.get(&place)).cloned();
-                let new = || Arc::new(Backend::new(place.clone(), peers.clients.clone(), in_use.clone()));
+                let new = || {
+                    Arc::new(Backend::new(place.clone(), Process::watch(pid), peers.clients.clone(), in_use.clone()))
+                };
                 Arc::clone(backends.entry(place.clone()).or_insert_with(|| known.unwrap_or_else(new)))
             };
             let routed = Routed { backends: places.map(backend).collect(), site, counts, turn: AtomicUsize::default() };
@@ -120,8 +127,11 @@ impl Table {
         self.routes.contains_key(host)
     }
 
-    pub(crate) fn route(&self, host: &str, path: &str) -> Option<&Routed> {
-        self.routes.get(host)?.iter().find(|routed| routed.site.route.covers(path))
+    /// Returns the route of a request, and the path that its task gets.
+    pub(crate) fn route<'p>(&self, host: &str, path: &'p str) -> Result<(&Routed, Cow<'p, str>), Miss> {
+        let routes = self.routes.get(host).ok_or(Miss::NoRoute)?;
+        let (chosen, path) = path::resolve(&routes.iter().map(|routed| &routed.site.route), path)?;
+        Ok((&routes[chosen], path))
     }
 }
 
@@ -131,7 +141,7 @@ impl Routed {
     /// The first proxy takes all tasks in turn. The second takes one of its own; if that has just left, it passes
     /// the request on once more, and the third passes on nothing.
     pub(crate) fn choose(&self, client: IpAddr, hops: u8, tried: &[Place]) -> Option<Arc<Backend>> {
-        let is_open = |backend: &&Arc<Backend>| !tried.contains(&backend.place);
+        let is_open = |backend: &&Arc<Backend>| !tried.contains(&backend.place) && !backend.process.has_ended();
         let is_own = |backend: &&Arc<Backend>| matches!(backend.place, Place::Task(..));
         let only_own = hops > 1 || (hops == 1 && self.backends.iter().filter(is_open).any(|backend| is_own(&backend)));
         let open = self.backends.iter().filter(is_open).filter(|backend| !only_own || is_own(backend));

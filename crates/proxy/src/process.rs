@@ -1,0 +1,61 @@
+//! Tells whether a task's process still lives. Once it has ended, another container may get its address, and no agent
+//! or manager may be there to say so.
+
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::io::Errno;
+use rustix::process::{Pid, PidfdFlags, pidfd_open};
+use std::os::fd::OwnedFd;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+/// The default watches nothing and never ends.
+#[derive(Default)]
+pub(crate) struct Process {
+    pidfd: Option<OwnedFd>,
+    has_ended: AtomicBool,
+}
+
+impl Process {
+    /// Watches a process; 0 is none.
+    pub(crate) fn watch(pid: u32) -> Self {
+        let Some(raw) = i32::try_from(pid).ok().and_then(Pid::from_raw) else { return Self::default() };
+        match pidfd_open(raw, PidfdFlags::empty()) {
+            Ok(pidfd) => Self { pidfd: Some(pidfd), has_ended: false.into() },
+            Err(Errno::SRCH) => Self { pidfd: None, has_ended: true.into() },
+            Err(error) => {
+                tracing::warn!(pid, %error, "cannot watch a task's process: it gets requests until the agent removes it");
+                Self::default()
+            }
+        }
+    }
+
+    /// Asks the kernel whether it has ended.
+    pub(crate) fn check_ended(&self) -> bool {
+        if let Some(pidfd) = &self.pidfd
+            && poll(&mut [PollFd::new(pidfd, PollFlags::IN)], Some(&Timespec::default())) == Ok(1)
+        {
+            self.has_ended.store(true, Ordering::Relaxed);
+        }
+        self.has_ended()
+    }
+
+    /// Returns the result of the last check.
+    pub(crate) fn has_ended(&self) -> bool {
+        self.has_ended.load(Ordering::Relaxed)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::process::{Command, Stdio};
+
+    #[test]
+    fn the_end_of_a_process_is_seen_also_when_it_came_before_the_watch() {
+        let mut child = Command::new("cat").stdin(Stdio::piped()).spawn().unwrap();
+        let process = Process::watch(child.id());
+        assert!(!process.check_ended());
+        child.wait().unwrap();
+        assert!(process.check_ended() && Process::watch(child.id()).has_ended());
+        assert!(!Process::watch(0).check_ended());
+    }
+}
