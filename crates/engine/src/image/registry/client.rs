@@ -24,6 +24,7 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Pages of tags that are read of one repository.
 const TAG_PAGES_MAX: usize = 1000;
 const USER_AGENT: &str = concat!("skep/", env!("CARGO_PKG_VERSION"));
+const CONTENT_DIGEST: &str = "docker-content-digest";
 /// A registry's explanation of an error.
 const ERROR_BODY_BYTES_MAX: u64 = 64 * 1024;
 
@@ -121,6 +122,14 @@ impl Client {
             );
         }
         Ok(Found { media_type, digest, body })
+    }
+
+    /// Returns the digest that the registry states for a manifest, without fetching it; `None` if it states none.
+    pub(crate) async fn manifest_digest(&self, wanted: &str) -> Attempt<Option<Digest>> {
+        let url = self.url(&format!("manifests/{wanted}"));
+        let response =
+            self.exchange(&url, || self.http.head(&url).header(ACCEPT, ACCEPTED_MANIFESTS.join(", "))).await?;
+        Ok(response.headers().get(CONTENT_DIGEST).and_then(|value| Digest::parse(value.to_str().ok()?).ok()))
     }
 
     /// A blob that fits into memory, checked.

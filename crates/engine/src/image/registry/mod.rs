@@ -21,36 +21,52 @@ pub(crate) use push::{push, push_plugin};
 use super::config::ImageConfig;
 use super::manifest::{self, Document};
 use super::store::Store;
-use super::{RegistryAuth, RemoteDescriptor};
+use super::{ImageStore, RegistryAuth, RemoteDescriptor};
 use crate::own_thread;
 use crate::progress::{Progress, ProgressSender};
 use client::{Access, Client};
-use endpoint::Endpoint;
 use failure::{Attempt, Failure};
 use futures_util::future::BoxFuture;
 use skep_model::image::Reference;
 use skep_model::{Error, Result};
 use tokio::sync::mpsc::error::TrySendError;
 
-/// Fetches a reference's descriptor without pulling it. Mirrors are asked first, as
-/// for a pull: both must speak of the same image.
+impl ImageStore {
+    /// Returns the digest that a tag has in its registry. It asks with HEAD, which registries do not count as a pull.
+    pub async fn tag_digest(&self, reference: &str, auth: Option<RegistryAuth>) -> Result<String> {
+        let (registries, reference) = (self.registries(), Reference::parse(reference)?.with_default_tag());
+        let ask = |client, wanted| Box::pin(digest_of(client, wanted)) as BoxFuture<'static, _>;
+        Box::pin(ask_first(&registries, &reference, auth.as_ref(), ask)).await
+    }
+}
+
+/// Fetches a reference's descriptor without pulling it.
 pub(crate) fn remote_digest<'a>(
     registries: &'a Registries,
     reference: &'a Reference,
     auth: Option<&'a RegistryAuth>,
 ) -> BoxFuture<'a, Result<RemoteDescriptor>> {
-    Box::pin(async move {
-        for mirror in registries.mirrors_of(reference) {
-            // Credentials are for the registry, not for its mirrors.
-            match digest_at(&mirror, reference, None).await {
-                Ok(found) => return Ok(found),
-                Err(failure) => tracing::warn!(mirror = mirror.place, %failure, "a registry mirror did not help"),
-            }
+    Box::pin(ask_first(registries, reference, auth, |client, wanted| Box::pin(descriptor_of(client, wanted))))
+}
+
+/// Asks about a manifest. Mirrors are asked first, as for a pull: both must speak of the same image.
+async fn ask_first<T>(
+    registries: &Registries,
+    reference: &Reference,
+    auth: Option<&RegistryAuth>,
+    ask: fn(Client, String) -> BoxFuture<'static, Attempt<T>>,
+) -> Result<T> {
+    for mirror in registries.mirrors_of(reference) {
+        // Credentials are for the registry, not for its mirrors.
+        let asked = async { ask(Client::open(&mirror, reference, None, Access::Pull).await?, wanted(reference)).await };
+        match asked.await {
+            Ok(found) => return Ok(found),
+            Err(failure) => tracing::warn!(mirror = mirror.place, %failure, "a registry mirror did not help"),
         }
-        digest_at(&registries.origin(reference).await, reference, auth)
-            .await
-            .map_err(|failure| failure.into_pull_error(reference))
-    })
+    }
+    let origin = registries.origin(reference).await;
+    let asked = async { ask(Client::open(&origin, reference, auth, Access::Pull).await?, wanted(reference)).await };
+    asked.await.map_err(|failure| failure.into_pull_error(reference))
 }
 
 /// All tags that the registry has of a repository.
@@ -66,13 +82,17 @@ pub(crate) async fn remote_tags(
     asked.await.map_err(|failure: Failure| failure.into_pull_error(reference))
 }
 
-async fn digest_at(
-    endpoint: &Endpoint,
-    reference: &Reference,
-    auth: Option<&RegistryAuth>,
-) -> Attempt<RemoteDescriptor> {
-    let client = Client::open(endpoint, reference, auth, Access::Pull).await?;
-    let found = client.manifest(&wanted(reference)).await?;
+async fn digest_of(client: Client, wanted: String) -> Attempt<String> {
+    match client.manifest_digest(&wanted).await {
+        Ok(Some(digest)) => Ok(digest.to_string()),
+        Err(failure @ (Failure::Unreachable(_) | Failure::BadCredentials(_))) => Err(failure),
+        // Not every registry answers HEAD or states the digest, and only a refusal of GET has a body with the reason.
+        Ok(None) | Err(_) => Ok(client.manifest(&wanted).await?.digest.to_string()),
+    }
+}
+
+async fn descriptor_of(client: Client, wanted: String) -> Attempt<RemoteDescriptor> {
+    let found = client.manifest(&wanted).await?;
     let platforms = match manifest::parse(&found.body)? {
         Document::List(list) => list.manifests.into_iter().filter_map(|m| m.platform).collect(),
         Document::Image(image) => {

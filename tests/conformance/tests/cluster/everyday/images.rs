@@ -1,6 +1,8 @@
 //! Images travel from node to node, are kept for rollbacks, and follow their tags.
 
-use super::common::{becomes, build, build_with, configure, create, fill_disk, form, free_disk, own, run, shell};
+use super::common::{
+    becomes, build, build_with, configure, create, fill_disk, form, free_disk, holds, own, run, shell,
+};
 use crate::swarm::{leader, logged, on_all, settled, tasks};
 use anyhow::{Result, ensure};
 use serde_json::json;
@@ -118,6 +120,12 @@ pub(super) fn of_a_registry(lab: &Lab) -> Result<()> {
     run(manager, "service update -d --label-add skep.follow-tag=1s web")?;
     push(&version("second"))?;
     all_have(manager, 2, "second")?;
+    let count = |method: &str| -> Result<usize> {
+        Ok(fs::read_to_string(&log)?.matches(&format!("\"{method} /v2/web/manifests/")).count())
+    };
+    let (heads, gets) = (count("HEAD")?, count("GET")?);
+    wait::until("two more looks at the tag", || holds(count("HEAD")? + count("GET")? >= heads + gets + 2))?;
+    ensure!(count("GET")? == gets, "a look at a tag that has not moved counts as a pull");
     push("CMD [\"/missing\"]")?;
     becomes("was rolled back, and is not tried again", || run(&skep, "service why web"))?;
     all_have(manager, 2, "second")?;
