@@ -65,7 +65,7 @@ impl Images {
     }
 
     /// An image named by its digest is as good here as anywhere. A tag may have moved, so its registry is asked; but
-    /// a registry that does not answer keeps no task from running when any node has an image of that name, and
+    /// a registry that does not answer keeps no task from running when a manager has an image of that name, and
     /// images that were made here are used as they are.
     ///
     /// Answers why a pull failed: the reason to give when it turns out that no image is here.
@@ -92,8 +92,8 @@ impl Images {
             }
         }
         if is_tag {
-            let asked = tokio::time::timeout(REGISTRY_ANSWER_MAX, images.remote_digest(image, auth.clone())).await;
-            reference.digest = asked.ok().and_then(Result::ok).map(|remote| remote.digest);
+            let asked = tokio::time::timeout(REGISTRY_ANSWER_MAX, images.tag_digest(image, auth.clone())).await;
+            reference.digest = asked.ok().and_then(Result::ok);
         }
         let is_current =
             |digest: &String| local.iter().flat_map(|local| &local.repo_digests).any(|known| known.ends_with(digest));

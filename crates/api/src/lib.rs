@@ -33,7 +33,7 @@ mod version;
 
 pub use backend::Backend;
 pub use json::service_out::replicas;
-pub use pin::{Pinned, pin_image, registry_auth};
+pub use pin::{Occasion, Pinned, pin_image, registry_auth};
 pub use reach::ask_node;
 pub use route::volume_copies::backup_name;
 pub use router::router;

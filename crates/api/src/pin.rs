@@ -1,29 +1,46 @@
 //! Finds the image that a service's tag means, where no registry knows it.
+//!
+//! A worker must not choose what other nodes run. Its build counts only for a user's request, whose response names
+//! the worker, or where the service follows that worker by name; and never for a name with a registry host.
 
 use skep_engine::Engine;
 use skep_engine::image::RegistryAuth;
 use skep_manager::Control;
 use skep_model::id::NodeId;
-use skep_model::inventory::{ImagePin, newest_named};
+use skep_model::inventory::{HeldImage, Holdings, ImagePin, has_registry_host, newest_named};
 use skep_model::level::Level;
-use skep_model::node::Role;
-use skep_model::service::{PullAuth, TaskContainer};
+use skep_model::node::{Node, NodeState, Role};
+use skep_model::service::{PullAuth, ServiceSpec};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// A registry that takes longer counts as not knowing the image.
 const REGISTRY_ANSWER_MAX: Duration = Duration::from_secs(3);
 
+/// The reason for looking an image up.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Occasion {
+    /// A user creates or updates the service, and reads the response.
+    Request,
+    /// The leader follows the tag.
+    Following,
+}
+
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Pinned {
-    To(ImagePin),
+    /// `worker` is the host name of the node that built it, unless that is a manager.
+    To { pin: ImagePin, worker: Option<String> },
+    /// The only build of that name must not be used.
+    Refused { pin: ImagePin, reason: String },
     /// A registry has it, or it is named by a digest.
     Needless,
     /// No node that is up has an image of that name.
     Nowhere,
 }
 
-/// Looks for the image of `container` among the nodes' own builds.
-pub async fn pin_image(engine: &Engine, control: &Control, container: &TaskContainer) -> Pinned {
+/// Looks for the image of `spec` among the nodes' own builds.
+pub async fn pin_image(engine: &Engine, control: &Control, spec: &ServiceSpec, occasion: Occasion) -> Pinned {
+    let container = &spec.task.container;
     let image = container.image.as_str();
     // An older node would run whatever it has under the name.
     if image.contains('@') || image.is_empty() || control.level() < Level::INVENTORIES {
@@ -32,31 +49,96 @@ pub async fn pin_image(engine: &Engine, control: &Control, container: &TaskConta
     let mut holdings = Box::pin(control.holdings(image)).await.unwrap_or_default();
     // The report of a build that has just ended here may be on its way.
     holdings.insert(control.node_id().clone(), engine.images().inventory_of(image));
-    let is_manager = |node: &NodeId| control.node(node.as_str()).is_ok_and(|node| node.role == Role::Manager);
-    let Some((node, held)) = newest_named(&holdings, image, is_manager) else { return Pinned::Nowhere };
+    let find = |node: &NodeId| control.node(node.as_str()).ok();
+    let Some((node, held)) = best_build(&holdings, spec, find) else { return Pinned::Nowhere };
     if held.is_in_registry_of(image) {
         return Pinned::Needless;
     }
     // An image of this node is the one that the user sees. A tag on another must not outweigh the registry.
-    let own = holdings.get(control.node_id()).into_iter().flatten();
-    let is_own = node == control.node_id()
-        || own.into_iter().any(|own| own.content == held.content && own.is_meant(image, None));
-    if !is_own {
-        let asked = engine.images().remote_digest(image, registry_auth(&container.pull_auth));
+    let is_same = |own: &HeldImage| own.id == held.id || (own.content == held.content && node.role == Role::Manager);
+    let mut own = holdings.get(control.node_id()).into_iter().flatten();
+    let is_own = node.id == *control.node_id() || own.any(|own| is_same(own) && own.is_meant(image, None));
+    let refusal = refusal(&node, spec, occasion).filter(|_| node.id != *control.node_id());
+    if !is_own || (refusal.is_some() && node.role == Role::Worker) {
+        let asked = engine.images().tag_digest(image, registry_auth(&container.pull_auth));
         if matches!(tokio::time::timeout(REGISTRY_ANSWER_MAX, asked).await, Ok(Ok(_))) {
             return Pinned::Needless;
         }
     }
-    Pinned::To(held.pin())
+    let (pin, worker) = (held.pin(), (node.role == Role::Worker).then(|| node.description.hostname.clone()));
+    match refusal {
+        Some(reason) => Pinned::Refused { pin, reason },
+        None => Pinned::To { pin, worker },
+    }
+}
+
+/// Finds the last build on a manager or followed node, else on another worker.
+fn best_build<'a>(
+    holdings: &'a Holdings,
+    spec: &ServiceSpec,
+    find: impl Fn(&NodeId) -> Option<Arc<Node>>,
+) -> Option<(Arc<Node>, &'a HeldImage)> {
+    let rank = |id: &NodeId| find(id).map(|node| (is_trusted(&node, spec), node.status.state != NodeState::Down));
+    let (node, held) = newest_named(holdings, &spec.task.container.image, rank)?;
+    Some((find(node)?, held))
+}
+
+fn is_trusted(node: &Node, spec: &ServiceSpec) -> bool {
+    let is_followed = spec.followed_nodes.values().any(|followed| *followed == node.id);
+    node.role == Role::Manager || (is_followed && !has_registry_host(&spec.task.container.image))
+}
+
+/// Says why the build on `node` must not be used.
+fn refusal(node: &Node, spec: &ServiceSpec, occasion: Occasion) -> Option<String> {
+    let (image, name) = (&spec.task.container.image, &node.description.hostname);
+    if node.status.state == NodeState::Down {
+        Some(format!("image {image} was built on node {name}, which is down: start it, or build on another manager"))
+    } else if is_trusted(node, spec) {
+        None
+    } else if has_registry_host(image) {
+        Some(format!(
+            "image {image} on worker {name} is not used for other nodes, because its name has a registry host: \
+             push it, or build it on a manager"
+        ))
+    } else {
+        (occasion == Occasion::Following).then(|| {
+            format!(
+                "image {image} was built on worker {name}, which is not followed: roll it out with service update \
+                 --force, or follow that node with --follow-tag-nodes {}",
+                node.id
+            )
+        })
+    }
 }
 
 impl Pinned {
     /// Returns the pin of a service that had `before` for the same name. An equal build changes nothing.
     pub fn after(self, before: Option<&ImagePin>) -> Option<ImagePin> {
         match self {
-            Self::To(pin) if before.is_none_or(|before| before.content != pin.content) => Some(pin),
-            Self::To(_) | Self::Nowhere => before.cloned(),
+            Self::To { pin, .. } if before.is_none_or(|before| before.content != pin.content) => Some(pin),
+            Self::To { .. } | Self::Refused { .. } | Self::Nowhere => before.cloned(),
             Self::Needless => None,
+        }
+    }
+
+    /// Returns the host name of the worker whose build was chosen.
+    pub(crate) fn worker(&self) -> Option<&str> {
+        match self {
+            Self::To { worker, .. } => worker.as_deref(),
+            Self::Refused { .. } | Self::Needless | Self::Nowhere => None,
+        }
+    }
+
+    /// Returns what the user must be told about this choice for `image`.
+    pub(crate) fn warning(&self, image: &str) -> Option<String> {
+        match self {
+            Self::To { pin, worker: Some(worker) } => Some(format!(
+                "image {image} ({}) was built on worker {worker}, and the service runs that build on every node. \
+                 If you do not trust that node, build the image on a manager and update the service.",
+                pin.id.get(7..19).unwrap_or(&pin.id)
+            )),
+            Self::Refused { reason, .. } => Some(format!("{reason}.")),
+            Self::To { .. } | Self::Needless | Self::Nowhere => None,
         }
     }
 }
@@ -64,4 +146,47 @@ impl Pinned {
 pub fn registry_auth(auth: &PullAuth) -> Option<RegistryAuth> {
     let PullAuth { username, password, identity_token, .. } = auth.clone();
     (!auth.is_empty()).then_some(RegistryAuth { username, password, identity_token })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use skep_model::Timestamp;
+    use skep_model::inventory::held_name;
+
+    /// Returns the node whose build is used. `builders` have built in this order; `ci` is a followed worker.
+    fn used(image: &str, builders: &[&str], occasion: Occasion) -> Option<String> {
+        let mut spec = ServiceSpec { followed_nodes: [("ci".into(), "ci".into())].into(), ..ServiceSpec::default() };
+        spec.task.container.image = image.into();
+        let build =
+            |at| HeldImage { names: vec![held_name(image).unwrap()], named_at: Timestamp(at), ..HeldImage::default() };
+        let holdings = builders.iter().zip(1..).map(|(node, at)| (NodeId::from(*node), vec![build(at)])).collect();
+        let find = |id: &NodeId| {
+            let role = if id.as_str().starts_with("manager") { Role::Manager } else { Role::Worker };
+            let mut node = Node { id: id.clone(), role, ..Node::default() };
+            node.status.state = if id.as_str().ends_with("down") { NodeState::Down } else { NodeState::Ready };
+            Some(Arc::new(node))
+        };
+        let (node, _) = best_build(&holdings, &spec, find)?;
+        refusal(&node, &spec, occasion).is_none().then(|| node.id.to_string())
+    }
+
+    #[test]
+    fn a_workers_build_counts_only_for_a_request_without_a_host_and_without_a_managers_build() {
+        let requested = |image, builders| used(image, builders, Occasion::Request);
+        assert_eq!(requested("web", &["worker"]).as_deref(), Some("worker"));
+        assert_eq!(requested("web", &["manager", "worker"]).as_deref(), Some("manager"));
+        assert_eq!(requested("web", &["manager-down", "worker"]), None);
+        assert_eq!(requested("web", &["manager", "manager-down"]).as_deref(), Some("manager"));
+        assert_eq!(requested("r.example/web", &["worker", "ci"]), None);
+        assert_eq!(requested("r.example/web", &["manager", "ci"]).as_deref(), Some("manager"));
+    }
+
+    #[test]
+    fn only_managers_and_named_nodes_are_followed() {
+        let followed = |builders| used("web", builders, Occasion::Following);
+        assert_eq!(followed(&["worker"]), None);
+        assert_eq!(followed(&["manager", "ci", "worker"]).as_deref(), Some("ci"));
+        assert_eq!(followed(&["ci", "manager"]).as_deref(), Some("manager"));
+    }
 }

@@ -5,7 +5,9 @@ use crate::timetable::Timetable;
 use skep_model::container::DeviceMapping;
 use skep_model::host_access::HostAccess;
 use skep_model::https::{ROUTES_LABEL, SECRET_LABEL};
+use skep_model::id::NodeId;
 use skep_model::schedule::{Overlap, Schedule};
+use skep_model::service::ServiceSpec;
 use skep_model::stored::Unknown;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -26,6 +28,7 @@ const IPC: &str = "skep.ipc";
 const PID: &str = "skep.pid";
 const SECURITY_OPT: &str = "skep.security-opt";
 const FOLLOW_TAG: &str = "skep.follow-tag";
+const FOLLOW_TAG_NODES: &str = "skep.follow-tag-nodes";
 const VOLUMES: &str = "skep.volumes";
 const BACKUP: &str = "skep.backup";
 const BACKUP_TO: &str = "skep.backup-to";
@@ -47,7 +50,7 @@ const GROUPS: [(&str, &[&str]); 11] = [
     (IPC, &[]),
     (PID, &[]),
     (SECURITY_OPT, &[]),
-    (FOLLOW_TAG, &[]),
+    (FOLLOW_TAG, &[FOLLOW_TAG_NODES]),
 ];
 
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(60);
@@ -194,6 +197,30 @@ pub(crate) fn https_limits(labels: &Labels) -> Result<(u64, Duration), String> {
 pub fn follow_period(labels: &Labels) -> Result<Option<Duration>, String> {
     let span = |value: &str| skep_units::duration::parse(value).filter(|span| *span >= FOLLOW_PERIOD_MIN);
     read(labels, FOLLOW_TAG, "a time such as 5m", span)
+}
+
+/// Returns [`ServiceSpec::followed_nodes`] for these labels. Names that `before` has keep their node.
+///
+/// # Errors
+/// A new name is not the id or host name of exactly one node.
+pub fn followed_nodes(
+    store: &crate::Store,
+    labels: &Labels,
+    before: Option<&ServiceSpec>,
+) -> Result<BTreeMap<String, NodeId>, String> {
+    let find = |name: &str| {
+        let bound = before.and_then(|before| before.followed_nodes.get(name));
+        if let Some(id) = bound.or_else(|| store.node(name).map(|node| &node.id)) {
+            return Ok(id.clone());
+        }
+        match store.nodes().filter(|node| node.description.hostname == name).collect::<Vec<_>>()[..] {
+            [node] => Ok(node.id.clone()),
+            [] => Err(format!("label {FOLLOW_TAG_NODES}: there is no node {name}: give a host name or id of node ls")),
+            _ => Err(format!("label {FOLLOW_TAG_NODES}: several nodes have the host name {name}: give the node's id")),
+        }
+    };
+    let names = list(labels, FOLLOW_TAG_NODES).filter(|_| get(labels, FOLLOW_TAG).is_some());
+    names.map(|name| Ok((name.to_owned(), find(name)?))).collect()
 }
 
 pub(crate) fn stays_with_volumes(labels: &Labels) -> Result<bool, String> {

@@ -5,7 +5,7 @@ use crate::labels;
 use crate::store::Store;
 use skep_model::container::MountKind;
 use skep_model::node::Node;
-use skep_model::service::{Service, TaskSpec};
+use skep_model::service::{Service, ServiceSpec, TaskSpec};
 use skep_model::task::Task;
 use skep_model::volume::{MovePhase, VolumeMove};
 use std::collections::BTreeSet;
@@ -41,10 +41,14 @@ pub fn holds(node: &Node, volume: &str) -> bool {
 
 /// Whether a service's tasks go where their volumes are.
 pub(crate) fn binds(service: &Service) -> bool {
-    let mut mounts = service.spec.task.container.mounts.iter();
-    !service.spec.mode.is_per_node()
+    spec_binds(&service.spec)
+}
+
+pub(crate) fn spec_binds(spec: &ServiceSpec) -> bool {
+    let mut mounts = spec.task.container.mounts.iter();
+    !spec.mode.is_per_node()
         && mounts.any(|mount| mount.kind == MountKind::Volume && !mount.source.is_empty())
-        && labels::stays_with_volumes(&service.spec.labels).unwrap_or(true)
+        && labels::stays_with_volumes(&spec.labels).unwrap_or(true)
 }
 
 /// Lists the volumes that bind a task to its node.

@@ -48,6 +48,16 @@ export async function run(verb, given) {
 }
 
 /**
+ * Reports that a command is done. Its warnings about a node's image or volume stay until the user closes them.
+ * @param {string} text
+ * @param {string} output
+ */
+export function notifyDone(text, output) {
+  const warnings = output.split('\n').filter(line => /^(image|volume) .* (worker|node) /.test(line));
+  notify([text, ...warnings].join(' '), warnings.length > 0);
+}
+
+/**
  * Changes the present spec of a node or service, again if another wrote meanwhile.
  * @param {string} url
  * @param {(spec: Item) => unknown} change

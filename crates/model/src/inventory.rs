@@ -76,17 +76,23 @@ pub fn held_name(image: &str) -> Option<String> {
     Some(Reference { tag, ..reference }.familiar())
 }
 
-/// Finds the image that a tag means in a swarm: the one that got the name last. Managers come before workers,
-/// which must not decide what managers run.
-pub fn newest_named<'a>(
+/// Whether a reference spells out a registry, be it the default one. A malformed one counts as doing so.
+pub fn has_registry_host(image: &str) -> bool {
+    let (Ok(reference), Ok(hostless)) = (Reference::parse(image), Reference::parse("name")) else { return true };
+    let first = image.split_once('/').map_or("", |(first, _)| first);
+    reference.registry != hostless.registry || first.contains('.')
+}
+
+/// Finds the image that got a name last, on the nodes of the highest `rank` that have one. Copies do not count.
+pub fn newest_named<'a, R: Ord>(
     holdings: &'a Holdings,
     image: &str,
-    is_manager: impl Fn(&NodeId) -> bool,
+    rank: impl Fn(&NodeId) -> R,
 ) -> Option<(&'a NodeId, &'a HeldImage)> {
     let name = held_name(image)?;
     let all = holdings.iter().flat_map(|(node, images)| images.iter().map(move |held| (node, held)));
     let named = all.filter(|(_, held)| held.named_at.is_set() && held.names.contains(&name));
-    named.max_by_key(|(node, held)| (is_manager(node), held.named_at))
+    named.max_by_key(|(node, held)| (rank(node), held.named_at))
 }
 
 /// A node's request for the image of one of its tasks.
@@ -112,7 +118,7 @@ pub struct ImageSource {
     pub node: NodeId,
     pub address: String,
     pub image_id: String,
-    /// A manager's word on which image a digest means needs no proof.
+    /// A manager has this image under the name. That needs no proof of a digest, and is the only one for a bare tag.
     pub is_manager: bool,
     /// The topmost of the wish's layers that the node has.
     pub layer: LayerKey,
@@ -154,5 +160,13 @@ mod tests {
         assert!(!image.is_meant("web:1", Some(&held("2", &[], 0).pin())));
         assert!(image.is_meant("gone", Some(&ImagePin { id: "3".into(), ..image.pin() })));
         assert!(image.is_in_registry_of("team/web:2") && !image.is_in_registry_of("web:1"));
+    }
+
+    #[test]
+    fn a_registry_host_is_recognised_in_every_spelling() {
+        for image in ["r.example/a", "host:5000/a:1", "localhost/a", "Host/a", "docker.io/a", "index.docker.io/a/b"] {
+            assert!(has_registry_host(image), "{image}");
+        }
+        assert!(!["web", "web:1.2", "team/web.site:1", "a.b:1"].into_iter().any(has_registry_host));
     }
 }

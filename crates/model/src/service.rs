@@ -28,6 +28,10 @@ pub struct ServiceSpec {
     /// Parts of the API's form that the client did not send; what they stand for is in the fields above.
     #[stored(sparse)]
     pub left_out: BTreeSet<String>,
+    /// Nodes whose builds `--follow-tag` rolls out, by the name in the label. Each name is bound to an id once,
+    /// because a node can change its own host name.
+    #[stored(sparse)]
+    pub followed_nodes: BTreeMap<String, NodeId>,
     pub unknown: Unknown,
 }
 

@@ -1,7 +1,7 @@
 //! Rolls out a service's image when its tag has moved, and back when that fails.
 
 use crate::context::{Context, TICK};
-use skep_api::{Pinned, pin_image, registry_auth};
+use skep_api::{Occasion, Pinned, pin_image, registry_auth};
 use skep_manager::follow_period;
 use skep_model::id::ServiceId;
 use skep_model::image::Reference;
@@ -49,18 +49,22 @@ async fn look(context: &Context, service: &Service) -> Result<()> {
     let is_in_registry = reference.digest.is_some();
     let tag = Reference { digest: None, ..reference }.with_default_tag().familiar();
     let mut next = TaskContainer { image_pin: None, ..present.clone() };
-    let built =
-        if is_in_registry { Pinned::Needless } else { pin_image(&context.engine, &context.control, present).await };
-    if let Pinned::To(pin) = built {
-        next.image_pin = Some(pin);
-    } else {
-        let asked = timeout(
-            REGISTRY_ANSWER_MAX,
-            context.engine.images().remote_digest(&tag, registry_auth(&present.pull_auth)),
-        )
-        .await;
-        next.image =
-            format!("{tag}@{}", asked.map_err(|_| Error::unavailable("its registry does not answer"))??.digest);
+    let built = match is_in_registry {
+        true => Pinned::Needless,
+        false => pin_image(&context.engine, &context.control, &service.spec, Occasion::Following).await,
+    };
+    match (built, &present.image_pin) {
+        (Pinned::To { pin, .. }, _) => next.image_pin = Some(pin),
+        (Pinned::Refused { pin, .. }, Some(own)) if pin.content == own.content => return Ok(()),
+        (Pinned::Refused { reason, .. }, Some(_)) => return Err(Error::forbidden(reason)),
+        // A worker's build must not keep the service from following a slow registry.
+        (Pinned::Refused { reason, .. }, None) => {
+            let digest = registry_digest(context, service, &tag).await;
+            next.image = format!("{tag}@{}", digest.map_err(|error| error.context(reason))?);
+        }
+        (Pinned::Needless | Pinned::Nowhere, _) => {
+            next.image = format!("{tag}@{}", registry_digest(context, service, &tag).await?);
+        }
     }
     let found = version(&next).unwrap_or_default();
     if version(present).as_ref() == Some(&found) {
@@ -71,4 +75,17 @@ async fn look(context: &Context, service: &Service) -> Result<()> {
     }
     tracing::info!(service = service.spec.name, tag, "rolling out the image that a tag has moved to");
     context.control.follow_tag(service, (&next.image, next.image_pin.as_ref()), &found).await
+}
+
+/// Asks with HEAD, and fetches the manifest only for a new digest: registries count each GET against a limit of pulls.
+async fn registry_digest(context: &Context, service: &Service, tag: &str) -> Result<String> {
+    let (images, present) = (context.engine.images(), &service.spec.task.container);
+    let asked = async {
+        let stated = images.tag_digest(tag, registry_auth(&present.pull_auth)).await?;
+        if version(present).as_ref() == Some(&stated) || stated == service.followed {
+            return Ok(stated);
+        }
+        Ok(images.remote_digest(tag, registry_auth(&present.pull_auth)).await?.digest)
+    };
+    timeout(REGISTRY_ANSWER_MAX, asked).await.map_err(|_| Error::unavailable("its registry does not answer"))?
 }

@@ -70,7 +70,12 @@ impl Sharing {
                     break Fetched::Failed(failure.clone().unwrap_or_else(|| Error::not_found(status.message())));
                 }
             };
-            let Err(error) = self.receive(&source, name, None, call).await else { break Fetched::Here };
+            // Nothing proves a bare tag, and a leader of 0.3 offers any worker's image for it.
+            let received = match source.is_manager || pin.is_some() || name.contains('@') {
+                true => self.receive(&source, name, None, call).await,
+                false => Err(Error::forbidden("only a worker has an image of that name")),
+            };
+            let Err(error) = received else { break Fetched::Here };
             tracing::warn!(image = name, node = %source.node, %error, "an image did not come from a node");
             let error = Error::internal(format!("from {}: {}", source.address, error.message));
             wish.failed.insert(source.node);

@@ -43,6 +43,7 @@ impl ServiceSpec {
             rollback: self.rollback_config.map(|config| config.into_model("rollback")).transpose()?,
             endpoint: self.endpoint_spec.unwrap_or_default().into_model()?,
             left_out,
+            followed_nodes: Default::default(),
             unknown: Unknown::NONE,
         })
     }

@@ -7,7 +7,7 @@ use crate::json::container::without_effect;
 use crate::json::list_or_null;
 use crate::json::service::{Service, ServiceSpec, ServiceStatus};
 use crate::json::task::{FILTERS as TASK_FILTERS, Task, Wanted};
-use crate::pin::pin_image;
+use crate::pin::{Occasion, Pinned, pin_image};
 use crate::request::{Json, Name, Query, registry_auth};
 use axum::extract::State;
 use axum::response::IntoResponse;
@@ -15,7 +15,8 @@ use http::{HeaderMap, StatusCode};
 use skep_engine::image::RegistryAuth;
 use skep_json::json;
 use skep_manager::Control;
-use skep_model::inventory::{ImagePin, held_name};
+use skep_model::container::MountKind;
+use skep_model::inventory::held_name;
 use skep_model::service::{ClusterNetwork, PullAuth, Service as Model, ServiceMode, ServiceSpec as ModelSpec};
 use skep_model::stored::Unknown;
 use skep_model::task::Task as TaskModel;
@@ -75,11 +76,79 @@ pub(crate) async fn create(State(backend): State<Backend>, headers: HeaderMap, J
         spec.name = skep_engine::container::random_name();
     }
     spec.task.container.pull_auth = pull_auth(&headers).unwrap_or_default();
-    spec.task.container.image_pin = pin_image(&backend.engine, &control, &spec.task.container).await.after(None);
-    let warnings = warnings(&spec, &control.networks());
+    let warnings = complete(&backend, &control, &mut spec, None, true).await?;
     let id = control.create_service(spec).await?;
     let answer = if warnings.is_empty() { json!({ "ID": id }) } else { json!({ "ID": id, "Warnings": warnings }) };
     Ok(json_reply(StatusCode::CREATED, &answer))
+}
+
+/// Pins the image of a spec that takes the place of `before`, and returns the warnings of the response.
+async fn complete(
+    backend: &Backend,
+    control: &Control,
+    spec: &mut ModelSpec,
+    before: Option<&ModelSpec>,
+    is_anew: bool,
+) -> Result<Vec<String>> {
+    spec.followed_nodes = control.followed_nodes(spec, before)?;
+    let container = &spec.task.container;
+    let same = before.filter(|before| held_name(&before.task.container.image) == held_name(&container.image));
+    let pinned = look_up_image(backend, control, spec, same, is_anew).await;
+    let mut all = warnings(spec, &control.networks());
+    all.extend(pinned.warning(&container.image));
+    all.extend(mount_warnings(backend, control, spec, before).await);
+    all.extend(control.takeover_warnings(spec, before));
+    spec.task.container.image_pin = pinned.after(same.and_then(|same| same.task.container.image_pin.as_ref()));
+    Ok(all)
+}
+
+/// Looks for the image when its name is new, when the tasks are replaced by force, and when the service is deployed
+/// anew. Scaling and other edits of a spec that was read never roll out another image. `same` is the spec before, if
+/// it names the same image.
+async fn look_up_image(
+    backend: &Backend,
+    control: &Control,
+    spec: &ModelSpec,
+    same: Option<&ModelSpec>,
+    is_anew: bool,
+) -> Pinned {
+    let unforced = same.filter(|same| same.task.force_update == spec.task.force_update);
+    if unforced.is_some() && !is_anew {
+        return Pinned::Nowhere;
+    }
+    match pin_image(&backend.engine, control, spec, Occasion::Request).await {
+        // Tasks without a pin find a manager's build by themselves, and a pin would only restart them.
+        Pinned::To { worker: None, .. } if unforced.is_some_and(|same| same.task.container.image_pin.is_none()) => {
+            Pinned::Nowhere
+        }
+        pinned => pinned,
+    }
+}
+
+/// Warns of new image mounts that only a worker has: they have no pin, so other nodes do not get them.
+async fn mount_warnings(
+    backend: &Backend,
+    control: &Control,
+    spec: &ModelSpec,
+    before: Option<&ModelSpec>,
+) -> Vec<String> {
+    let known = before.map_or(&[][..], |before| &before.task.container.mounts);
+    let mut warnings = Vec::new();
+    for mount in &spec.task.container.mounts {
+        if mount.kind != MountKind::Image || known.contains(mount) {
+            continue;
+        }
+        let (mut mounted, image) = (ModelSpec::default(), &mount.source);
+        mounted.task.container.image.clone_from(image);
+        let pinned = pin_image(&backend.engine, control, &mounted, Occasion::Request).await;
+        let of_worker = |worker| {
+            format!(
+                "image {image} was built on worker {worker}, and other nodes cannot mount it: build it on a manager, or push it."
+            )
+        };
+        warnings.extend(pinned.worker().map(of_worker).or_else(|| pinned.warning(image)));
+    }
+    warnings
 }
 
 /// Warns of settings that have no effect.
@@ -114,7 +183,7 @@ pub(crate) async fn update(
 ) -> Reply {
     let control = backend.swarm.control()?;
     let rollback = match query.get("rollback") {
-        "" => false,
+        "" | "none" => false,
         "previous" => true,
         other => return Err(Error::invalid(format!("unrecognized rollback option {other}")).into()),
     };
@@ -125,30 +194,14 @@ pub(crate) async fn update(
         Some(auth) => auth,
         None => known_pull_auth(&*control.service(&name)?, query.get("registryAuthFrom"))?,
     };
-    if let (false, Ok(present)) = (rollback, control.service(&name)) {
-        spec.task.container.image_pin = pin_of_update(&backend, &control, &present.spec, &spec, is_anew).await;
-    }
-    let warnings = if rollback { Vec::new() } else { warnings(&spec, &control.networks()) };
+    let warnings = match control.service(&name) {
+        Ok(present) if !rollback => complete(&backend, &control, &mut spec, Some(&present.spec), is_anew).await?,
+        // A rollback takes the previous spec with its pin, and the update itself reports a missing service.
+        _ => Vec::new(),
+    };
     // The version that the client saw guards what was read above as well.
     control.update_service(&name, query.object_version()?, spec, rollback).await?;
     ok(&json!({ "Warnings": list_or_null(warnings) }))
-}
-
-/// Looks for the image again when its name changes, when the tasks are replaced by force, and when a pinned service
-/// is deployed anew. Scaling and other edits of a spec that was read never roll out another image.
-async fn pin_of_update(
-    backend: &Backend,
-    control: &Control,
-    before: &ModelSpec,
-    spec: &ModelSpec,
-    is_anew: bool,
-) -> Option<ImagePin> {
-    let is_same = held_name(&before.task.container.image) == held_name(&spec.task.container.image);
-    let pin = before.task.container.image_pin.as_ref().filter(|_| is_same);
-    if is_same && before.task.force_update == spec.task.force_update && !(is_anew && pin.is_some()) {
-        return pin.cloned();
-    }
-    pin_image(&backend.engine, control, &spec.task.container).await.after(pin)
 }
 
 /// Without new credentials the service keeps those that it has, or had before.

@@ -2,7 +2,7 @@
 
 use crate::backend::Backend;
 use crate::error::{Reply, no_content, ok};
-use crate::pin::{Pinned, pin_image};
+use crate::pin::{Occasion, pin_image};
 use crate::reach::forward;
 use crate::request::{Name, Query};
 use axum::extract::{Path, Request, State};
@@ -13,7 +13,7 @@ use skep_model::Error;
 use skep_model::id::NodeId;
 use skep_model::level::Level;
 use skep_model::node::Node;
-use skep_model::service::TaskContainer;
+use skep_model::service::{ServiceSpec, TaskContainer};
 use std::collections::BTreeSet;
 
 fn hostname(control: &Control, node: &NodeId) -> String {
@@ -39,14 +39,18 @@ pub(crate) async fn images(State(backend): State<Backend>) -> Reply {
     ok(&copies)
 }
 
-/// Says which image a service of `image` would be pinned to; with `service`, in the place of that one's.
+/// Says which image a service of `image` would be pinned to, and the worker that built it; with `service`, in the
+/// place of that one's.
 pub(crate) async fn pin(State(backend): State<Backend>, query: Query) -> Reply {
     let control = backend.swarm.control()?;
-    let container = TaskContainer { image: query.get("image").to_owned(), ..TaskContainer::default() };
     let before = query.nonempty("service").and_then(|name| control.service(name).ok());
+    let followed_nodes = before.as_ref().map(|service| service.spec.followed_nodes.clone()).unwrap_or_default();
+    let mut spec = ServiceSpec { followed_nodes, ..ServiceSpec::default() };
+    query.get("image").clone_into(&mut spec.task.container.image);
     let before = before.as_ref().and_then(|service| service.spec.task.container.image_pin.as_ref());
-    let pinned: Pinned = pin_image(&backend.engine, &control, &container).await;
-    ok(&json!({"ImageID": pinned.after(before).map(|pin| pin.id)}))
+    let pinned = pin_image(&backend.engine, &control, &spec, Occasion::Request).await;
+    let worker = pinned.worker().map(str::to_owned);
+    ok(&json!({"ImageID": pinned.after(before).map(|pin| pin.id), "Worker": worker}))
 }
 
 pub(crate) async fn run_job(State(backend): State<Backend>, Name(name): Name) -> Reply {

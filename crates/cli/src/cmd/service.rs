@@ -102,7 +102,7 @@ pub(crate) async fn pin(client: &Client, spec: &mut Value) -> Outcome {
             }
         }
         // The managers pin it by its content.
-        Err(Failure::Api(_)) if built_image(client, &image, "").await.is_some() => {}
+        Err(Failure::Api(_)) if built_image(client, &image, "").await["ImageID"].is_string() => {}
         Err(Failure::Api(_)) => eprintln!(
             "image {image} could not be accessed on a registry to record\nits digest. Each node will access {image} independently,\npossibly leading to different nodes running different\nversions of the image.\n"
         ),
@@ -111,10 +111,11 @@ pub(crate) async fn pin(client: &Client, spec: &mut Value) -> Outcome {
     Ok(())
 }
 
-/// Returns the id of the nodes' own image that a tag means, for the service of that name if there is one.
-pub(crate) async fn built_image(client: &Client, image: &str, service: &str) -> Option<String> {
+/// Returns the `ImageID` of the nodes' own image that a tag means, for the service of that name if there is one, and
+/// the `Worker` that built it. Other daemons than skep have neither.
+pub(crate) async fn built_image(client: &Client, image: &str, service: &str) -> Value {
     let answer = client.get(&format!("/skep/images/pin{}", query(&[("image", image), ("service", service)]))).await;
-    answer.ok()?["ImageID"].as_str().map(str::to_owned)
+    answer.unwrap_or_default()
 }
 
 /// Returns an image's platforms, for the scheduler. Nodes name the many kinds of arm differently,

@@ -40,6 +40,9 @@ pub(crate) struct OwnSettings {
     /// Look this often whether the image's tag has moved, and roll that out
     #[arg(long)]
     follow_tag: Option<String>,
+    /// Workers whose builds --follow-tag rolls out too (host names or ids, separated by commas)
+    #[arg(long)]
+    follow_tag_nodes: Option<String>,
     /// Tasks stay with their named volumes (default), or run anywhere
     #[arg(long)]
     volumes: Option<String>,
@@ -86,6 +89,7 @@ impl OwnSettings {
             ("ipc", self.ipc.clone()),
             ("pid", self.pid.clone()),
             ("follow-tag", self.follow_tag.clone()),
+            ("follow-tag-nodes", self.follow_tag_nodes.clone()),
             ("volumes", self.volumes.clone()),
             ("backup", self.backup.clone()),
             ("backup-to", self.backup_to.clone()),

@@ -21,6 +21,8 @@ pub(super) fn derive(store: &Store, mut spec: ServiceSpec, present: Option<&Serv
     reserved.remove(GPU_RESOURCE);
     reserved.extend((access.gpus > 0).then(|| (GPU_RESOURCE.to_owned(), access.gpus)));
     spec.task.container.host_access = access;
+    let before = present.map(|present| &present.spec);
+    spec.followed_nodes = labels::followed_nodes(store, &spec.labels, before).map_err(invalid)?;
 
     let is_scheduled = labels::get(&spec.labels, labels::SCHEDULE).is_some();
     if is_cronjob(store, &spec, present) {
@@ -128,4 +130,28 @@ pub(super) fn check(store: &Store, service: &Service) -> Result<()> {
 fn proxy_port(service: &Service) -> Option<u16> {
     let tcp = service.spec.endpoint.ports.iter().filter(|port| port.protocol == Protocol::Tcp);
     tcp.map(|port| port.published_port).find(|port| [HTTP_PORT, HTTPS_PORT].contains(port))
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::testing::{World, spec};
+
+    #[test]
+    fn a_worker_cannot_take_the_place_of_a_followed_node_by_its_host_name() {
+        let mut world = World::current(3);
+        let following = |name: &str, nodes: &str| {
+            let mut spec = spec(name, 1);
+            let labels = [("skep.follow-tag", "5m"), ("skep.follow-tag-nodes", nodes)];
+            spec.labels.extend(labels.map(|(key, value)| (key.to_owned(), value.to_owned())));
+            spec
+        };
+        world.describe("n2", |node| node.hostname = "ci".into());
+        let id = world.create(following("web", "ci"));
+        assert!(world.try_create(following("a", "ci,other")).unwrap_err().message.contains("there is no node other"));
+        world.describe("n3", |node| node.hostname = "ci".into());
+        assert!(world.try_create(following("b", "ci")).unwrap_err().message.contains("several nodes"));
+        world.describe("n2", |node| node.hostname = "renamed".into());
+        world.update(&id, |web| web.followed_nodes.clear());
+        assert_eq!(world.store.service(id.as_str()).unwrap().spec.followed_nodes, [("ci".into(), "n2".into())].into());
+    }
 }

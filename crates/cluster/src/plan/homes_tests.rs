@@ -153,3 +153,20 @@ fn a_move_is_refused_where_it_would_overwrite_or_strand() {
     assert!(refusal("n3").contains("has a volume of that name already"));
     assert!(refusal("n1").contains("task db.1 uses it and cannot run on node n1"));
 }
+
+#[test]
+fn taking_over_a_volume_is_said_once_with_its_node() {
+    let mut world = World::current(3);
+    report(&mut world, "n2", &["data", "part-2"]);
+    let said = |spec: &ServiceSpec, before| {
+        let warnings = super::takeover_warnings(&world.store, spec, before);
+        warnings.iter().map(|text| text.split(':').next().unwrap().to_owned()).collect::<Vec<_>>()
+    };
+    let [one, two] = [1, 2].map(|replicas| with_volumes("db", replicas, &["data", "part-{{.Task.Slot}}", "new"]));
+    assert_eq!(said(&one, None), ["volume data already exists on node n2"]);
+    assert_eq!(said(&two, Some(&one)), ["volume part-2 already exists on node n2"]);
+    let mut kept_away = one.clone();
+    kept_away.task.placement.constraints.push("node.role==manager".into());
+    assert!(said(&one, Some(&one)).is_empty() && said(&kept_away, None).is_empty());
+    assert_eq!(said(&one, Some(&kept_away)), ["volume data already exists on node n2"]);
+}

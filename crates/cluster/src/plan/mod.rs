@@ -21,6 +21,7 @@ mod roles;
 mod schedule;
 mod scope;
 mod slots;
+mod takeover;
 mod update;
 mod waiting;
 mod why;
@@ -35,6 +36,7 @@ pub(crate) use overlay_keys::encrypts;
 pub(crate) use predefined::{PREDEFINED, predefined_network};
 pub use rebalance::{Move, Rebalance, rebalance};
 pub use slots::is_current;
+pub use takeover::takeover_warnings;
 pub use why::{TaskReason, Why, why};
 
 use crate::command::{Key, Write};

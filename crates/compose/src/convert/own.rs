@@ -6,7 +6,7 @@ use crate::tree::Node;
 use serde_json::{Map, Value as Json};
 
 /// Each is the label `skep.KEY`; the managers check the values.
-const KEYS: [&str; 23] = [
+const KEYS: [&str; 24] = [
     "backup",
     "backup-command",
     "backup-keep",
@@ -14,6 +14,7 @@ const KEYS: [&str; 23] = [
     "backup-to",
     "devices",
     "follow-tag",
+    "follow-tag-nodes",
     "gpus",
     "https",
     "https-max-body",

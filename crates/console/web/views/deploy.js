@@ -1,7 +1,7 @@
 // Deploys a stack from a compose file, after its differences were shown.
 
-import {run} from '../api.js';
-import {address, h, notify, reason, show} from '../dom.js';
+import {notifyDone, run} from '../api.js';
+import {address, h, reason, show} from '../dom.js';
 
 const FILE_BYTES_MAX = 4 << 20;
 
@@ -35,8 +35,7 @@ export async function deploy(root) {
     const differences = await run('diff', given);
     const apply = async () => {
       show(result, h('p', {}, 'Deploying…'));
-      await run('deploy', given);
-      notify(`${given.name} is deployed.`);
+      notifyDone(`${given.name} is deployed.`, await run('deploy', given));
       location.hash = address('services');
     };
     if (own !== turn) return;

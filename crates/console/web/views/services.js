@@ -1,6 +1,6 @@
 // Services by stack, and one service.
 
-import {action, edit, get, path, run, send, session} from '../api.js';
+import {action, edit, get, notifyDone, path, run, send, session} from '../api.js';
 import {address, ask, byText, bytes, h, link, show, table, tabs} from '../dom.js';
 import {follow, followLoad} from '../live.js';
 import {STACK_LABEL, byId, imageOf, replicas, taskTable, taskTone, tasksWith, updateState} from '../swarm.js';
@@ -70,8 +70,8 @@ function heading(one) {
   const update = action('Update', name, async () => {
     const image = await ask(`Update ${name}`, 'Update', {label: 'Image', value: imageOf(one.Spec.TaskTemplate)});
     if (image === null) return;
-    await run('update', {name: one.ID, image});
-    return `The update of ${name} has begun.`;
+    notifyDone(`The update of ${name} has begun.`, await run('update', {name: one.ID, image}));
+    return undefined;
   });
   const rollBack = action('Roll back', name, async () => {
     if ((await ask(`Roll ${name} back to its previous settings, with ${imageOf(one.PreviousSpec.TaskTemplate)}?`, 'Roll back')) === null) return;

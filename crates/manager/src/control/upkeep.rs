@@ -1,14 +1,15 @@
 //! Requests about images, volumes and runs, and the notes of the leader's upkeep.
 
 use super::{Control, find_service};
-use skep_cluster::{edit as decide, labels};
-use skep_model::Result;
+use skep_cluster::{edit as decide, labels, plan};
 use skep_model::id::{NodeId, ServiceId};
 use skep_model::inventory::{Holdings, ImagePin};
 use skep_model::secret::{Secret, SecretSpec};
-use skep_model::service::{PullAuth, Service};
+use skep_model::service::{PullAuth, Service, ServiceSpec};
 use skep_model::task::Task;
 use skep_model::volume::{MovePhase, VolumeMove};
+use skep_model::{Error, Result};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 impl Control {
@@ -16,9 +17,20 @@ impl Control {
         self.replicator.is_leader()
     }
 
-    /// Returns the images of all nodes that are up: those of one name, or with an empty one all.
+    /// Returns the images of all nodes that are up: those of one name, or with an empty one all. Those of one name
+    /// include the last reports of managers that are down.
     pub async fn holdings(&self, image: &str) -> Result<Holdings> {
         self.inventories.holdings(image).await
+    }
+
+    /// Returns the [`ServiceSpec::followed_nodes`] that `spec` gets when it is stored in the place of `before`.
+    pub fn followed_nodes(&self, spec: &ServiceSpec, before: Option<&ServiceSpec>) -> Result<BTreeMap<String, NodeId>> {
+        labels::followed_nodes(&self.store(), &spec.labels, before).map_err(Error::invalid)
+    }
+
+    /// See [`plan::takeover_warnings`].
+    pub fn takeover_warnings(&self, spec: &ServiceSpec, before: Option<&ServiceSpec>) -> Vec<String> {
+        plan::takeover_warnings(&self.store(), spec, before)
     }
 
     /// Runs a job now.

@@ -5,7 +5,7 @@ use skep_cluster::Store;
 use skep_model::container::MountKind;
 use skep_model::id::NodeId;
 use skep_model::image::Reference;
-use skep_model::inventory::{HeldImage, Holdings, ImagePin, ImageSource, ImageWish, LayerKey, held_name};
+use skep_model::inventory::{HeldImage, Holdings, ImagePin, ImageSource, ImageWish, LayerKey, held_name, newest_named};
 use skep_model::level::Level;
 use skep_model::node::{Node, NodeState, Role};
 use skep_model::service::TaskContainer;
@@ -73,6 +73,15 @@ fn can_send(node: &Node) -> bool {
     node.status.state == NodeState::Ready && node.level() >= Some(Level::INVENTORIES)
 }
 
+fn is_manager(store: &Store, node: &NodeId) -> bool {
+    store.node(node.as_str()).is_some_and(|node| node.role == Role::Manager)
+}
+
+/// Whether only a tag says which image is meant, so that its receiver can prove nothing.
+fn is_bare_tag(image: &str, pin: Option<&ImagePin>) -> bool {
+    pin.is_none() && !image.contains('@')
+}
+
 impl Known {
     pub(super) fn report(&mut self, store: &Store, node: &NodeId, images: Vec<HeldImage>, now: Instant) {
         self.released.retain(|(of, id), at| {
@@ -100,6 +109,12 @@ impl Known {
         copies.filter(|(node, _)| can_send(node)).collect()
     }
 
+    /// Returns the id of the image that a manager built, loaded or pulled last under a tag.
+    fn named_by_managers(&self, store: &Store, image: &str) -> Option<&str> {
+        let (node, held) = newest_named(&self.holdings, image, |node| is_manager(store, node))?;
+        is_manager(store, node).then_some(held.id.as_str())
+    }
+
     /// Decides where `node` gets an image. Without `is_patient` it does not wait for another node's pull.
     pub(super) fn begin(
         &mut self,
@@ -113,18 +128,24 @@ impl Known {
         }
         let mut holders = self.holders(store, node, &wish.image, pin);
         holders.retain(|(holder, _)| !wish.failed.contains(&holder.id));
-        // The receiver can check only an id or a digest. Of equal content or an equal tag, managers know best.
+        // Managers say what a bare tag means. A worker may pass that image on, since the receiver checks its id.
+        let is_bare = is_bare_tag(&wish.image, pin);
+        if is_bare {
+            let meant = self.named_by_managers(store, &wish.image);
+            holders.retain(|(_, held)| Some(held.id.as_str()) == meant);
+        }
+        // The receiver can check only an id or a digest. Equal content counts only by a manager's word.
         let rank = |(holder, held): &(&Node, &HeldImage)| {
-            let is_exact = pin.map_or_else(|| wish.image.contains('@'), |pin| pin.id == held.id);
+            let is_exact = pin.is_none_or(|pin| pin.id == held.id);
             (is_exact, !is_exact && holder.role == Role::Manager)
         };
         let best = holders.iter().map(rank).max();
-        holders.retain(|holder| Some(rank(holder)) == best && (pin.is_none() || best != Some((false, false))));
+        holders.retain(|holder| Some(rank(holder)) == best && best != Some((false, false)));
         let sends = |node: &Node| self.sending.get(&node.id).copied().unwrap_or(0);
         match holders.into_iter().min_by_key(|(holder, _)| sends(holder)) {
             Some((holder, _)) if sends(holder) >= SENDS_MAX => Turn::AwaitSender,
             Some((holder, held)) => {
-                let (address, is_manager) = (holder.status.address.clone(), holder.role == Role::Manager);
+                let (address, is_manager) = (holder.status.address.clone(), is_bare || holder.role == Role::Manager);
                 let source =
                     ImageSource { node: holder.id.clone(), address, image_id: held.id.clone(), is_manager, layer: 0 };
                 *self.sending.entry(source.node.clone()).or_default() += 1;
@@ -198,8 +219,14 @@ impl Known {
         let used: Vec<_> = tasks.flat_map(|task| images(&task.spec.container)).collect();
         let is_last = |held: &HeldImage, image: &str, pin: Option<&ImagePin>| {
             let holders = self.holders(store, node, image, pin);
+            // Copies cannot replace the image by which a manager says what a bare tag means.
+            let defines = |node: &NodeId, held: &HeldImage| {
+                is_bare_tag(image, pin) && is_manager(store, node) && held.named_at.is_set()
+            };
             !holders.iter().any(|(other, copy)| {
-                copy.id == held.id && !self.released.contains_key(&(other.id.clone(), copy.id.clone()))
+                copy.id == held.id
+                    && (defines(&other.id, copy) || !defines(node, held))
+                    && !self.released.contains_key(&(other.id.clone(), copy.id.clone()))
             })
         };
         let is_needed = |held: &&HeldImage| {
@@ -232,11 +259,16 @@ mod tests {
         }
     }
 
-    /// Nodes `n1` to `n6`, of which `n6` is old, and a service of `web` with the task `t` on `n5`.
+    fn built(id: &str, named_at: i64) -> HeldImage {
+        HeldImage { id: id.into(), named_at: skep_model::Timestamp(named_at), ..image() }
+    }
+
+    /// Nodes `n1` to `n6`, of which `n1` is the manager and `n6` is old, and a service of `web` with the task `t` on `n5`.
     fn swarm() -> Store {
         let node = |number| {
             let mut node = Node { id: format!("n{number}").into(), ..Node::default() };
             node.status.state = NodeState::Ready;
+            node.role = if number == 1 { Role::Manager } else { Role::Worker };
             node.description.engine_version = if number == 6 { "0.2.0" } else { "0.3.0" }.into();
             Object::Node(node.into())
         };
@@ -270,7 +302,7 @@ mod tests {
         let begin = |known: &mut Known| known.begin(&store, &"n5".into(), (&wish, None), true);
         known.report(&store, &"n6".into(), vec![image()], Instant::now());
         assert_eq!((begin(&mut known), begin(&mut known)), (Turn::Take(ImageSource::default()), Turn::AwaitPull));
-        known.report(&store, &"n1".into(), vec![image()], Instant::now());
+        known.report(&store, &"n1".into(), vec![built("id", 1)], Instant::now());
         known.end(&"n5".into(), &wish, &ImageSource::default());
         let Turn::Take(source) = begin(&mut known) else { panic!("n1 is free") };
         assert_eq!((begin(&mut known), begin(&mut known)), (Turn::Take(source.clone()), Turn::AwaitSender));
@@ -313,5 +345,26 @@ mod tests {
         assert_eq!(known.release(&store, &"n1".into(), &ids, now), BTreeSet::new());
         known.report(&store, &"n1".into(), vec![image()], now);
         assert_eq!(known.release(&store, &"n2".into(), &ids, now), ["id".to_owned()].into());
+    }
+
+    #[test]
+    fn a_bare_tag_means_a_managers_image_and_never_a_workers_build() {
+        let (store, mut known, now) = (swarm(), Known::default(), Instant::now());
+        let wish = ImageWish { may_pull: false, ..wish("web") };
+        let sent =
+            |known: &mut Known, pin: Option<&ImagePin>| match known.begin(&store, &"n5".into(), (&wish, pin), true) {
+                Turn::Take(source) => Some(source.image_id),
+                _ => None,
+            };
+        known.report(&store, &"n2".into(), vec![built("workers", 9)], now);
+        assert_eq!(sent(&mut known, None), None);
+        assert_eq!(sent(&mut known, Some(&built("workers", 9).pin())).as_deref(), Some("workers"));
+        known.report(&store, &"n1".into(), vec![built("workers", 0)], now);
+        assert_eq!(sent(&mut known, None), None, "a copy on a manager is still the worker's build");
+        known.report(&store, &"n1".into(), vec![built("managers", 1)], now);
+        assert_eq!(sent(&mut known, None).as_deref(), Some("managers"));
+        known.report(&store, &"n3".into(), vec![built("managers", 0)], now);
+        let ids = BTreeSet::from(["managers".to_owned()]);
+        assert_eq!(known.release(&store, &"n1".into(), &ids, now), ids);
     }
 }

@@ -12,7 +12,7 @@ use skep_model::id::NodeId;
 use skep_model::image::Reference;
 use skep_model::inventory::{Holdings, ImageSource, ImageWish, Inventory, held_name};
 use skep_model::level::Level;
-use skep_model::node::NodeState;
+use skep_model::node::{Node, NodeState, Role};
 use skep_model::{Error, Result};
 use skep_proto::codec::{decode, encode};
 use skep_proto::dispatcher::inventories_client::InventoriesClient;
@@ -74,7 +74,7 @@ impl Inventories {
     }
 
     /// Returns the images of the nodes that are up, as the leader knows them: those of one name, or with an empty
-    /// one all.
+    /// one all. Managers that are down count for one name, so that no worker's build takes the place of theirs.
     pub(crate) async fn holdings(&self, image: &str) -> Result<Holdings> {
         if self.replicator.is_leader() {
             return Ok(self.own_holdings(image).await);
@@ -110,9 +110,11 @@ impl Inventories {
     async fn own_holdings(&self, image: &str) -> Holdings {
         self.await_first_reports().await;
         let (store, name) = (self.replicator.store().snapshot(), held_name(image));
-        let is_up = |node: &NodeId| store.node(node.as_str()).is_some_and(|node| node.status.state != NodeState::Down);
+        let counts =
+            |node: &Arc<Node>| node.status.state != NodeState::Down || (name.is_some() && node.role == Role::Manager);
+        let is_listed = |node: &NodeId| store.node(node.as_str()).is_some_and(counts);
         let known = self.known.borrow();
-        let lists = known.holdings.iter().filter(|(node, _)| is_up(node)).map(|(node, images)| {
+        let lists = known.holdings.iter().filter(|(node, _)| is_listed(node)).map(|(node, images)| {
             let named = images.iter().filter(|held| name.as_ref().is_none_or(|name| held.names.contains(name)));
             (node.clone(), named.cloned().collect())
         });

@@ -97,7 +97,10 @@ async fn make(client: &Client, step: &Step, contents: &BTreeMap<String, Vec<u8>>
             let image = text(&body["TaskTemplate"]["ContainerSpec"]["Image"]);
             let auth = if with_auth { credentials(&image) } else { None };
             let headers: Vec<(&str, String)> = auth.into_iter().map(|auth| ("X-Registry-Auth", auth)).collect();
-            client.value_with(Method::POST, "/services/create", &headers, Payload::Json(body)).await.map(drop)
+            client
+                .value_with(Method::POST, "/services/create", &headers, Payload::Json(body))
+                .await
+                .map(|answer| crate::cmd::service_answer::warn(&answer))
         }
         _ => label_node(client, &body).await,
     }

@@ -56,11 +56,16 @@ async fn resolve_image(
     }
 }
 
-/// Returns the id of the image that a pinned service would get in place of its own, because its tag was built anew.
+/// Returns the id of the image that a service would get in place of its own, because its tag was built anew. A
+/// service without a pin gets one only for a worker's build, which its tasks cannot fetch by name.
 pub(super) async fn rebuilt_image(client: &Client, flags: &Deploy, old: &Value, spec: &Value) -> Option<String> {
-    let present = old["Skep"]["ImageID"].as_str().filter(|_| flags.resolve_image == "always")?;
     let image = text(&spec["TaskTemplate"]["ContainerSpec"]["Image"]);
-    service::built_image(client, &image, &text(&old["ID"])).await.filter(|built| built != present)
+    if flags.resolve_image != "always" || image.contains('@') {
+        return None;
+    }
+    let (present, built) = (&old["Skep"]["ImageID"], service::built_image(client, &image, &text(&old["ID"])).await);
+    let is_new = built["ImageID"] != *present && (present.is_string() || built["Worker"].is_string());
+    built["ImageID"].as_str().filter(|_| is_new).map(str::to_owned)
 }
 
 /// Puts ids beside the names of secrets or configs.

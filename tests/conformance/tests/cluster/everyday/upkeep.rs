@@ -45,6 +45,25 @@ pub(super) fn renewed_logins(lab: &Lab) -> Result<()> {
     Ok(())
 }
 
+/// The client of Docker 29 sends `rollback=none` with every update.
+pub(super) fn rollback_none(lab: &Lab) -> Result<()> {
+    form(lab, 1)?;
+    let manager = lab.node(1);
+    create(manager, "web", "--replicas 0 --no-resolve-image busybox")?;
+    for (option, status, label) in [("none", 200, "none"), ("other", 400, "none")] {
+        wait::until("an update of the present version", || {
+            let mut service = manager.get("/services/web")?;
+            service["Spec"]["Labels"] = json!({"sent": option});
+            let path = format!("/services/web/update?version={}&rollback={option}", service["Version"]["Index"]);
+            let (got, body) = manager.request("POST", &path, Some(&service["Spec"]), wait::DEADLINE)?;
+            ensure!(got == status, "{got} {body}");
+            Ok(())
+        })?;
+        ensure!(manager.get("/services/web")?["Spec"]["Labels"]["sent"] == label);
+    }
+    Ok(())
+}
+
 /// A service that needs a device and follows its tag.
 pub(super) fn through_faults(lab: &Lab) -> Result<()> {
     let workers = [lab.node(4), lab.node(5)];
