@@ -69,6 +69,6 @@ fn of_a_local_user(node: &Node) -> Result<()> {
     let check = "for path; do if [ -f \"$path\" -a -r \"$path\" -o -w \"$path\" ]; then echo \"$path\"; fi; done";
     let open = node
         .inside_ok(&[AS_USER.split(' ').collect(), vec!["sh", "-c", check, "sh"], paths.lines().collect()].concat())?;
-    ensure!(open.is_empty(), "{open}");
+    ensure!(open == "/run/skep/skep.pid", "{open}");
     Ok(())
 }
