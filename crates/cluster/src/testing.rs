@@ -179,6 +179,7 @@ impl World {
 
     pub(crate) fn report(&mut self, task: &Task, state: TaskState) {
         let container = TaskContainerStatus {
+            awaits_ports: false,
             container_id: format!("c-{}", task.id).as_str().into(),
             hostname: format!("host-{}", task.slot),
             pid: 1,
