@@ -49,6 +49,7 @@ pub(super) fn judge(facts: &Facts) -> Vec<Finding> {
     let mut found = vec![user(facts), daemon(facts)];
     found.extend(kernel(facts));
     found.extend(cgroups(facts));
+    found.extend(apparmor(facts));
     found.extend(ports(facts));
     found.extend(network::judge(facts));
     if let Ok(info) = &facts.daemon {
@@ -157,6 +158,20 @@ fn cgroups(facts: &Facts) -> Vec<Finding> {
         }
     }
     found
+}
+
+/// A kernel that does not use AppArmor gets no finding.
+fn apparmor(facts: &Facts) -> Option<Finding> {
+    let info = facts.daemon.as_ref().ok()?;
+    let texts = |key: &str| info[key].as_array().into_iter().flatten().filter_map(|value| value.as_str());
+    if let Some(reason) = texts("Warnings").find_map(|warning| warning.strip_prefix("WARNING: AppArmor: ")) {
+        let cost =
+            "containers run unconfined, so the host's profiles apply to their programs by path and may break them";
+        let remedy = "install the package apparmor, then restart the daemon and the containers";
+        return Some(Finding::bad(Level::Warning, "apparmor", reason, cost, remedy));
+    }
+    let confines = texts("SecurityOptions").any(|option| option == "name=apparmor");
+    confines.then(|| Finding::ok("apparmor", "new containers get the profile docker-default"))
 }
 
 fn ports(facts: &Facts) -> Vec<Finding> {
@@ -407,6 +422,12 @@ mod tests {
         let found = network::judge(&facts);
         assert_eq!((found.len(), found[0].level), (1, Level::Problem));
         assert_eq!(found[0].remedy, "set NftablesTableOwner=no, then type: firewall-cmd --reload");
+    }
+
+    #[test]
+    fn a_default_profile_that_cannot_be_loaded_is_a_warning() {
+        let warning = "WARNING: AppArmor: the default profile cannot be loaded: apparmor_parser is not installed";
+        check(|facts| facts.daemon.as_mut().unwrap()["Warnings"] = json!([warning]), &["warning apparmor"]);
     }
 
     #[test]

@@ -293,3 +293,27 @@ fn whatever_a_node_says_of_itself_planning_goes_on() {
         assert_eq!(world.running(&id).len(), room, "{said}");
     }
 }
+
+#[test]
+fn a_node_that_shuts_down_gets_no_task_until_it_is_back() {
+    let mut world = World::current(2);
+    let web = world.create(spec("web", 2));
+    let agent = world.create(ServiceSpec { mode: ServiceMode::Global, ..spec("agent", 1) });
+    world.work();
+    world.describe("n2", |node| node.shutting_down = true);
+    for task in [&web, &agent].map(|id| world.running(id)).concat().iter().filter(|task| task.node_id.as_str() == "n2")
+    {
+        world.report(task, TaskState::Shutdown);
+    }
+    let settle = |world: &mut World| {
+        world.work();
+        world.pass(5);
+        world.work();
+    };
+    settle(&mut world);
+    assert_eq!(nodes_used(&world, &web), [("n1".to_owned(), 2)].into());
+    assert_eq!(world.running(&agent).len(), 1);
+    world.describe("n2", |node| node.shutting_down = false);
+    settle(&mut world);
+    assert_eq!(world.running(&agent).len(), 2);
+}

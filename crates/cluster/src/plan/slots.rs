@@ -307,7 +307,9 @@ pub fn is_current(store: &Store, service: &Service, task: &Task) -> bool {
 
 /// Whether a node may be given tasks now. One not heard of yet gets them when it reports.
 pub(crate) fn takes_new_tasks(node: &Node) -> bool {
-    node.spec.availability == Availability::Active && node.status.state == NodeState::Ready
+    node.spec.availability == Availability::Active
+        && node.status.state == NodeState::Ready
+        && !node.description.shutting_down
 }
 
 /// The state that a service's tasks are wanted in for good.

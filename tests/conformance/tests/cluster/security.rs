@@ -2,6 +2,10 @@
 //!
 //! | no | test |
 //! |---|---|
+//! | a subpath leads outside its volume | `a_volume_subpath_stays_inside_its_volume` |
+//! | the id 4294967295 is root | `the_reserved_user_id_is_never_root` |
+//! | an internal network has a way out; a container sends to the tunnel port | those of `host_network.rs` |
+//! | a container mounts in spite of its AppArmor profile | those of `tests/debian_13/apparmor.rs` |
 //! | a worker gets other tasks' secrets, or a bucket's keys | `a_node_gets_only_the_secrets_of_its_own_tasks` |
 //! | a worker gets other tasks' registry logins | `only_nodes_of_tasks_that_are_to_run_get_credentials` |
 //! | a worker fetches other tasks' images | `a_node_gets_only_the_images_of_its_own_tasks` |

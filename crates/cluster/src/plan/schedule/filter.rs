@@ -3,9 +3,10 @@
 use super::load::{NodeLoad, Reservation};
 use crate::assign::is_encrypted;
 use crate::plan::constraint::{self, Constraint};
+use crate::plan::slots::takes_new_tasks;
 use crate::store::Store;
 use skep_model::level::Level;
-use skep_model::node::{Availability, ENCRYPTION_PLUGIN, Node, NodeState};
+use skep_model::node::{ENCRYPTION_PLUGIN, Node};
 use skep_model::task::Task;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -55,7 +56,7 @@ impl Filters {
     pub(super) fn failing(&self, load: &NodeLoad, of_service: u32) -> Option<Failed> {
         let node: &Node = &load.node;
         let rules: [(bool, Failed); 9] = [
-            (is_ready(node), Failed::Ready),
+            (takes_new_tasks(node), Failed::Ready),
             (self.has_level(node), Failed::Version),
             (self.grants.is_subset(&node.description.grants), Failed::Grant),
             (self.has_resources(load), Failed::Resources),
@@ -70,7 +71,7 @@ impl Filters {
 
     /// Whether the node passes the filters that do not depend on its load.
     pub(crate) fn suits(&self, node: &Node) -> bool {
-        is_ready(node)
+        takes_new_tasks(node)
             && self.has_level(node)
             && self.grants.is_subset(&node.description.grants)
             && self.has_plugins(node)
@@ -113,10 +114,6 @@ impl Filters {
     fn may_have_another(&self, of_service: u32) -> bool {
         self.max_replicas == 0 || of_service < self.max_replicas
     }
-}
-
-fn is_ready(node: &Node) -> bool {
-    node.status.state == NodeState::Ready && node.spec.availability == Availability::Active
 }
 
 /// Drivers of volumes, networks and logs that the task's node must have.

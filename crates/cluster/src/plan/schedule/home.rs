@@ -51,6 +51,7 @@ pub(super) fn explain(store: &Store, task: &Task, node: &Node, unfit: &str) -> S
         }
         (_, _, Availability::Drain) => "which is drained: make it active, or see skep volume move".to_owned(),
         (_, _, Availability::Pause) => "which is paused".to_owned(),
+        _ if node.description.shutting_down => "which is shutting down".to_owned(),
         (_, NodeState::Unknown | NodeState::Disconnected, _) => "which has not reported yet".to_owned(),
         (_, NodeState::Ready, Availability::Active) => format!("but {unfit}"),
     };

@@ -126,6 +126,7 @@ fn away(failed: &[&NodeLoad]) -> Option<String> {
         let why = match (node.status.state, node.spec.availability) {
             (NodeState::Ready, Availability::Drain) => "is drained",
             (NodeState::Ready, Availability::Pause) => "is paused",
+            (NodeState::Ready, Availability::Active) if node.description.shutting_down => "is shutting down",
             (NodeState::Ready, Availability::Active) | (NodeState::Down, _) => "is down",
             (NodeState::Unknown | NodeState::Disconnected, _) => "has not reported yet",
         };
