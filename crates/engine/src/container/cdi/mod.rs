@@ -207,19 +207,20 @@ impl Edits {
         self.additional_gids.extend(&more.additional_gids);
     }
 
-    /// Changes a finished specification.
+    /// Changes a finished specification. A variable, device or mount replaces an earlier one of its name or path.
     ///
     /// # Errors
     /// A device that is not there.
     pub(crate) fn apply(&self, spec: &mut Value) -> Result<()> {
-        push(spec, "/process/env", self.env.iter().map(|line| line.clone().into()));
-        push(spec, "/process/user/additionalGids", self.additional_gids.iter().map(|&gid| gid.into()));
+        let name = |line: &Value| line.as_str().and_then(|line| line.split('=').next()).into();
+        replace(spec, "/process/env", self.env.iter().map(|line| line.clone().into()), name);
+        replace(spec, "/process/user/additionalGids", self.additional_gids.iter().map(|&gid| gid.into()), Value::clone);
         for node in &self.device_nodes {
             let (node, rule) = node.to_oci()?;
-            push(spec, "/linux/devices", [node]);
-            push(spec, "/linux/resources/devices", [rule]);
+            replace(spec, "/linux/devices", [node], |node| node["path"].clone());
+            replace(spec, "/linux/resources/devices", [rule], Value::clone);
         }
-        push(spec, "/mounts", self.mounts.iter().map(Mount::to_oci));
+        replace(spec, "/mounts", self.mounts.iter().map(Mount::to_oci), |mount| mount["destination"].clone());
         for hook in &self.hooks {
             let place = spec["hooks"][hook.hook_name.as_str()].take();
             let mut list = place.as_array().cloned().unwrap_or_default();
@@ -230,9 +231,13 @@ impl Edits {
     }
 }
 
-fn push(spec: &mut Value, at: &str, values: impl IntoIterator<Item = Value>) {
-    if let Some(list) = spec.pointer_mut(at).and_then(Value::as_array_mut) {
-        list.extend(values);
+/// Appends each value to the list `at`, after removing the entries that have the same `key`.
+fn replace(spec: &mut Value, at: &str, values: impl IntoIterator<Item = Value>, key: impl Fn(&Value) -> Value) {
+    let Some(list) = spec.pointer_mut(at).and_then(Value::as_array_mut) else { return };
+    for value in values {
+        let own = key(&value);
+        list.retain(|earlier| key(earlier) != own);
+        list.push(value);
     }
 }
 
@@ -350,10 +355,12 @@ containerEdits:
     fn a_device_brings_what_its_kind_needs_once() {
         let named = vec!["nvidia.com/gpu=0".to_owned(), "acme.com/net=x".to_owned(), "nvidia.com/gpu=all".to_owned()];
         let edits = choose(&kinds(), &[], named).unwrap();
-        let mut spec = json!({"process": {"env": [], "user": {"additionalGids": []}}, "mounts": [],
+        let mut spec = json!({"process": {"env": ["NVIDIA_VISIBLE_DEVICES=all", "A=b"], "user": {"additionalGids": []}},
+            "mounts": [{"destination": "/usr/lib/x.so"}],
             "linux": {"devices": [], "resources": {"devices": []}}});
         edits.apply(&mut spec).unwrap();
-        assert_eq!(spec["process"]["env"], json!(["NVIDIA_VISIBLE_DEVICES=void"]));
+        assert_eq!(spec["process"]["env"], json!(["A=b", "NVIDIA_VISIBLE_DEVICES=void"]));
+        assert_eq!(spec["linux"]["devices"].as_array().unwrap().len(), 1);
         assert_eq!(spec["mounts"][0]["options"], json!(["ro", "nosuid", "rbind"]));
         assert_eq!(
             (&spec["linux"]["devices"][0]["major"], &spec["linux"]["devices"][0]["minor"]),
