@@ -4,13 +4,16 @@
 //! * At its start: a group in each hierarchy that libcontainer passes over ([`Visit`]).
 //! * At its end: was it killed for memory, is anything left, and away with them ([`Groups`]). Its
 //!   shim does this; the engine does it for a shim that was killed.
+//! * The processors that it can be given ([`Processors`]).
 
 mod hierarchy;
 mod out_of_memory;
+mod processors;
 mod visit;
 
 pub use hierarchy::Hierarchy;
 pub use out_of_memory::OutOfMemory;
+pub use processors::{Processors, reset_affinity};
 pub use visit::Visit;
 
 use nix::unistd::Pid;

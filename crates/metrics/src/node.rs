@@ -37,7 +37,7 @@ fn machine(page: &mut Page, backend: &Backend) {
     };
     page.flag("skep_info", &[("version", env!("CARGO_PKG_VERSION")), ("node", &system.hostname), ("role", role)], true);
     page.count("skep_images", &[], backend.engine.images().list().len() as u64);
-    let (memory, cpus) = (rustix::system::sysinfo(), std::thread::available_parallelism().map_or(1, usize::from));
+    let (memory, cpus) = (rustix::system::sysinfo(), backend.engine.kernel().cpus);
     page.count("engine_daemon_engine_cpus_cpus", &[], cpus as u64);
     page.count("engine_daemon_engine_memory_bytes", &[], memory.totalram * u64::from(memory.mem_unit));
     let used = rustix::time::clock_gettime(rustix::time::ClockId::ProcessCPUTime);

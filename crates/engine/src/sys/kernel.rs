@@ -1,5 +1,6 @@
 //! The kernel's features and our privileges, probed once when the engine opens.
 
+use skep_cgroup::Processors;
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -15,7 +16,7 @@ pub struct Kernel {
     pub sys_resource: bool,
     /// Hard limits by name (`nofile`), `u64::MAX` for none.
     pub hard_limits: Vec<(String, u64)>,
-    /// Files that a process may open unless it is told otherwise.
+    /// The soft limit of open files that the daemon was started with.
     pub open_files: u64,
     pub oom_score_adj: i32,
     /// One unified hierarchy.
@@ -23,6 +24,8 @@ pub struct Kernel {
     /// `memory`, `cpu`, `pids`, ...
     pub controllers: BTreeSet<String>,
     pub swap_limit: bool,
+    /// The processors that containers can use, and their number.
+    pub processors: Processors,
     pub cpus: usize,
     pub memory_bytes: u64,
     /// Folders that count how often each processor was too hot: what others compute can be
@@ -45,6 +48,11 @@ pub fn check_release() -> skep_model::Result<()> {
     Err(skep_model::Error::not_implemented(text))
 }
 
+/// Counts the processors that containers can use, whatever the daemon's own affinity is.
+pub fn processor_count() -> usize {
+    Processors::available().count()
+}
+
 impl Kernel {
     /// Asks the machine.
     pub fn probe() -> Self {
@@ -56,6 +64,7 @@ impl Kernel {
         } else {
             Path::new("/sys/fs/cgroup/memory/memory.memsw.limit_in_bytes").exists()
         };
+        let processors = Processors::available();
         Self {
             sys_resource: capabilities.contains("CAP_SYS_RESOURCE"),
             capabilities,
@@ -65,7 +74,8 @@ impl Kernel {
             cgroup_v2,
             controllers,
             swap_limit,
-            cpus: std::thread::available_parallelism().map_or(1, std::num::NonZero::get),
+            cpus: processors.count(),
+            processors,
             memory_bytes: memory_bytes(),
             thermal_counters: thermal_counters(Path::new("/sys/devices/system/cpu")),
         }
@@ -86,6 +96,12 @@ impl Kernel {
         base.join(path.trim_start_matches('/'))
     }
 
+    /// Lists the files by which a cgroup gets its share of the disks. It is not probed once, since the module of an
+    /// I/O scheduler adds its file whenever it is loaded.
+    pub fn io_weight_files(&self) -> Vec<&'static str> {
+        io_weight_files(&self.cgroup_dir("blkio", ""))
+    }
+
     /// Mount points of all hierarchies.
     pub fn cgroup_roots(&self) -> Vec<PathBuf> {
         if self.cgroup_v2 {
@@ -102,6 +118,16 @@ fn has_swap_limit(root: &Path) -> bool {
     let groups = fs::read_dir(root).into_iter().flatten().flatten().map(|entry| entry.path());
     let mut limited = groups.filter(|group| group.join("memory.max").exists()).peekable();
     limited.peek().is_none() || limited.any(|group| group.join("memory.swap.max").exists())
+}
+
+/// The root cgroup lacks most of these files, so the cgroups directly below it are looked at too.
+fn io_weight_files(root: &Path) -> Vec<&'static str> {
+    let children = fs::read_dir(root).into_iter().flatten().flatten().map(|entry| entry.path());
+    let groups: Vec<PathBuf> = children.filter(|path| path.is_dir()).chain([root.to_owned()]).collect();
+    let exists = |file: &str| groups.iter().any(|group| group.join(file).exists());
+    let files = ["io.weight", "io.bfq.weight", "blkio.weight", "blkio.bfq.weight"];
+    // The root's `io.cost.qos` promises `io.weight` also while no cgroup uses the controller.
+    files.into_iter().filter(|&file| exists(file) || (file == "io.weight" && exists("io.cost.qos"))).collect()
 }
 
 fn thermal_counters(processors: &Path) -> Vec<String> {
@@ -184,6 +210,16 @@ mod tests {
         assert!(!has_swap_limit(root.path()));
         fs::write(group.join("memory.swap.max"), "max").unwrap();
         assert!(has_swap_limit(root.path()));
+    }
+
+    #[test]
+    fn the_weight_files_are_those_that_any_cgroup_has() {
+        let root = tempfile::tempdir().unwrap();
+        assert!(io_weight_files(root.path()).is_empty());
+        fs::write(root.path().join("io.cost.qos"), "").unwrap();
+        fs::create_dir(root.path().join("system.slice")).unwrap();
+        fs::write(root.path().join("system.slice/io.bfq.weight"), "").unwrap();
+        assert_eq!(io_weight_files(root.path()), ["io.weight", "io.bfq.weight"]);
     }
 
     #[test]

@@ -85,7 +85,15 @@ impl Containers {
     fn apply_limits(&self, before: &ContainerInfo, after: &ContainerInfo) -> Result<Vec<String>> {
         let path = self.paths.cgroup_path(after);
         let mut warnings = Vec::new();
-        for (controller, writes) in limit_files(&before.host.resources, &after.host.resources, self.kernel.cgroup_v2) {
+        let (before, after) = (&before.host.resources, &after.host.resources);
+        let mut files = limit_files(before, after, self.kernel.cgroup_v2);
+        if after.blkio_weight != before.blkio_weight {
+            match resources::io_weights(after.blkio_weight, || self.kernel.io_weight_files()) {
+                writes if writes.is_empty() => warnings.push(resources::NO_IO_WEIGHT.into()),
+                writes => files.push((if self.kernel.cgroup_v2 { "io" } else { "blkio" }, writes)),
+            }
+        }
+        for (controller, writes) in files {
             if !self.kernel.controllers.contains(controller) {
                 warnings
                     .push(format!("Your kernel does not support the {controller} controller. Limitation discarded."));

@@ -2,6 +2,7 @@
 
 use crate::sys::kernel::Kernel;
 use serde_json::{Map, Value};
+use skep_cgroup::Processors;
 use skep_json::json;
 use skep_model::container::{HostConfig, RateKind, Resources, Ulimit};
 use skep_model::{Error, Result};
@@ -11,6 +12,8 @@ use std::os::unix::fs::{FileTypeExt, MetadataExt};
 const MEMORY_MIN_BYTES: i64 = 6 * 1024 * 1024;
 const CPU_PERIOD_US: i64 = 100_000;
 const NANO_PER_CPU: i64 = 1_000_000_000;
+pub(crate) const NO_IO_WEIGHT: &str =
+    "Your kernel does not support Block I/O weight or the cgroup is not mounted. Weight discarded.";
 
 /// Refuses what can never work, with Docker's texts.
 ///
@@ -50,26 +53,17 @@ pub(crate) fn validate(resources: &Resources, kernel: &Kernel) -> Result<()> {
     for limit in &resources.device_rates {
         block_device(&limit.path)?;
     }
-    validate_cpu_set(&resources.cpuset_cpus, kernel.cpus)
+    validate_cpu_set(&resources.cpuset_cpus, &kernel.processors)
 }
 
-fn validate_cpu_set(set: &str, cpus: usize) -> Result<()> {
-    let number = |text: &str| text.trim().parse::<usize>().ok();
-    for part in set.split(',').filter(|part| !part.is_empty()) {
-        let (first, last) = part.split_once('-').unwrap_or((part, part));
-        match (number(first), number(last)) {
-            (Some(first), Some(last)) if first <= last => {
-                if last >= cpus {
-                    return Err(Error::invalid(format!(
-                        "Requested CPUs are not available - requested {set}, available: 0-{}",
-                        cpus.saturating_sub(1)
-                    )));
-                }
-            }
-            _ => return Err(Error::invalid(format!("Invalid value {set} for cpuset cpus"))),
+fn validate_cpu_set(set: &str, available: &Processors) -> Result<()> {
+    match Processors::parse(set) {
+        Some(wanted) if available.includes(&wanted) => Ok(()),
+        Some(_) => {
+            Err(Error::invalid(format!("Requested CPUs are not available - requested {set}, available: {available}")))
         }
+        None => Err(Error::invalid(format!("Invalid value {set} for cpuset cpus"))),
     }
-    Ok(())
 }
 
 /// `linux.resources`, and a warning for each wish that cannot be fulfilled here.
@@ -89,12 +83,17 @@ pub(crate) fn oci(host: &HostConfig, devices: Vec<Value>, kernel: &Kernel) -> (V
         }
     };
     put("memory", "memory limit capabilities", "memory", memory(resources, kernel));
-    // What libcontainer leaves alone when it is zero.
-    let no_swap = kernel.cgroup_v2 && resources.memory_bytes > 0 && swap(resources) == resources.memory_bytes;
-    put("memory", "swap limit capabilities", "unified", no_swap.then(|| json!({"memory.swap.max": "0"})));
     put("cpu", "CPU limits", "cpu", cpu(resources, kernel));
     put("pids", "pids limit capabilities", "pids", pids(resources));
-    put(if kernel.cgroup_v2 { "io" } else { "blkio" }, "Block I/O limits", "blockIO", block_io(resources));
+    let weights = io_weights(resources.blkio_weight, || kernel.io_weight_files());
+    let v1_weight = !kernel.cgroup_v2 && !weights.is_empty();
+    put(if kernel.cgroup_v2 { "io" } else { "blkio" }, "Block I/O limits", "blockIO", block_io(resources, v1_weight));
+    if let Some(files) = unified(resources, &weights, kernel) {
+        out.insert("unified".into(), files);
+    }
+    if resources.blkio_weight > 0 && weights.is_empty() {
+        warnings.push(NO_IO_WEIGHT.into());
+    }
     let set = !resources.cpuset_cpus.is_empty() || !resources.cpuset_mems.is_empty();
     if set && !has(kernel, "cpuset") {
         warnings.push("Your kernel does not support cpuset. Cpuset discarded.".into());
@@ -141,10 +140,32 @@ fn memory(resources: &Resources, kernel: &Kernel) -> Option<Value> {
     (!out.is_empty()).then_some(Value::Object(out))
 }
 
-/// Weight and rates. A disk that is gone since the container was made has none to limit.
-fn block_io(resources: &Resources) -> Option<Value> {
+/// Files of cgroup v2 that libcontainer would write wrongly: it skips a swap limit of zero, and its conversion of the
+/// weight overflows.
+fn unified(resources: &Resources, weights: &[(&str, String)], kernel: &Kernel) -> Option<Value> {
+    let mut files: Map<String, Value> =
+        weights.iter().map(|(file, text)| ((*file).into(), text.clone().into())).collect();
+    if has(kernel, "memory") && resources.memory_bytes > 0 && swap(resources) == resources.memory_bytes {
+        files.insert("memory.swap.max".into(), "0".into());
+    }
+    (kernel.cgroup_v2 && !files.is_empty()).then_some(Value::Object(files))
+}
+
+/// Returns what to write to each of the kernel's weight `files` for Docker's `weight`, which goes from 10 to 1000 and
+/// is 0 when not set. `io.weight` goes from 1 to 10000; the conversion is runc's.
+pub(crate) fn io_weights(weight: u16, files: impl FnOnce() -> Vec<&'static str>) -> Vec<(&'static str, String)> {
+    if weight == 0 {
+        return Vec::new();
+    }
+    let weight = u32::from(weight);
+    let scaled = |file| if file == "io.weight" { 1 + weight.saturating_sub(10) * 9999 / 990 } else { weight };
+    files().into_iter().map(|file| (file, scaled(file).to_string())).collect()
+}
+
+/// The rates, and if asked the weight. A disk that is gone since the container was made has none to limit.
+fn block_io(resources: &Resources, with_weight: bool) -> Option<Value> {
     let mut out = Map::new();
-    if resources.blkio_weight > 0 {
+    if with_weight {
         out.insert("weight".into(), resources.blkio_weight.into());
     }
     for limit in &resources.device_rates {
@@ -216,6 +237,10 @@ fn pids(resources: &Resources) -> Option<Value> {
 }
 
 const OPEN_FILES: &str = "nofile";
+/// Bounds the default limit of open files. `LimitNOFILE=infinity` can mean 2^30, at which programs that size a table
+/// by the limit, or close every descriptor, take gigabytes or hang. This is the kernel's default `fs.nr_open`. It is
+/// the soft limit too, since many servers need more than 1024 and never raise theirs.
+const OPEN_FILES_DEFAULT_MAX: u64 = 1 << 20;
 
 /// `process.rlimits`, clamped to what we may set, with a warning for each clamped one.
 ///
@@ -252,6 +277,7 @@ pub(crate) fn rlimits(ulimits: &[Ulimit], kernel: &Kernel) -> Result<(Vec<Value>
     // The daemon raises its own limit, which is not meant for containers.
     if !ulimits.iter().any(|ulimit| ulimit.name == OPEN_FILES) {
         let most = kernel.hard_limits.iter().find(|(name, _)| name == OPEN_FILES).map_or(u64::MAX, |(_, hard)| *hard);
+        let most = most.min(OPEN_FILES_DEFAULT_MAX);
         out.push(json!({ "type": "RLIMIT_NOFILE", "soft": kernel.open_files.min(most), "hard": most }));
     }
     Ok((out, warnings))
@@ -280,6 +306,7 @@ pub(crate) mod tests {
             cgroup_v2: false,
             controllers: ["memory", "cpu", "devices"].iter().map(|&name| name.to_owned()).collect(),
             swap_limit: true,
+            processors: Processors::parse("0-1").unwrap(),
             cpus: 2,
             memory_bytes: 1 << 30,
             thermal_counters: vec!["/sys/hot".into()],
@@ -326,6 +353,34 @@ pub(crate) mod tests {
         check(true, 0, None);
         check(true, -1, None);
         check(false, 1 << 24, None);
+    }
+
+    #[test]
+    fn a_cpu_set_is_checked_against_the_numbers_and_not_their_count() {
+        let available = Processors::parse("2-3,6").unwrap();
+        assert!(validate_cpu_set("3,6", &available).is_ok());
+        let refusal = validate_cpu_set("0", &available).unwrap_err().message;
+        assert_eq!(refusal, "Requested CPUs are not available - requested 0, available: 2-3,6");
+    }
+
+    #[test]
+    fn the_disk_weight_is_converted_for_each_file() {
+        let kernel = Kernel { cgroup_v2: true, ..kernel() };
+        for (weight, expected) in [(10, "1"), (500, "4950"), (1000, "10000")] {
+            let weights = io_weights(weight, || vec!["io.weight", "io.bfq.weight"]);
+            let files = unified(&Resources::default(), &weights, &kernel).unwrap();
+            assert_eq!(files, json!({"io.weight": expected, "io.bfq.weight": weight.to_string()}));
+        }
+    }
+
+    #[test]
+    fn the_default_limit_of_open_files_is_bounded_and_an_explicit_one_is_not() {
+        let unlimited = 1_073_741_816;
+        let kernel = Kernel { open_files: unlimited, hard_limits: vec![("nofile".into(), unlimited)], ..kernel() };
+        let limit = |number: u64| [json!({ "type": "RLIMIT_NOFILE", "soft": number, "hard": number })];
+        assert_eq!(rlimits(&[], &kernel).unwrap().0, limit(1_048_576));
+        let ulimit = Ulimit { name: "nofile".into(), soft: 2_000_000, hard: 2_000_000, unknown: Default::default() };
+        assert_eq!(rlimits(&[ulimit], &kernel).unwrap().0, limit(2_000_000));
     }
 
     #[test]

@@ -1,0 +1,106 @@
+//! The processors that containers can use.
+//!
+//! The daemon's own affinity says nothing about them: `CPUAffinity=`, `taskset` and `isolcpus` narrow it.
+
+use nix::sched::{CpuSet, sched_setaffinity};
+use nix::unistd::Pid;
+use std::collections::BTreeSet;
+use std::fmt;
+
+/// The set of the root cgroup in version 2 and in version 1, and without that controller the processors online.
+const SOURCES: [&str; 3] = [
+    "/sys/fs/cgroup/cpuset.cpus.effective",
+    "/sys/fs/cgroup/cpuset/cpuset.effective_cpus",
+    "/sys/devices/system/cpu/online",
+];
+/// Above the kernel's largest `CONFIG_NR_CPUS`; it bounds the work for a range such as `0-99999999999`.
+const NUMBER_MAX: usize = 65_535;
+
+/// A set of processors, written as in cpuset(7): `0-3,8`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Processors(BTreeSet<usize>);
+
+impl Processors {
+    /// Returns the processors that containers can use; at least one.
+    #[must_use]
+    pub fn available() -> Self {
+        // A machine has only some of the files.
+        let mut sets = SOURCES.iter().filter_map(|path| Self::parse(&std::fs::read_to_string(path).ok()?));
+        let own = || Self((0..std::thread::available_parallelism().map_or(1, usize::from)).collect());
+        sets.find(|set| set.count() > 0).unwrap_or_else(own)
+    }
+
+    /// Parses a list; `None` if it is malformed.
+    #[must_use]
+    pub fn parse(list: &str) -> Option<Self> {
+        let number = |text: &str| text.trim().parse::<usize>().ok().filter(|number| *number <= NUMBER_MAX);
+        let mut ranges = Vec::new();
+        for part in list.trim().split(',').filter(|part| !part.is_empty()) {
+            let (first, last) = part.split_once('-').unwrap_or((part, part));
+            ranges.push(Some(number(first)?..=number(last)?).filter(|range| !range.is_empty())?);
+        }
+        ranges.sort_by_key(|range| *range.start());
+        let mut set = BTreeSet::new();
+        for range in ranges {
+            // Each number once, however often the ranges overlap.
+            let next = set.last().map_or(0, |last| last + 1);
+            set.extend(next.max(*range.start())..=*range.end());
+        }
+        Some(Self(set))
+    }
+
+    #[must_use]
+    pub fn count(&self) -> usize {
+        self.0.len()
+    }
+
+    #[must_use]
+    pub fn includes(&self, other: &Self) -> bool {
+        self.0.is_superset(&other.0)
+    }
+}
+
+impl fmt::Display for Processors {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let numbers: Vec<usize> = self.0.iter().copied().collect();
+        let ranges = numbers.chunk_by(|a, b| a + 1 == *b).map(|run| match run {
+            [first, .., last] => format!("{first}-{last}"),
+            _ => run[0].to_string(),
+        });
+        formatter.write_str(&ranges.collect::<Vec<_>>().join(","))
+    }
+}
+
+/// Lets the calling thread and its later children run on every processor that their cgroup allows. Since Linux 6.2
+/// an inherited affinity survives the move into another cgroup.
+///
+/// # Errors
+/// When the kernel refuses.
+pub fn reset_affinity() -> nix::Result<()> {
+    let mut all = CpuSet::new();
+    (0..CpuSet::count()).try_for_each(|number| all.set(number))?;
+    sched_setaffinity(Pid::from_raw(0), &all)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lists_are_parsed_and_printed_as_the_kernel_does() {
+        let set = Processors::parse("8,0-3,2-4,1\n").unwrap();
+        assert_eq!((set.to_string().as_str(), set.count()), ("0-4,8", 6));
+        assert!(set.includes(&Processors::parse("3,8").unwrap()) && !set.includes(&Processors::parse("4-5").unwrap()));
+        for bad in ["x", "3-1", "1-", "-1", "0-99999999999"] {
+            assert_eq!(Processors::parse(bad), None, "{bad}");
+        }
+    }
+
+    #[test]
+    fn the_own_affinity_does_not_change_the_available_processors() {
+        let (before, mut one) = (Processors::available(), CpuSet::new());
+        one.set(nix::sched::sched_getcpu().unwrap()).unwrap();
+        sched_setaffinity(Pid::from_raw(0), &one).unwrap();
+        assert_eq!(Processors::available(), before);
+    }
+}
