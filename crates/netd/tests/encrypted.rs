@@ -8,13 +8,42 @@ mod common;
 use common::cluster::{host_address, state, task};
 use common::swarm::{gateway_bridge, legs, overlay_id};
 use common::{Lab, Namespace, connect_request};
+use libtest_mimic::{Arguments, Completion, Trial};
 use skep_model::cluster::SecretBytes;
 use skep_model::netstate::ClusterNetState;
 
-#[test]
-#[ignore = "is netd itself, started by the laboratory"]
-fn netd_process() {
-    common::netd_process();
+fn main() {
+    let netd_process = || {
+        common::netd_process();
+        Ok(())
+    };
+    let trials = vec![
+        // Is netd itself, started by the lab.
+        Trial::test("netd_process", netd_process).with_ignored_flag(true),
+        trial(
+            "only_encrypted_packets_travel_between_hosts_also_while_keys_change",
+            true,
+            only_encrypted_packets_travel,
+        ),
+        trial("encrypted_packets_pass_a_translation_of_addresses", true, packets_pass_a_translation_of_addresses),
+        trial("an_encrypted_network_is_refused_without_ipsec", false, refused),
+    ];
+    libtest_mimic::run(&Arguments::from_args(), trials).exit();
+}
+
+/// A test that is reported as skipped unless the kernel's support for IPsec is as it needs.
+fn trial(name: &str, needs_ipsec: bool, test: impl AsyncFnOnce() + Send + 'static) -> Trial {
+    Trial::ignorable_test(name, move || {
+        // Here, and not first where a client waits: an emulated machine takes long to load the modules.
+        match (needs_ipsec, skep_netd::kernel::xfrm::is_usable()) {
+            (true, false) => Ok(Completion::ignored_with("needs a kernel with IPsec: cargo xtask stock-kernel")),
+            (false, true) => Ok(Completion::ignored_with("needs a kernel without IPsec")),
+            _ => {
+                tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(test());
+                Ok(Completion::Completed)
+            }
+        }
+    })
 }
 
 /// Returns the state that managers would send a host, with keys made of these numbers.
@@ -48,13 +77,8 @@ impl<'a> Wire<'a> {
     }
 }
 
-#[tokio::test]
-async fn only_encrypted_packets_travel_between_hosts_also_while_keys_change() {
+async fn only_encrypted_packets_travel() {
     let mut hosts = Lab::several(2);
-    // Here, and not first where a client waits: an emulated machine takes long to load the modules.
-    if !skep_netd::kernel::xfrm::is_usable() {
-        return refused(&hosts[0]).await;
-    }
     let wire = hosts[0].outside.clone();
     let wire = Wire::new(&wire);
     let tasks = [Namespace::new(), Namespace::new()];
@@ -111,12 +135,8 @@ async fn only_encrypted_packets_travel_between_hosts_also_while_keys_change() {
 }
 
 /// As machines of a cloud are that know their public addresses by name only.
-#[tokio::test]
-async fn encrypted_packets_pass_a_translation_of_addresses() {
+async fn packets_pass_a_translation_of_addresses() {
     let hosts = Lab::several(2);
-    if !skep_netd::kernel::xfrm::is_usable() {
-        return;
-    }
     hosts[1]
         .host
         .run("ip addr flush dev eth0; ip addr add 10.98.0.2/24 dev eth0; ip route add default via 10.98.0.254");
@@ -139,7 +159,9 @@ async fn encrypted_packets_pass_a_translation_of_addresses() {
 }
 
 /// The network is not there, and who needs it is told why.
-async fn refused(host: &Lab) {
+async fn refused() {
+    let hosts = Lab::several(2);
+    let host = &hosts[0];
     host.client.put_network(gateway_bridge()).await.unwrap();
     host.client.set_cluster(encrypted(1, 1, &[7])).await.unwrap();
     let status = host.client.status().await.unwrap();

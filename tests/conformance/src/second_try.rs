@@ -10,16 +10,19 @@ static MACHINE: RwLock<()> = RwLock::new(());
 ///
 /// # Errors
 /// The first failure, and what the second try says of it.
-pub fn with_second_try(attempt: impl Fn() -> Result<(), String>) -> Result<(), String> {
+pub fn with_second_try<T>(attempt: impl Fn() -> Result<T, String>) -> Result<T, String> {
     let shared = MACHINE.read().unwrap_or_else(PoisonError::into_inner);
-    let Err(first) = attempt() else { return Ok(()) };
+    let first = match attempt() {
+        Ok(value) => return Ok(value),
+        Err(first) => first,
+    };
     drop(shared);
     if std::env::var_os("SKEP_TEST_STRICT").is_some() {
         return Err(first);
     }
     let _alone = MACHINE.write().unwrap_or_else(PoisonError::into_inner);
     Err(match attempt() {
-        Ok(()) => format!(
+        Ok(_) => format!(
             "{first}\n\nIt passes when nothing else runs: look for something that it shares with others, or that a \
              busy machine does late."
         ),

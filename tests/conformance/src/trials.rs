@@ -1,7 +1,7 @@
 //! Runs scenarios and says at the end how long each took, the slowest last.
 
 use crate::with_second_try;
-use libtest_mimic::{Arguments, Failed, Trial};
+use libtest_mimic::{Arguments, Completion, Failed, Trial};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -11,18 +11,48 @@ const SIDE_BY_SIDE: usize = 4;
 
 static TIMES: Mutex<Vec<(Duration, String)>> = Mutex::new(Vec::new());
 
+/// The error of a scenario that cannot run on this machine, with the reason. It is reported as skipped.
+#[derive(Debug)]
+pub struct Skipped(pub &'static str);
+
+impl std::fmt::Display for Skipped {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        formatter.write_str(self.0)
+    }
+}
+
+impl std::error::Error for Skipped {}
+
+/// Turns the result of a scenario into that of its trial; `logs` is added to a failure.
+///
+/// # Errors
+/// The text of a failure.
+pub fn completion(result: anyhow::Result<()>, logs: impl FnOnce() -> String) -> Result<Completion, String> {
+    match result {
+        Ok(()) => Ok(Completion::Completed),
+        Err(error) if error.is::<Skipped>() => Ok(Completion::ignored_with(error)),
+        Err(error) => Err(format!("{error:#}\n\n{}", logs())),
+    }
+}
+
 /// A scenario with a second try, timed. A `long` one runs only when it is named, or with
 /// `--include-ignored`.
-pub fn trial(name: String, long: bool, attempt: impl Fn() -> Result<(), String> + Send + 'static) -> Trial {
+pub fn trial(name: String, long: bool, attempt: impl Fn() -> Result<Completion, String> + Send + 'static) -> Trial {
     let label = name.clone();
     let run = move || {
         let begin = Instant::now();
         let outcome = with_second_try(&attempt).map_err(Failed::from);
+        let label = match &outcome {
+            Ok(Completion::Ignored { reason }) => {
+                format!("{label}: SKIPPED: {}", reason.as_deref().unwrap_or_default())
+            }
+            _ => label,
+        };
         TIMES.lock().unwrap_or_else(PoisonError::into_inner).push((begin.elapsed(), label));
         outcome
     };
     let named = Arguments::from_args().filter.is_some();
-    Trial::test(name, run).with_ignored_flag(long && !named)
+    Trial::ignorable_test(name, run).with_ignored_flag(long && !named)
 }
 
 /// Runs them side by side and ends the process.
@@ -37,4 +67,16 @@ pub fn run(trials: Vec<Trial>) -> ! {
         println!("{:>7.1} s  {name}", time.as_secs_f64());
     }
     conclusion.exit()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_skipped_scenario_neither_passes_nor_fails() {
+        let skipped = completion(Err(Skipped("no VLAN").into()), String::new);
+        assert!(matches!(skipped, Ok(Completion::Ignored { reason: Some(reason) }) if reason == "no VLAN"));
+        assert_eq!(completion(Err(anyhow::anyhow!("broken")), || "log".into()).err().unwrap(), "broken\n\nlog");
+    }
 }

@@ -19,6 +19,12 @@ impl Client {
         Self { label: "docker_newer", program: environment("SKEP_TEST_DOCKER_NEWER") }
     }
 
+    /// The client of Docker 29, unless `cargo xtask test` could not get it.
+    #[must_use]
+    pub fn docker_29() -> Option<Self> {
+        std::env::var_os("SKEP_TEST_DOCKER_29").map(|program| Self { label: "docker_29", program: program.into() })
+    }
+
     /// The stock client that is always there.
     #[must_use]
     pub fn debian_docker() -> Self {

@@ -71,10 +71,7 @@ mod tests {
 
     #[test]
     fn layers_are_seen_through_the_descriptor_and_nowhere_else() {
-        // SAFETY: asks for a number.
-        if unsafe { libc::geteuid() } != 0 {
-            return;
-        }
+        assert!(rustix::process::geteuid().is_root(), "this test mounts an overlay: run it as root");
         let folder = tempfile::tempdir().unwrap();
         let at = |name: &str| folder.path().join(name);
         for name in ["a", "b", "upper", "work"] {

@@ -185,10 +185,8 @@ mod tests {
     const SERVICE: Service = Service { mark: 0x100, family: Family::V4 };
 
     #[test]
+    #[cfg_attr(target_endian = "big", ignore = "the expected bytes are little-endian")]
     fn messages_are_what_the_kernel_takes() {
-        if cfg!(target_endian = "big") {
-            return;
-        }
         // As ipvsadm -A -f 256 -s wrr.
         let expect = "0101000048000180060001000200000008000500000100000800060077727200\
                       0c00070000000000ffffffff08000800000000000800090 0ffffffff";

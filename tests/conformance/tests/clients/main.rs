@@ -14,6 +14,7 @@ mod copies;
 mod corners;
 mod course;
 mod crash;
+mod docker_29;
 mod doctor;
 mod engine;
 mod escapes;
@@ -21,6 +22,7 @@ mod formats;
 mod images;
 mod installed;
 mod kills;
+mod limits;
 mod locked;
 mod logs;
 mod many;
@@ -119,6 +121,7 @@ fn main() {
         users::SCENARIOS,
         installed::SCENARIOS,
         world::SCENARIOS,
+        limits::SCENARIOS,
     ]
     .concat()
     {
@@ -146,6 +149,7 @@ fn main() {
     for (name, run) in own.concat() {
         trials.push(trial(&Client::skep(), name, run, false));
     }
+    trials.push(docker_29::trial());
     trials::run(trials)
 }
 
@@ -154,7 +158,7 @@ fn trial(client: &Client, name: &str, run: fn(&mut Host) -> Result<()>, long: bo
     let name = format!("{}::{name}", client.label);
     trials::trial(name, long, move || {
         let mut host = Host::start(&client).map_err(|error| format!("{error:#}"))?;
-        run(&mut host).map_err(|error| format!("{error:#}\n\nthe daemon's log:\n{}", host.log()))
+        trials::completion(run(&mut host), || format!("the daemon's log:\n{}", host.log()))
     })
 }
 

@@ -4,6 +4,7 @@ use crate::Scenario;
 use anyhow::{Context, Result, ensure};
 use skep_conformance::host::HOST_ADDRESS;
 use skep_conformance::host::http_get;
+use skep_conformance::trials::Skipped;
 use skep_conformance::{Host, wait};
 
 pub(crate) const SCENARIOS: &[Scenario] = &[
@@ -15,9 +16,12 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
     ("a_container_on_the_hosts_own_network", a_container_on_the_hosts_own_network),
 ];
 
-/// For clients that know the option.
-pub(crate) const NEWER: &[Scenario] =
-    &[("a_network_without_ipv4", a_network_without_ipv4), ("rare_wishes_of_networks", rare_wishes_of_networks)];
+/// With the newer client only: the older one lacks some of these options.
+pub(crate) const NEWER: &[Scenario] = &[
+    ("a_network_without_ipv4", a_network_without_ipv4),
+    ("rare_wishes_of_networks", rare_wishes_of_networks),
+    ("a_macvlan_network_with_a_vlan_tag", parts_of_the_wire),
+];
 
 fn rare_wishes_of_networks(host: &mut Host) -> Result<()> {
     host.import_busybox()?;
@@ -165,8 +169,7 @@ fn a_container_on_the_hosts_own_network(host: &mut Host) -> Result<()> {
     host.ok(&["network", "disconnect", "lan", "web"])?;
     ensure!(host.who_answers_outside(url).is_err(), "it is still there");
     host.ok(&["rm", "-f", "web"])?;
-    host.ok(&["network", "rm", "lan"])?;
-    parts_of_the_wire(host)
+    host.ok(&["network", "rm", "lan"]).map(drop)
 }
 
 /// A part with a tag of its own is made with the network, and goes with it.
@@ -177,8 +180,9 @@ fn parts_of_the_wire(host: &mut Host) -> Result<()> {
         let refusal = host.refused(&create)?;
         ensure!(refusal.contains("this kernel has no links with VLAN tags"), "{refusal}");
         ensure!(!host.ok(&["network", "ls"])?.contains("tagged"), "half a network");
-        return Ok(());
+        return Err(Skipped("needs a kernel with VLAN links; only the refusal was checked").into());
     }
+    host.import_busybox()?;
     host.ok(&create)?;
     let shown = host.inside_ok(&["ip", "-d", "link", "show", "eth0.50"])?;
     ensure!(shown.contains("vlan protocol 802.1Q id 50"), "{shown}");

@@ -68,8 +68,6 @@ const LONG: &[&str] = &[
     "everyday_images_through_faults",
     "everyday_upkeep_through_faults",
     "everyday_volumes_through_faults",
-    "first_release_upgraded_leader_first",
-    "first_release_upgraded_leader_last",
     "hundreds_of_replicas_are_updated_and_removed",
     "hundreds_of_replicas_while_daemons_die",
     "large_contents_do_not_cost_the_leader",
@@ -83,6 +81,10 @@ const LONG: &[&str] = &[
     "sixty_replicas_come_and_go",
     "the_manual_is_typed",
     "twenty_services_of_ten_tasks",
+    "upgraded_from_0_1_leader_first",
+    "upgraded_from_0_1_leader_last",
+    "upgraded_from_0_3_leader_first",
+    "upgraded_from_0_3_leader_last",
 ];
 
 /// A scenario: a name, the machines it wants, and what to do on them.
@@ -151,7 +153,7 @@ fn trial(client: &Client, scenario: &'static Scenario, long: bool) -> Trial {
     let name = format!("{}::{}", client.label, scenario.name);
     trials::trial(name, long, move || {
         let mut lab = Lab::up(&(scenario.options)().client(&client)).map_err(|error| format!("{error:#}"))?;
-        (scenario.run)(&mut lab).map_err(|error| format!("{error:#}\n\nthe daemons' logs:\n{}", lab.logs()))
+        trials::completion((scenario.run)(&mut lab), || format!("the daemons' logs:\n{}", lab.logs()))
     })
 }
 

@@ -1,4 +1,4 @@
-//! The first release and this version in one swarm: three managers and two workers change their program one by
+//! A released version and this version in one swarm: three managers and two workers change their program one by
 //! one, forth and back, under requests and writes.
 
 use crate::load::Load;
@@ -11,25 +11,41 @@ use std::path::Path;
 
 pub(crate) const SCENARIOS: &[Scenario] = &[
     Scenario {
-        name: "first_release_upgraded_leader_first",
+        name: "upgraded_from_0_1_leader_first",
         options: || Options::for_test(5),
-        run: |lab| upgrade(lab, true),
+        run: |lab| upgrade(lab, "0.1", true),
         every_client: false,
     },
     Scenario {
-        name: "first_release_upgraded_leader_last",
+        name: "upgraded_from_0_1_leader_last",
         options: || Options::for_test(5),
-        run: |lab| upgrade(lab, false),
+        run: |lab| upgrade(lab, "0.1", false),
+        every_client: false,
+    },
+    Scenario {
+        name: "upgraded_from_0_3_leader_first",
+        options: || Options::for_test(5),
+        run: |lab| upgrade(lab, "0.3", true),
+        every_client: false,
+    },
+    Scenario {
+        name: "upgraded_from_0_3_leader_last",
+        options: || Options::for_test(5),
+        run: |lab| upgrade(lab, "0.3", false),
         every_client: false,
     },
 ];
+
+/// The only released version that lacks the feature of [`MODERN`].
+const FIRST_RELEASE: &str = "0.1";
 
 /// A service that needs level 0.2.
 const MODERN: &str = "service create --detach --no-resolve-image --name modern --replicas 0 \
                       --mount type=image,source=busybox,target=/tools busybox /tools/bin/busybox sleep 100000";
 
-fn upgrade(lab: &Lab, leader_first: bool) -> Result<()> {
-    let (old, new) = (client::environment("SKEP_TEST_RELEASED"), client::environment("SKEP_TEST_SKEP"));
+fn upgrade(lab: &Lab, release: &str, leader_first: bool) -> Result<()> {
+    let old = client::environment(&format!("SKEP_TEST_RELEASED_{}", release.replace('.', "_")));
+    let new = client::environment("SKEP_TEST_SKEP");
     populate(lab, &old)?;
     let before = processes(lab)?;
     let managers: Vec<Cli> = (1..=3).map(|number| (**lab.node(number)).clone()).collect();
@@ -48,7 +64,7 @@ fn upgrade(lab: &Lab, leader_first: bool) -> Result<()> {
         let node = waiting.remove(next.unwrap_or(0));
         step(node, &new)?;
         if waiting.len() == 4 {
-            is_mixed(node, &waiting)?;
+            is_mixed(node, release, &waiting)?;
         }
     }
     for node in [leader(lab, lab.node(1))?, lab.node(5)] {
@@ -62,7 +78,7 @@ fn upgrade(lab: &Lab, leader_first: bool) -> Result<()> {
     same_state(lab, &[1, 2, 3])?;
     lab.nodes().iter().try_for_each(adopted)?;
     crate::everyday::after_an_upgrade(lab)?;
-    uses_the_new_level(lab, &old)
+    if release == FIRST_RELEASE { uses_the_new_level(lab, &old) } else { Ok(()) }
 }
 
 fn populate(lab: &Lab, old: &Path) -> Result<()> {
@@ -119,18 +135,22 @@ fn start_tasks(lab: &Lab) -> Result<()> {
 }
 
 /// Checks that the first upgraded manager shows both versions, and holds back a feature that the others lack.
-fn is_mixed(upgraded: &Node, waiting: &[&Node]) -> Result<()> {
+fn is_mixed(upgraded: &Node, release: &str, waiting: &[&Node]) -> Result<()> {
     let versions = upgraded.ok(&["node", "ls", "--format", "{{.EngineVersion}}"])?;
-    ensure!(versions.matches("skep-0.1.0").count() == 4 && versions.contains(env!("CARGO_PKG_VERSION")), "{versions}");
+    let old = versions.matches(&format!("skep-{release}.0")).count();
+    ensure!(old == 4 && versions.contains(env!("CARGO_PKG_VERSION")), "{versions}");
     let skep = upgraded.with(Client::skep());
     let info = skep.ok(&["info"])?;
-    ensure!(info.contains("Feature Level: 0.1"), "{info}");
+    ensure!(info.contains(&format!("Feature Level: {release}")), "{info}");
+    if release != FIRST_RELEASE {
+        return Ok(());
+    }
     let refusal = skep.refused(&MODERN.split_whitespace().collect::<Vec<_>>())?;
     ensure!(refusal.contains("needs skep 0.2") && waiting.iter().all(|old| refusal.contains(old.name())), "{refusal}");
     Ok(())
 }
 
-/// Checks that a container under the first release's shim is entered, stopped and logged.
+/// Checks that a container under the released version's shim is entered, stopped and logged.
 fn adopted(node: &Node) -> Result<()> {
     ensure!(node.ok(&["exec", "own", "echo", "inside"])? == "inside");
     node.ok(&["stop", "own"])?;
