@@ -13,7 +13,7 @@ pub(crate) type Fixtures = Vec<(&'static str, PathBuf)>;
 pub(crate) fn prepare() -> Result<Fixtures> {
     setup::packages()?;
     let bases = course::bases()?;
-    Ok(vec![
+    let mut fixtures = vec![
         ("SKEP_TEST_DOCKER", unpack::docker_cli()?),
         ("SKEP_TEST_DOCKER_NEWER", unpack::newer_docker_cli()?),
         ("SKEP_TEST_DOCKERD", Docker::unpack()?.folder().into()),
@@ -29,5 +29,7 @@ pub(crate) fn prepare() -> Result<Fixtures> {
         ("SKEP_TEST_PYTHON_MODULES", sdk::python_modules()?),
         ("SKEP_TEST_NODE_MODULES", sdk::node_modules()?),
         ("SKEP_TEST_GO_PROGRAM", sdk::go_program()?),
-    ])
+    ];
+    fixtures.extend(unpack::docker_29_cli()?.map(|program| ("SKEP_TEST_DOCKER_29", program)));
+    Ok(fixtures)
 }

@@ -1,8 +1,8 @@
 //! `cargo xtask fuzz`: coverage-guided fuzzers over every parser of foreign bytes.
 
 use crate::setup;
-use crate::sh::{cmd, output, run, say, target};
-use anyhow::{Result, bail};
+use crate::sh::{cmd, output, root, run, say, target};
+use anyhow::{Context, Result, bail};
 
 const CARGO_FUZZ_VERSION: &str = "0.13.1";
 /// No input that matters is larger.
@@ -14,6 +14,7 @@ const INPUT_TIMEOUT_SECONDS: u32 = 10;
 /// `fuzz/artifacts`, with the command that repeats it.
 pub(crate) fn run_all(only: Option<&str>, seconds: u32) -> Result<()> {
     setup::packages()?;
+    copy_lock_file()?;
     let program = cargo_fuzz()?;
     let mut command = cmd(&program, ["fuzz", "list"]);
     let names = output(&mut command)?;
@@ -36,6 +37,12 @@ pub(crate) fn run_all(only: Option<&str>, seconds: u32) -> Result<()> {
         run(cmd(&program, args).env("RUSTC_BOOTSTRAP", "1"))?;
     }
     Ok(())
+}
+
+/// Gives the fuzzers the versions that skep is built with. Cargo adds libFuzzer to the copy.
+pub(crate) fn copy_lock_file() -> Result<()> {
+    let copied = std::fs::copy(root().join("Cargo.lock"), root().join("fuzz/Cargo.lock"));
+    copied.map(drop).context("cannot copy Cargo.lock to fuzz/")
 }
 
 /// cargo-fuzz, built once below the target folder.

@@ -1,10 +1,12 @@
 //! `cargo xtask lab`: machines to try a cluster on by hand.
 
 use crate::sh::{cmd, run as run_command, say, target};
-use crate::{images, setup};
+use crate::{guest, images, release, setup};
 use anyhow::{Context, Result, ensure};
-use skep_lab::{Client, Disk, Lab, Options};
+use skep_lab::{Client, Disk, Guest, Lab, Options};
+use std::io::Read;
 use std::path::{Path, PathBuf};
+use std::process::ExitCode;
 use std::time::Instant;
 
 /// The lab is found again by its name.
@@ -25,6 +27,16 @@ pub(crate) enum Command {
         /// A built skep, instead of building one
         #[arg(long)]
         skep: Option<PathBuf>,
+        /// Also boot Debian 13 in the emulator and install skep's package there; it joins a swarm as a worker
+        #[arg(long)]
+        guest: bool,
+    },
+    /// Run a shell script as root on the emulated Debian 13
+    Guest {
+        script: String,
+        /// A file for the script's standard input
+        #[arg(long)]
+        input: Option<PathBuf>,
     },
     /// Remove every trace of it
     Down,
@@ -33,21 +45,31 @@ pub(crate) enum Command {
 /// Size of a disk in MiB; it takes only what is written.
 const DISK_MIB: u32 = 4096;
 
-pub(crate) fn run(command: &Command) -> Result<()> {
+pub(crate) fn run(command: &Command) -> Result<ExitCode> {
     match command {
-        Command::Up { nodes, managers, images, skep } => {
+        Command::Up { nodes, managers, images, skep, guest } => {
             let program = match skep {
                 Some(path) => path.canonicalize().with_context(|| path.display().to_string())?,
                 None => build()?,
             };
-            up(*nodes, *managers, *images, &program)
+            up(*nodes, *managers, *images, &program, *guest)?;
+        }
+        Command::Guest { script, input } => {
+            let input: Box<dyn Read> = match input {
+                Some(path) => Box::new(std::fs::File::open(path).with_context(|| path.display().to_string())?),
+                None => Box::new(std::io::empty()),
+            };
+            let guest = Guest::of_lab(NAME, Client { label: "skep", program: "skep".into() });
+            let (code, output) = guest.exchange(script, input).context("try `cargo xtask lab up 1 --guest` first")?;
+            print!("{output}");
+            return Ok(code.into());
         }
         Command::Down => {
             skep_lab::sweep::remove(NAME)?;
             say("nothing of the lab is left");
-            Ok(())
         }
     }
+    Ok(ExitCode::SUCCESS)
 }
 
 fn build() -> Result<PathBuf> {
@@ -57,7 +79,7 @@ fn build() -> Result<PathBuf> {
     Ok(target().join("release/skep"))
 }
 
-fn up(nodes: usize, managers: Option<usize>, images: bool, program: &Path) -> Result<()> {
+fn up(nodes: usize, managers: Option<usize>, images: bool, program: &Path, with_guest: bool) -> Result<()> {
     let options = Options {
         name: NAME.to_owned(),
         hosts: (1..=nodes).map(|number| format!("h{number}")).collect(),
@@ -76,9 +98,32 @@ fn up(nodes: usize, managers: Option<usize>, images: bool, program: &Path) -> Re
         lab.form_swarm(managers, &[])?;
         say(&format!("a swarm of {managers} managers and {} workers", nodes - managers));
     }
+    let guest = with_guest.then(|| boot_guest(&lab, &options, managers.is_some())).transpose()?;
     show(&lab)?;
+    if let Some(guest) = guest {
+        say(&format!("the emulated Debian 13: {} {} unix://{}", Guest::NAME, Guest::ADDRESS, guest.socket()));
+        println!("    cargo xtask lab guest 'systemctl status skep'");
+        println!(
+            "    socat -,rawer,escape=0x1d UNIX:{}   # its console; Ctrl-] leaves",
+            guest.console_socket().display()
+        );
+        guest.keep();
+    }
     lab.keep();
     Ok(())
+}
+
+fn boot_guest(lab: &Lab, options: &Options, joins: bool) -> Result<Guest> {
+    let image = guest::image()?;
+    let packed = tempfile::tempdir_in(target())?;
+    release::pack(&options.program, packed.path(), 1)?;
+    say("booting Debian 13 and installing the package");
+    let guest = Guest::boot(lab, &image, options.client.clone())?;
+    guest.install(packed.path())?;
+    if joins {
+        guest.join(lab.node(1))?;
+    }
+    Ok(guest)
 }
 
 fn show(lab: &Lab) -> Result<()> {

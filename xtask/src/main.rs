@@ -8,6 +8,8 @@ mod course;
 mod demo;
 mod fixtures;
 mod fuzz;
+mod guards;
+mod guest;
 mod images;
 mod lab;
 mod lint;
@@ -55,6 +57,11 @@ enum Command {
         #[arg(long)]
         all: bool,
     },
+    /// Run the long tests that CI runs after `test`: Debian 13 in the emulator, churn, a power cut and more
+    Guards {
+        /// Only guards whose name contains this; `debian_13::NAME` runs some of that guard's checks
+        filter: Option<String>,
+    },
     /// Run only the tests that need no daemon around them
     Units {
         /// Only tests whose name contains this
@@ -82,7 +89,7 @@ enum Command {
     Lint,
     /// Check the rules of the tree alone, which compiles nothing
     Tidy,
-    /// Everything the build farm checks: lint, then test; writes nothing
+    /// Everything that CI checks: lint, test, then guards
     Verify,
     /// Repair what can be repaired without a person: formatting and simple lints
     Fix,
@@ -163,9 +170,11 @@ fn run(command: Command) -> Result<ExitCode> {
             let job = vm::Job { command: &command, environment: &[], memory_mib: memory, processors, timeout };
             return vm::run(&job).map(ExitCode::from);
         }
+        Command::Lab { command } => return lab::run(&command),
         Command::Demo { down: true } => demo::down(),
         Command::Demo { down: false } => demo::up(),
         Command::Test { filter, all } => test::run(filter.as_deref(), all),
+        Command::Guards { filter } => guards::run(filter.as_deref()),
         Command::Units { filter, at_once } => test::units(filter.as_deref(), true, at_once.get()),
         Command::Clients { filter } => test::clients(filter.as_deref(), true),
         Command::Clusters { filter } => test::clusters(filter.as_deref(), true),
@@ -173,7 +182,7 @@ fn run(command: Command) -> Result<ExitCode> {
         Command::Tidy => tidy::run(),
         Command::Lint => lint::run(),
         Command::Release(options) => release::run_with(&options),
-        Command::Verify => lint::run().and_then(|()| test::run(None, false)),
+        Command::Verify => lint::run().and_then(|()| test::run(None, false)).and_then(|()| guards::run(None)),
         Command::Fix => lint::fix(),
         Command::Sim { seeds } => test::simulation(1, seeds),
         Command::Nightly => nightly::run(),
@@ -182,7 +191,6 @@ fn run(command: Command) -> Result<ExitCode> {
         #[cfg(target_arch = "x86_64")]
         Command::Order { built } => order::write(built.as_deref()),
         Command::Fuzz { target, seconds } => fuzz::run_all(target.as_deref(), seconds),
-        Command::Lab { command } => lab::run(&command),
         Command::Setup { images: false } => setup::packages(),
         Command::Setup { images: true } => fixtures::prepare().map(drop),
     }?;

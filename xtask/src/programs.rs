@@ -1,7 +1,7 @@
 //! Runs test programs, several at a time if asked to, and says how long each took.
 
 use crate::sh::{cmd, output};
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use serde_json::Value;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -16,6 +16,20 @@ pub(crate) struct Program {
     folder: PathBuf,
     /// As in `manager/tests/hostile.rs`.
     name: String,
+}
+
+impl Program {
+    /// Returns the command that runs it as cargo would.
+    pub(crate) fn command(&self) -> Command {
+        let mut command = Command::new(&self.executable);
+        command.current_dir(&self.folder).env("CARGO_MANIFEST_DIR", &self.folder);
+        command
+    }
+}
+
+/// Builds the integration test of this name.
+pub(crate) fn build_test(name: &str) -> Result<Program> {
+    build(&["--test", name])?.pop().with_context(|| format!("cargo names no program for the test {name}"))
 }
 
 /// Builds what `cargo test` with these arguments would run.
@@ -43,7 +57,7 @@ pub(crate) fn run(programs: &[Program], arguments: &[&str], at_once: usize) -> R
         for _ in 0..at_once {
             scope.spawn(|| {
                 while let Some(program) = programs.get(next.fetch_add(1, Ordering::Relaxed)) {
-                    if let Err(error) = run_one(program, arguments) {
+                    if let Err(error) = run_one(program, arguments, &[]) {
                         println!("{}: {error:#}", program.name);
                         failed.lock().expect("nobody panics while holding it").push(program.name.as_str());
                     }
@@ -55,16 +69,49 @@ pub(crate) fn run(programs: &[Program], arguments: &[&str], at_once: usize) -> R
     if failed.is_empty() { Ok(()) } else { bail!("failed: {}", failed.join(", ")) }
 }
 
-fn run_one(program: &Program, arguments: &[&str]) -> Result<()> {
+/// Runs one test, also if it is a long one.
+///
+/// # Errors
+/// When it fails, is skipped, or does not exist any more.
+pub(crate) fn run_exactly(program: &Program, test: &str, environment: &[(&str, PathBuf)]) -> Result<()> {
+    let summary = run_one(program, &["--include-ignored", "--exact", test], environment)?;
+    ensure!(summary == "1 passed", "{test} of {} did not run: {summary}", program.name);
+    Ok(())
+}
+
+fn run_one(program: &Program, arguments: &[&str], environment: &[(&str, PathBuf)]) -> Result<String> {
     let begin = Instant::now();
-    let mut command = Command::new(&program.executable);
-    command.args(arguments).current_dir(&program.folder).env("CARGO_MANIFEST_DIR", &program.folder);
-    let output = command.output().with_context(|| format!("cannot run {}", program.executable.display()))?;
+    let output = program.command().args(arguments).envs(environment.iter().cloned()).output();
+    let output = output.with_context(|| format!("cannot run {}", program.executable.display()))?;
     let text = String::from_utf8_lossy(&output.stdout);
     if !output.status.success() {
         bail!("{}\n{text}\n{}", output.status, String::from_utf8_lossy(&output.stderr));
     }
-    let passed = text.lines().find_map(|line| line.strip_prefix("test result: ok. ")?.split(';').next());
-    println!("{:>7.1} s  {}: {}", begin.elapsed().as_secs_f64(), program.name, passed.unwrap_or("passed"));
-    Ok(())
+    let summary = summary(&text).with_context(|| format!("it printed no test result:\n{text}"))?;
+    println!("{:>7.1} s  {}: {summary}", begin.elapsed().as_secs_f64(), program.name);
+    Ok(summary)
+}
+
+/// Condenses the output of a program that succeeded: the number of passed tests, and a line for each skipped one.
+fn summary(output: &str) -> Option<String> {
+    let passed = output.lines().rev().find_map(|line| line.strip_prefix("test result: ok. ")?.split(';').next())?;
+    let skipped = output.lines().filter_map(|line| line.strip_prefix("test ")?.split_once(" ... ignored"));
+    // These are no tests but the entry points of child processes.
+    let skipped =
+        skipped.filter(|(name, _)| !["netd_process", "::victim"].iter().any(|end| name.trim().ends_with(end)));
+    let lines = skipped.map(|(name, reason)| format!("\n           skipped: {}{reason}", name.trim()));
+    Some(std::iter::once(passed.to_owned()).chain(lines).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn skipped_tests_are_named_with_their_reason() {
+        let output = "test a ... ok\ntest netd_process ... ignored, a child\ntest b   ... ignored, needs IPVS\n\n\
+                      test result: ok. 1 passed; 0 failed; 2 ignored\n";
+        assert_eq!(summary(output).unwrap(), "1 passed\n           skipped: b, needs IPVS");
+        assert_eq!(summary("test a ... ok\n"), None);
+    }
 }

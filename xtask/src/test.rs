@@ -1,11 +1,11 @@
 //! `cargo xtask test`: unit and integration tests, the simulation, stock clients against
-//! a running daemon, clusters of machines, and with `--all` Debian's stock kernel.
+//! a running daemon, clusters of machines, and with `--all` the emulated machines.
 
 use crate::fixtures::{self, Fixtures};
 use crate::sh::{cmd, output, say, target};
 use crate::times::Times;
-use crate::{programs, release, released, sdk, setup, vm};
-use anyhow::{Context, Result, bail, ensure};
+use crate::{guards, programs, release, released, sdk, setup, vm};
+use anyhow::{Context, Result, bail};
 use std::time::Duration;
 
 /// Seeds of the simulation in a whole run; a normal one has those of its own tests.
@@ -24,9 +24,8 @@ const UNITS_AT_ONCE: usize = 2;
 const LONG_UNITS: [&str; 3] = ["old_failures_stay_fixed", "planted_bugs_are_found", "texts_that_try_to_take_long"];
 /// The package whose tests want a daemon.
 const SCENARIOS: &str = "skep-conformance";
-/// Scenarios that need the first release built.
-const UPGRADE_SCENARIOS: [&str; 2] =
-    ["docker_20_10::first_release_upgraded_leader_first", "docker_20_10::first_release_upgraded_leader_last"];
+/// The endings of the two upgrade scenarios of each released version.
+const UPGRADE_ORDERS: [&str; 2] = ["leader_first", "leader_last"];
 const BROWSER_SCENARIO: &str = "docker_20_10::console_in_chromium";
 /// Long scenarios, each with the packages that only it needs.
 const OWN_PACKAGES: [(&str, &[(&str, &str)]); 3] = [
@@ -66,25 +65,23 @@ exit $code";
 /// The tests, or those whose name contains `filter`; with `all` also those that take long.
 pub(crate) fn run(filter: Option<&str>, all: bool) -> Result<()> {
     let mut times = Times::default();
-    times.measure("build and fixtures", prepare)?;
-    // A part that fails stops no other, so that one run shows all that is wrong.
-    let mut results = vec![times.measure("units", || units(filter, all, UNITS_AT_ONCE))];
-    if filter.is_none() && all {
-        results.push(times.measure("simulation", || simulation(1, SIMULATION_SEEDS)));
-        results.push(times.measure("simulated network", || {
-            turmoil(&["--seeds", TURMOIL_SEEDS])?;
-            turmoil(&["--twice", "--from", "500", "--seeds", TURMOIL_TWICE_SEEDS])
-        }));
+    if times.measure("build and fixtures", prepare)? {
+        times.measure("units", || units(filter, all, UNITS_AT_ONCE))?;
+        if filter.is_none() && all {
+            times.measure("simulation", || simulation(1, SIMULATION_SEEDS))?;
+            times.measure("simulated network", || {
+                turmoil(&["--seeds", TURMOIL_SEEDS])?;
+                turmoil(&["--twice", "--from", "500", "--seeds", TURMOIL_TWICE_SEEDS])
+            })?;
+        }
+        times.measure("clients", || clients(filter, all))?;
+        times.measure("clusters", || clusters(filter, all))?;
+        if all {
+            times.measure("stock kernel", || on_stock_kernel(filter))?;
+            times.measure("Debian 13", || guards::debian_13(filter))?;
+        }
     }
-    results.push(times.measure("clients", || clients(filter, all)));
-    results.push(times.measure("clusters", || clusters(filter, all)));
-    if all {
-        results.push(times.measure("stock kernel", || on_stock_kernel(filter)));
-    }
-    times.print();
-    let failures: Vec<_> = results.into_iter().filter_map(Result::err).map(|error| format!("{error:#}")).collect();
-    ensure!(failures.is_empty(), "{}", failures.join("\n"));
-    say("all tests passed");
+    say(&times.finish()?);
     Ok(())
 }
 
@@ -135,12 +132,14 @@ pub(crate) fn clusters(filter: Option<&str>, all: bool) -> Result<()> {
         setup::install(packages)?;
     }
     let mut more = Vec::new();
-    if UPGRADE_SCENARIOS.into_iter().any(is_run) {
-        more.push(("SKEP_TEST_RELEASED", released::program()?.display().to_string()));
+    for (version, commit) in released::RELEASES {
+        if UPGRADE_ORDERS.iter().any(|order| is_run(&format!("docker_20_10::upgraded_from_{version}_{order}"))) {
+            more.push((format!("SKEP_TEST_RELEASED_{version}"), released::program(commit)?.display().to_string()));
+        }
     }
     if is_run(BROWSER_SCENARIO) {
         setup::packages()?;
-        more.push(("SKEP_TEST_CONSOLE_MODULES", sdk::console_modules()?.display().to_string()));
+        more.push(("SKEP_TEST_CONSOLE_MODULES".to_owned(), sdk::console_modules()?.display().to_string()));
     }
     conformance("cluster", "clusters of machines", (filter, all), Build::Debug, &more)
 }
@@ -148,7 +147,7 @@ pub(crate) fn clusters(filter: Option<&str>, all: bool) -> Result<()> {
 /// One scenario of `test`, clients or clusters, its fault repeated so often. One failure in so many
 /// rounds is what they are for: there is no second try.
 pub(crate) fn rounds(test: &str, scenario: &str, rounds: u32) -> Result<()> {
-    let more = [("SKEP_TEST_ROUNDS", rounds.to_string()), ("SKEP_TEST_STRICT", "1".into())];
+    let more = [("SKEP_TEST_ROUNDS".into(), rounds.to_string()), ("SKEP_TEST_STRICT".into(), "1".into())];
     conformance(test, scenario, (Some(scenario), true), Build::Release, &more)
 }
 
@@ -171,7 +170,7 @@ fn conformance(
     what: &str,
     (filter, all): (Option<&str>, bool),
     build: Build,
-    more: &[(&str, String)],
+    more: &[(String, String)],
 ) -> Result<()> {
     let fixtures = with_skep(build)?;
     say(what);
@@ -179,6 +178,11 @@ fn conformance(
     args.extend(all.then_some("--include-ignored"));
     args.extend(filter);
     crate::sh::run(cmd("cargo", &args).envs(fixtures).envs(more.iter().cloned()))
+}
+
+/// Prepares the fixtures with the debug build of skep.
+pub(crate) fn debug_fixtures() -> Result<Fixtures> {
+    with_skep(Build::Debug)
 }
 
 /// Prepares the fixtures, and adds the program under test and its packed release.
@@ -195,15 +199,12 @@ fn with_skep(build: Build) -> Result<Fixtures> {
 
 /// Runs the tests for Debian's own kernel, in a virtual machine.
 pub(crate) fn on_stock_kernel(filter: Option<&str>) -> Result<()> {
-    if let Err(error) = vm::prepare() {
-        say(&format!("SKIPPED: tests on Debian's stock kernel, for want of a virtual machine: {error:#}"));
-        return Ok(());
-    }
+    vm::prepare()?;
     let mut fixtures = with_skep(Build::Debug)?;
     fixtures.push(("SKEP_TEST_SCRATCH", vm::SCRATCH.into()));
     let mut script: Vec<String> = ["sh", "-c", STOCK_KERNEL_SCRIPT, "sh"].map(str::to_owned).into();
     for name in ["stock_kernel", "encrypted", "swarm", "hosts", "cluster"] {
-        script.push(test_program(name)?);
+        script.push(programs::build_test(name)?.executable.to_string_lossy().into_owned());
     }
     say("tests on Debian's stock kernel");
     let mut environment: Vec<_> =
@@ -227,13 +228,6 @@ pub(crate) fn on_stock_kernel(filter: Option<&str>) -> Result<()> {
 /// Builds skep and all tests, once for all that run them: see [`ordinary_tests`].
 pub(crate) fn build_all() -> Result<()> {
     cargo(&["build", "--locked", "--quiet", "--workspace", "--all-targets"])
-}
-
-/// Builds one test program and gives its path.
-fn test_program(name: &str) -> Result<String> {
-    let built = programs::build(&["--test", name])?.pop();
-    let program = built.with_context(|| format!("cargo names no program for the test {name}"))?;
-    Ok(program.executable.to_string_lossy().into_owned())
 }
 
 /// The seeded world, from seed `first` on; prints its own summary line.

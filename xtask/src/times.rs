@@ -1,26 +1,74 @@
-//! Where the time of a run goes. A part with idle processors can run more side by side; one without needs
-//! less work.
+//! Runs the stages of a command, and reports the result and the time of each. A stage with idle processors can run
+//! more side by side; one without needs less work.
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use std::time::Instant;
 
-/// Name, seconds, and the processors' average seconds without work, of each part.
+/// The error of a stage that cannot run on this machine, with the reason.
+#[derive(Debug)]
+pub(crate) struct Skipped(pub(crate) &'static str);
+
+impl std::fmt::Display for Skipped {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(formatter, "skipped: {}", self.0)
+    }
+}
+
+impl std::error::Error for Skipped {}
+
+struct Stage {
+    name: &'static str,
+    result: Result<()>,
+    seconds: f64,
+    /// The processors' average time without work.
+    idle_seconds: f64,
+}
+
+impl Stage {
+    fn verdict(&self) -> &'static str {
+        match &self.result {
+            Ok(()) => "passed",
+            Err(error) if error.is::<Skipped>() => "SKIPPED",
+            Err(_) => "FAILED",
+        }
+    }
+}
+
+/// The stages that have run.
 #[derive(Default)]
-pub(crate) struct Times(Vec<(&'static str, f64, f64)>);
+pub(crate) struct Times(Vec<Stage>);
 
 impl Times {
-    pub(crate) fn measure(&mut self, name: &'static str, part: impl FnOnce() -> Result<()>) -> Result<()> {
+    /// Runs a stage and says whether it passed. Its error is kept for [`Self::finish`], so that one run shows all
+    /// that is wrong.
+    pub(crate) fn measure(&mut self, name: &'static str, stage: impl FnOnce() -> Result<()>) -> Result<bool> {
         let (begin, idle) = (Instant::now(), idle_seconds()?);
-        let result = part();
-        self.0.push((name, begin.elapsed().as_secs_f64(), idle_seconds()? - idle));
-        result.context(name)
+        let result = stage();
+        let passed = result.is_ok();
+        let (seconds, idle_seconds) = (begin.elapsed().as_secs_f64(), idle_seconds()? - idle);
+        self.0.push(Stage { name, result, seconds, idle_seconds });
+        Ok(passed)
     }
 
-    pub(crate) fn print(&self) {
-        let total = self.0.iter().fold(("in all", 0.0, 0.0), |sum, part| (sum.0, sum.1 + part.1, sum.2 + part.2));
-        for (name, seconds, idle) in self.0.iter().chain([&total]) {
-            println!("{seconds:>7.0} s  {:>3.0} % idle  {name}", 100.0 * idle / seconds);
-        }
+    /// Prints a line for each stage, and returns the summary.
+    ///
+    /// # Errors
+    /// When a stage failed.
+    pub(crate) fn finish(&self) -> Result<String> {
+        let line = |verdict: &str, seconds: f64, idle: f64, name: &str| {
+            println!("{verdict:<7} {seconds:>5.0} s  {:>3.0} % idle  {name}", 100.0 * idle / seconds);
+        };
+        self.0.iter().for_each(|stage| line(stage.verdict(), stage.seconds, stage.idle_seconds, stage.name));
+        let sum = |of: fn(&Stage) -> f64| self.0.iter().map(of).sum();
+        line("", sum(|stage| stage.seconds), sum(|stage| stage.idle_seconds), "in all");
+
+        let errors = self.0.iter().filter_map(|stage| Some((stage.name, stage.result.as_ref().err()?)));
+        let (skipped, failed): (Vec<_>, Vec<_>) = errors.partition(|(_, error)| error.is::<Skipped>());
+        let text = |errors: &[(&str, &anyhow::Error)]| -> String {
+            errors.iter().map(|(name, error)| format!("\n{name}: {error:#}")).collect()
+        };
+        ensure!(failed.is_empty(), "{} of {} stages failed{}", failed.len(), self.0.len(), text(&failed));
+        Ok(format!("{} of {} stages passed{}", self.0.len() - skipped.len(), self.0.len(), text(&skipped)))
     }
 }
 
@@ -29,4 +77,19 @@ fn idle_seconds() -> Result<f64> {
     let uptime = std::fs::read_to_string("/proc/uptime")?;
     let idle: f64 = uptime.split_whitespace().nth(1).context("/proc/uptime has no idle time")?.parse()?;
     Ok(idle / std::thread::available_parallelism()?.get() as f64)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_skipped_stage_neither_passes_nor_fails() {
+        let mut times = Times::default();
+        assert!(times.measure("one", || Ok(())).unwrap());
+        assert!(!times.measure("two", || Err(Skipped("no emulator").into())).unwrap());
+        assert_eq!(times.finish().unwrap(), "1 of 2 stages passed\ntwo: skipped: no emulator");
+        times.measure("three", || anyhow::bail!("broken")).unwrap();
+        assert_eq!(times.finish().unwrap_err().to_string(), "1 of 3 stages failed\nthree: broken");
+    }
 }

@@ -41,6 +41,23 @@ pub(crate) fn newer_docker_cli() -> Result<PathBuf> {
     Ok(program)
 }
 
+/// The client of Docker 29, from conda-forge. `None` without micromamba: its scenario is then reported as skipped.
+pub(crate) fn docker_29_cli() -> Result<Option<PathBuf>> {
+    let directory = target().join("tools/docker-29");
+    let program = directory.join("bin/docker");
+    if program.exists() {
+        return Ok(Some(program));
+    }
+    match cmd("micromamba", ["--version"]).output() {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
+        found => found.context("cannot run micromamba")?,
+    };
+    say("installing the client of Docker 29 from conda-forge");
+    let create = ["create", "--yes", "--quiet", "--override-channels", "--channel", "conda-forge", "--prefix"];
+    output(cmd("micromamba", create).arg(&directory).arg("docker-cli=29"))?;
+    Ok(Some(program))
+}
+
 /// The root file system of a Debian on which nothing was installed yet, for servers in tests.
 pub(crate) fn fresh_debian() -> Result<PathBuf> {
     let folder = target().join("tools/debian");
@@ -58,7 +75,7 @@ pub(crate) fn fresh_debian() -> Result<PathBuf> {
 }
 
 /// The mirror of Debian's that this machine uses.
-fn mirror() -> Result<String> {
+pub(crate) fn mirror() -> Result<String> {
     // Only known once the machine's own lists are here.
     run(&mut cmd("apt-get", ["update", "-qq"]))?;
     let wanted = ["indextargets", "--format", "$(REPO_URI)", "Created-By: Packages", "Origin: Debian", "Label: Debian"];

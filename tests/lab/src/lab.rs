@@ -153,6 +153,12 @@ impl Lab {
         Ok(lab)
     }
 
+    /// The beginning of every name that the lab takes on this machine.
+    #[must_use]
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+
     /// All machines.
     #[must_use]
     pub fn nodes(&self) -> &[Node] {

@@ -7,6 +7,8 @@
 //! ([`Lab::cut`], [`Lab::part`]), kill -9 of a daemon, a frozen machine, a power cut that
 //! drops what was not synced ([`Node::power_off`]).
 //!
+//! A [`Guest`] is an emulated server with a kernel of its own on the same switch.
+//!
 //! Tests learn the lab's state from the kernel and from stock clients.
 
 mod cgroups;
@@ -15,6 +17,7 @@ pub mod client;
 mod disk;
 mod distance;
 mod ending;
+mod guest;
 mod inside;
 mod lab;
 mod network;
@@ -29,6 +32,7 @@ pub use client::Client;
 pub use disk::Disk;
 pub use distance::Distance;
 pub use ending::Ending;
+pub use guest::Guest;
 pub use lab::{Lab, Options};
 pub use network::{OUTSIDE_ADDRESS, OUTSIDE_ADDRESS_IPV6, SWITCH_SUFFIX, address, address_ipv6};
 pub use node::Node;

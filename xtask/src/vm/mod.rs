@@ -7,6 +7,7 @@ mod image;
 
 use crate::setup;
 use crate::sh::root;
+use crate::times::Skipped;
 use anyhow::{Context, Result, bail};
 use image::Image;
 use std::fs::{self, File};
@@ -60,7 +61,7 @@ pub(crate) fn run(job: &Job<'_>) -> Result<u8> {
 /// When the packages cannot be had.
 pub(crate) fn prepare() -> Result<Image> {
     if !cfg!(target_arch = "x86_64") {
-        bail!("the virtual machine is made for x86-64 only");
+        return Err(Skipped("the virtual machine runs x86-64 programs only").into());
     }
     setup::install(&PACKAGES)?;
     image::prepare()
