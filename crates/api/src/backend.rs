@@ -38,6 +38,8 @@ pub struct SystemInfo {
     pub named_resources: BTreeMap<String, BTreeSet<String>>,
     /// Access to this machine that its operator allows services.
     pub allowed: BTreeSet<String>,
+    /// The directories that CDI files are read from.
+    pub cdi_directories: Vec<PathBuf>,
     pub insecure_registries: Vec<String>,
     pub registry_mirrors: Vec<String>,
     pub debug: bool,

@@ -10,7 +10,7 @@ use skep_model::node::{ENCRYPTION_PLUGIN, NodeDescription, Platform};
 use skep_model::stored::Unknown;
 use skep_os::{AtomicFile, Durability};
 use std::collections::BTreeSet;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio::sync::{OnceCell, watch};
 
@@ -47,6 +47,7 @@ pub(crate) fn system_info(config: &Config) -> Result<SystemInfo> {
         insecure_registries: config.insecure_registries.clone(),
         registry_mirrors: config.registry_mirrors.clone(),
         debug: config.debug,
+        cdi_directories: skep_engine::container::cdi_directories(&config.defaults.device_folders),
         maps_users: config.users.is_some(),
         shutting_down: false,
     })
@@ -91,13 +92,13 @@ pub(crate) async fn node_description(system: SystemInfo, volume_plugins: &[Strin
     static ENCRYPTS: OnceCell<bool> = OnceCell::const_new();
     let ask = || async { tokio::task::spawn_blocking(skep_netd::kernel::xfrm::is_usable).await.unwrap_or(false) };
     let encrypts = *ENCRYPTS.get_or_init(ask).await;
-    let cpus = std::thread::available_parallelism().map_or(1, usize::from);
+    let cpus = skep_engine::sys::kernel::processor_count();
     let log_drivers = LOG_DRIVERS.into_iter().map(|name| ("Log", name));
     // The latest one need not be called so.
     let names = volume_plugins.iter().flat_map(|name| [Some(name.as_str()), name.strip_suffix(":latest")]);
     let volume_drivers = names.flatten().map(|name| ("Volume", name));
     let plugins = log_drivers.chain(PLUGINS).chain(encrypts.then_some(ENCRYPTION_PLUGIN)).chain(volume_drivers);
-    let (grants, gpus) = offered(system.allowed);
+    let (grants, gpus) = offered(system.allowed, &system.cdi_directories);
     let gpus = (!gpus.is_empty()).then(|| (GPU_RESOURCE.to_owned(), gpus));
     NodeDescription {
         grants,
@@ -119,8 +120,9 @@ pub(crate) async fn node_description(system: SystemInfo, volume_plugins: &[Strin
 }
 
 /// Returns the allowed access without the devices that this machine lacks, and the GPUs that it offers.
-fn offered(mut allowed: BTreeSet<String>) -> (BTreeSet<String>, BTreeSet<String>) {
-    let (described, gpus) = if allowed.is_empty() { Default::default() } else { skep_engine::container::cdi_devices() };
+fn offered(mut allowed: BTreeSet<String>, cdi: &[PathBuf]) -> (BTreeSet<String>, BTreeSet<String>) {
+    let (described, gpus) =
+        if allowed.is_empty() { Default::default() } else { skep_engine::container::cdi_devices(cdi) };
     allowed.retain(|grant| match grant.as_str() {
         GPUS_GRANT => !gpus.is_empty(),
         path if path.starts_with('/') => Path::new(path).exists(),

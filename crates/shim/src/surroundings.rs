@@ -11,6 +11,7 @@ const UMASK: Mode = Mode::S_IWGRP.union(Mode::S_IWOTH);
 /// Sets what every process of a shim inherits.
 pub(crate) fn reset() -> Result<(), ShimError> {
     umask(UMASK);
+    skep_cgroup::reset_affinity().map_err(ShimError::at("reset the CPU affinity"))?;
     // With SIGCHLD ignored the kernel reaps a child by itself, and tells nobody how it ended.
     sys::expect_children().map_err(ShimError::at("reset SIGCHLD"))
 }

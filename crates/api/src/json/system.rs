@@ -37,7 +37,7 @@ impl Machine {
             kernel: text("/proc/sys/kernel/osrelease").trim().to_owned(),
             os_name,
             os_version,
-            cpu_count: std::thread::available_parallelism().map_or(1, usize::from),
+            cpu_count: skep_engine::sys::kernel::processor_count(),
             memory_bytes: parse_memory_total(&text("/proc/meminfo")),
             cgroup_version,
             ipv4_forwarding: text("/proc/sys/net/ipv4/ip_forward").trim() == "1",
@@ -343,7 +343,7 @@ impl Info {
             runc_commit: commit(),
             init_commit: commit(),
             security_options: security.into_iter().filter(|(_, is_on)| *is_on).map(|(name, _)| name).collect(),
-            cdi_spec_dirs: vec![],
+            cdi_spec_dirs: system.cdi_directories.iter().map(|path| path.display().to_string()).collect(),
             warnings: super::list_or_null(warnings),
         }
     }

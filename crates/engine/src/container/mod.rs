@@ -43,9 +43,9 @@ pub use apparmor::AppArmorStatus;
 pub(crate) use archive::Archives;
 pub use archive::{Change, ChangeKind, PathStat, PutOptions};
 pub(crate) use attach::Stdio;
-pub use cdi::devices as cdi_devices;
 #[cfg(fuzzing)]
 pub(crate) use cdi::fuzz as fuzz_devices;
+pub use cdi::{devices as cdi_devices, directories as cdi_directories};
 pub(crate) use exec::Execs;
 pub(crate) use launcher::Launcher;
 pub(crate) use lifecycle::{Containers, Processes};

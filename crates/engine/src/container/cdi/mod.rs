@@ -95,17 +95,21 @@ pub(crate) fn edits(host: &HostConfig, folders: &[PathBuf]) -> Result<Edits> {
     if host.device_requests.is_empty() && named.is_empty() {
         return Ok(Edits::default());
     }
-    let usual = FOLDERS.map(PathBuf::from);
-    let folders = if folders.is_empty() { &usual } else { folders };
-    choose(&load(folders), &host.device_requests, named).map_err(|error| {
+    let folders = directories(folders);
+    choose(&load(&folders), &host.device_requests, named).map_err(|error| {
         let looked: Vec<_> = folders.iter().map(|folder| folder.to_string_lossy()).collect();
         Error::invalid(format!("{} (looked in {})", error.message, looked.join(" and ")))
     })
 }
 
-/// Lists the full names of all devices that the default folders describe, and those of the GPUs, each once.
-pub fn devices() -> (Vec<String>, Vec<String>) {
-    let kinds = load(&FOLDERS.map(PathBuf::from));
+/// Returns the `configured` directories of CDI files, or the default ones if there are none.
+pub fn directories(configured: &[PathBuf]) -> Vec<PathBuf> {
+    if configured.is_empty() { FOLDERS.map(PathBuf::from).into() } else { configured.to_vec() }
+}
+
+/// Lists the full names of all devices that the files in `directories` describe, and those of the GPUs, each once.
+pub fn devices(directories: &[PathBuf]) -> (Vec<String>, Vec<String>) {
+    let kinds = load(directories);
     let all = kinds.iter().flat_map(|kind| kind.devices.iter().map(|device| format!("{}={}", kind.kind, device.name)));
     let first = |count| DeviceRequest { count, capabilities: vec![vec!["gpu".into()]], ..DeviceRequest::default() };
     let gpus = (1..).map_while(|count| names(&kinds, &first(count)).ok()).last();
