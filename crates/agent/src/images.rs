@@ -8,7 +8,7 @@ use skep_model::image::Reference;
 use skep_model::inventory::ImagePin;
 use skep_model::service::PullAuth;
 use skep_model::task::Task;
-use skep_model::{Error, Result};
+use skep_model::{Error, ErrorKind, Result};
 use skep_recurring::RecurringEach;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -78,7 +78,26 @@ impl Images {
         {
             tracing::warn!(image, %error, "pulling the image of a task failed");
         }
+        cancel.run_until_cancelled(Box::pin(self.check_copy(task, image))).await.ok_or_else(given_up)??;
         Ok(failed)
+    }
+
+    /// Makes sure that a copy which has the tag here is a manager's image. It may be a worker's build that came for a
+    /// pinned task, and a user has accepted it only for that service.
+    async fn check_copy(&self, task: &Task, image: &str) -> Result<()> {
+        let local = self.engine.images().resolve(image).ok().filter(|_| !image.contains('@'));
+        let is_unproven = local.is_some_and(|local| {
+            !local.last_tag_time.is_set() && !local.repo_tags.is_empty() && local.repo_digests.is_empty()
+        });
+        let Some(sharing) = self.sharing.as_ref().filter(|_| is_unproven) else { return Ok(()) };
+        // Only missing layers travel, so this costs little if the copy is the right one.
+        match sharing.fetch(task, image, None, false, &|| false).await {
+            Fetched::Failed(error) if error.kind == ErrorKind::Forbidden => {
+                Err(error.context(format!("No such image: {image}")))
+            }
+            // If a manager has the tag but cannot send it now, the copy keeps the task running.
+            _ => Ok(()),
+        }
     }
 
     async fn bring(&self, task: &Task, image: &str, mut reference: Reference) -> Result<()> {

@@ -66,6 +66,9 @@ impl Sharing {
                 Err(status) if status.code() == Code::Unavailable => {
                     break Fetched::Failed(Error::unavailable(status.message()));
                 }
+                Err(status) if status.code() == Code::PermissionDenied => {
+                    break Fetched::Failed(Error::forbidden(status.message()));
+                }
                 Err(status) => {
                     break Fetched::Failed(failure.clone().unwrap_or_else(|| Error::not_found(status.message())));
                 }

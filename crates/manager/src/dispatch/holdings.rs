@@ -42,6 +42,8 @@ pub(super) enum Turn {
     AwaitSender,
     AwaitPull,
     Nowhere,
+    /// It is a bare tag that no manager has.
+    Undefined,
 }
 
 /// Lists the images of a task, each with its pin.
@@ -132,6 +134,9 @@ impl Known {
         let is_bare = is_bare_tag(&wish.image, pin);
         if is_bare {
             let meant = self.named_by_managers(store, &wish.image);
+            if meant.is_none() && !wish.may_pull {
+                return Turn::Undefined;
+            }
             holders.retain(|(_, held)| Some(held.id.as_str()) == meant);
         }
         // The receiver can check only an id or a digest. Equal content counts only by a manager's word.

@@ -156,6 +156,9 @@ impl Inventories {
             match turn {
                 Turn::Take(source) => return Ok(Lease { known: &self.known, node, wish, source }),
                 Turn::Nowhere => return Err(Status::not_found("no node that is up has it")),
+                Turn::Undefined => {
+                    return Err(Status::permission_denied("no manager has that tag: build it on one, or push it"));
+                }
                 Turn::AwaitSender | Turn::AwaitPull => drop(timeout(LOOK_AGAIN, changes.changed()).await),
             }
         }

@@ -35,7 +35,11 @@ pub(super) fn of_a_worker(lab: &Lab) -> Result<()> {
     run(manager, "service rm shop mounting")?;
     let said = warnings(&skep, "service update -d --image late early")?;
     ensure!(said.contains("was built on worker h2"), "{said}");
-    run(manager, "service rm early")?;
+    becomes("late", || run(manager, "images"))?;
+    // The manager's copy is for that service alone.
+    create(&skep, "other", "--constraint node.role==manager --mount type=image,src=late,dst=/a busybox sleep 1000")?;
+    becomes("no manager has that tag", || Ok(format!("{:?}", tasks(manager, "other")?)))?;
+    run(manager, "service rm early other")?;
 
     let said = warnings(manager, &format!("service create -d --name app {ON_MANAGER} --label skep.follow-tag=1s app"))?;
     ensure!(said.contains("was built on worker h2"), "{said}");
@@ -64,7 +68,17 @@ fn follows_only_named_nodes(manager: &Node, worker: &Node) -> Result<()> {
     becomes(&id, || Ok(manager.get("/skep/images")?.to_string()))?;
     let said = warnings(manager, "service update -d --force app")?;
     ensure!(!said.contains("worker"), "{said}");
-    serves(manager, "third")
+    serves(manager, "third")?;
+
+    // A manager's build reaches a mount on another node, also when that node has a copy already.
+    build(manager, "tools", "mounted")?;
+    for name in ["fetching", "reusing"] {
+        let mount = "--mount type=image,src=tools,dst=/tools busybox sleep 1000";
+        create(&skep, name, &format!("--constraint node.role==worker {mount}"))?;
+        let task = settled(manager, name, 1)?.remove(0);
+        ensure!(skep.ok(&["exec", &task.id, "cat", "/tools/www/index.html"])? == "mounted");
+    }
+    Ok(())
 }
 
 fn serves(manager: &Node, text: &str) -> Result<()> {
