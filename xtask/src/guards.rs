@@ -13,22 +13,20 @@ const SPECIAL_BUILDS: [Guard; 2] =
     [("check_fuzzers", check_fuzzers), ("check_simulated_network", check_simulated_network)];
 /// One after the other and each alone, since they have deadlines.
 const TESTS: [Guard; 5] = [
-    (DEBIAN_13, || debian_13(None)),
+    (DEBIAN_13, || test::debian_13(None)),
     ("sixty_replicas", || cluster("sixty_replicas_come_and_go")),
     ("second_vote", || cluster("another_managers_address_is_no_second_vote")),
     ("power_cut", || cluster("power_cuts_of_the_only_manager_lose_no_write")),
     ("regression_seeds", || programs::run_exactly(&programs::build_test("seeds")?, "old_failures_stay_fixed", &[])),
 ];
 const DEBIAN_13: &str = "debian_13";
-/// The deadlines of the lab are multiplied by this in the emulator.
-const EMULATOR_PATIENCE: &str = "4";
 /// The flags of `tests/turmoil/src/launch.rs`.
 const SIMULATED_FLAGS: &str = "--cfg tokio_unstable --cfg skep_simulated --cfg getrandom_backend=\"linux_getrandom\"";
 
 /// Runs the guards, or those whose name contains `filter`. `debian_13::NAME` runs some checks of that guard.
 pub(crate) fn run(filter: Option<&str>) -> Result<()> {
     if let Some((DEBIAN_13, checks)) = filter.and_then(|filter| filter.split_once("::")) {
-        return debian_13(Some(checks));
+        return test::debian_13(Some(checks));
     }
     let is_chosen = |name: &str| filter.is_none_or(|filter| name.contains(filter));
     let names: Vec<&str> = SPECIAL_BUILDS.iter().chain(&TESTS).map(|(name, _)| *name).collect();
@@ -50,15 +48,6 @@ pub(crate) fn run(filter: Option<&str>) -> Result<()> {
     run_chosen(&TESTS)?;
     say(&times.finish()?);
     Ok(())
-}
-
-/// Boots Debian 13 in the emulator and runs the checks, or those whose name contains `filter`.
-pub(crate) fn debian_13(filter: Option<&str>) -> Result<()> {
-    let image = guest::image()?;
-    let fixtures = test::debug_fixtures()?;
-    let mut command = programs::build_test(DEBIAN_13)?.command();
-    command.args(filter).envs(fixtures).env("SKEP_TEST_GUEST", image).env("SKEP_TEST_PATIENCE", EMULATOR_PATIENCE);
-    crate::sh::run(&mut command)
 }
 
 fn cluster(scenario: &str) -> Result<()> {

@@ -4,7 +4,7 @@
 use crate::fixtures::{self, Fixtures};
 use crate::sh::{cmd, output, say, target};
 use crate::times::Times;
-use crate::{guards, programs, release, released, sdk, setup, vm};
+use crate::{guest, programs, release, released, sdk, setup, vm};
 use anyhow::{Context, Result, bail};
 use std::time::Duration;
 
@@ -18,6 +18,8 @@ const TURMOIL_TWICE_SEEDS: &str = "2";
 const STOCK_KERNEL_MEMORY_MIB: u32 = 6144;
 /// An emulated machine is ten to twenty times slower.
 const STOCK_KERNEL_TIMEOUT: Duration = Duration::from_secs(3600);
+/// The deadlines of the lab are multiplied by this for the emulated Debian 13.
+const EMULATOR_PATIENCE: &str = "4";
 /// Test programs side by side: one alone leaves two processors idle for a third of the time.
 const UNITS_AT_ONCE: usize = 2;
 /// Unit tests that run with `--all`, with `cargo xtask units`, or when a filter is given.
@@ -78,7 +80,7 @@ pub(crate) fn run(filter: Option<&str>, all: bool) -> Result<()> {
         times.measure("clusters", || clusters(filter, all))?;
         if all {
             times.measure("stock kernel", || on_stock_kernel(filter))?;
-            times.measure("Debian 13", || guards::debian_13(filter))?;
+            times.measure("Debian 13", || debian_13(filter))?;
         }
     }
     say(&times.finish()?);
@@ -223,6 +225,15 @@ pub(crate) fn on_stock_kernel(filter: Option<&str>) -> Result<()> {
         0 => Ok(()),
         code => bail!("the tests on Debian's stock kernel ended with {code}"),
     }
+}
+
+/// Boots Debian 13 in the emulator and runs the checks, or those whose name contains `filter`.
+pub(crate) fn debian_13(filter: Option<&str>) -> Result<()> {
+    let image = guest::image()?;
+    let fixtures = debug_fixtures()?;
+    let mut command = programs::build_test("debian_13")?.command();
+    command.args(filter).envs(fixtures).env("SKEP_TEST_GUEST", image).env("SKEP_TEST_PATIENCE", EMULATOR_PATIENCE);
+    crate::sh::run(&mut command)
 }
 
 /// Builds skep and all tests, once for all that run them: see [`ordinary_tests`].

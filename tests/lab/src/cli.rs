@@ -10,8 +10,8 @@ use std::time::Duration;
 
 /// A daemon that is up answers a ping at once.
 const PING_TIMEOUT: Duration = Duration::from_secs(2);
-/// No verb of a test takes longer.
-const VERB_SECONDS_MAX: &str = "120";
+/// No verb of a test takes longer, on a machine as fast as usual.
+const VERB_SECONDS_MAX: u32 = 120;
 /// For everything else that is asked without a client program.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -57,7 +57,8 @@ impl Cli {
     fn timed(&self, args: &[&str]) -> Command {
         let command = self.command(args);
         let mut timed = Command::new("timeout");
-        timed.args(["--foreground", VERB_SECONDS_MAX]).arg(command.get_program()).args(command.get_args());
+        let seconds = (VERB_SECONDS_MAX * crate::wait::patience()).to_string();
+        timed.args(["--foreground", &seconds]).arg(command.get_program()).args(command.get_args());
         for (key, value) in command.get_envs() {
             timed.env(key, value.unwrap_or_default());
         }

@@ -1,6 +1,6 @@
 //! An emulated Debian 13 server on the lab's switch, with its own kernel, systemd, cgroup v2, AppArmor and IPVS.
 //!
-//! Clients run natively and reach its API through a relay, so that the slow emulated processors run skep alone. The
+//! Clients run natively and reach its API through a relay, so that the slow emulated processor runs skep alone. The
 //! guest's end of the relays is in `xtask/src/guest/image.sh`.
 
 use crate::client::Client;
@@ -103,7 +103,8 @@ impl Guest {
     }
 
     /// Full emulation: a machine that is virtual itself often has a `/dev/kvm` on which a stock kernel never
-    /// finishes booting.
+    /// finishes booting. One processor: with two, the emulator now and then runs stale code while the kernel patches
+    /// itself, and the kernel panics.
     fn emulator(&self, image: &Path, tsc_khz: u64) -> Command {
         let disk = format!("id=disk,if=none,format=raw,snapshot=on,file={}", image.join("disk.img").display());
         let (socket, log) = (self.console_socket(), self.path(CONSOLE_LOG));
@@ -111,18 +112,8 @@ impl Guest {
         let console = format!("socket,id=console,path={socket},server=on,wait=off,logfile={log},logappend=on");
         let mut command = Command::new("qemu-system-x86_64");
         command
-            .args([
-                "-accel",
-                "tcg",
-                "-machine",
-                "q35,sata=off,smbus=off",
-                "-cpu",
-                "max,la57=off",
-                "-smp",
-                "2",
-                "-m",
-                "3072M",
-            ])
+            .args(["-accel", "tcg", "-machine", "q35,sata=off,smbus=off", "-cpu", "max,la57=off"])
+            .args(["-smp", "1", "-m", "3072M"])
             .args(["-nodefaults", "-no-user-config", "-display", "none", "-device", "virtio-rng-pci"])
             .args(["-chardev", &console, "-serial", "chardev:console"])
             .args(["-drive", &disk, "-device", "nvme,drive=disk,serial=root"])
@@ -137,13 +128,16 @@ impl Guest {
         let booted = wait::within(TIMEOUT, "the guest to boot", || {
             for process in &mut self.processes {
                 if let Some(status) = process.0.try_wait()? {
-                    return Ok(Some(status));
+                    return Ok(Some(format!("the emulator or a relay ended with {status}")));
                 }
+            }
+            if self.console().contains("Kernel panic") {
+                return Ok(Some("the guest's kernel panicked".to_owned()));
             }
             self.run("true").map(|_| None)
         });
         match booted.with_context(|| self.console_tail())? {
-            Some(status) => bail!("the emulator or a relay ended with {status}:\n{}", self.console_tail()),
+            Some(failure) => bail!("{failure}:\n{}", self.console_tail()),
             None => Ok(()),
         }
     }
@@ -238,7 +232,9 @@ impl Guest {
         self.path(CONSOLE_SOCKET)
     }
 
-    fn console(&self) -> String {
+    /// Everything that the guest has written to its console, through all its boots.
+    #[must_use]
+    pub fn console(&self) -> String {
         let bytes = fs::read(self.path(CONSOLE_LOG)).unwrap_or_else(|error| error.to_string().into_bytes());
         String::from_utf8_lossy(&bytes).into_owned()
     }

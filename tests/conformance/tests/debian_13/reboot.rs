@@ -9,7 +9,7 @@ use skep_conformance::{Guest, Node, wait};
 use std::time::Duration;
 
 /// The time that systemd waits for processes that ignore its SIGTERM.
-const SYSTEMD_TIMEOUT: Duration = Duration::from_secs(90);
+const SYSTEMD_TIMEOUT_SECONDS: u64 = 90;
 /// Rows that are acknowledged before the reboot begins.
 const ROWS_MIN: usize = 20;
 
@@ -55,6 +55,7 @@ pub(crate) fn run(world: &mut World) -> Result<()> {
     start_writer(world.lab.node(1))?;
     let requests = Requests::start(&world.lab)?;
 
+    let requested_at = world.guest.run("date +%s")?.parse()?;
     let shutdown = timed("shutdown and boot", || world.guest.reboot())?;
     timed("start of the daemon", || world.guest.wait_for_daemon())?;
 
@@ -65,7 +66,7 @@ pub(crate) fn run(world: &mut World) -> Result<()> {
         ("the restart policies", restart_policies_apply(&world.guest)),
         ("the replica", mesh::wait_for_all_replicas(world)),
         ("the requests", none_failed(requests)),
-        ("the shutdown", was_not_held(shutdown)),
+        ("the shutdown", was_not_held(&world.guest, requested_at, shutdown)),
     ];
     let failures = results.into_iter().filter_map(|(name, result)| Some(format!("{name}: {:#}", result.err()?)));
     let failures: Vec<String> = failures.collect();
@@ -108,7 +109,8 @@ fn start_writer(manager: &Node) -> Result<()> {
 fn start_containers(guest: &Guest) -> Result<()> {
     docker_sh(guest, "run -d --name graceful --stop-signal INT --stop-timeout 30 busybox", GRACEFUL)?;
     // As process 1, `sleep` ignores SIGTERM.
-    for (name, policy) in [("always", "always"), ("running", "unless-stopped"), ("stopped", "unless-stopped")] {
+    let policies = [("idle", "no"), ("always", "always"), ("running", "unless-stopped"), ("stopped", "unless-stopped")];
+    for (name, policy) in policies {
         docker(guest, &format!("run -d --name {name} --restart {policy} --network none busybox sleep 99999"))?;
     }
     docker(guest, "stop --time 0 stopped")?;
@@ -161,9 +163,17 @@ fn none_failed(requests: Requests) -> Result<()> {
     Ok(())
 }
 
+/// The time of the whole `shutdown` is only printed: on a busy machine the emulator needs 90 s without waiting at all.
 #[expect(clippy::print_stdout, reason = "figures are part of the report")]
-fn was_not_held(shutdown: Duration) -> Result<()> {
-    ensure!(shutdown < SYSTEMD_TIMEOUT, "it took {shutdown:.0?}");
-    println!("           the shutdown took {shutdown:.0?}");
+fn was_not_held(guest: &Guest, requested_at: u64, shutdown: Duration) -> Result<()> {
+    let console = guest.console();
+    let waits: Vec<&str> = console.lines().filter(|line| line.contains("Waiting for process")).collect();
+    ensure!(waits.is_empty(), "processes were left for systemd to kill: {waits:?}");
+    let state = docker(guest, "inspect --format {{.State.ExitCode}},{{.State.Error}} idle")?;
+    ensure!(state == "137,", "the idle container was not killed by the daemon: {state}");
+    let finished = docker(guest, "inspect --format {{.State.FinishedAt}} idle")?;
+    let seconds = guest.run(&format!("date -d {finished} +%s"))?.parse::<u64>()?.saturating_sub(requested_at);
+    ensure!(seconds < SYSTEMD_TIMEOUT_SECONDS, "the idle container ended only after {seconds} s");
+    println!("           the idle container ended after {seconds} s, the shutdown after {shutdown:.0?}");
     Ok(())
 }
