@@ -186,7 +186,8 @@ pub struct ImageMount {
 }
 
 /// A directory or file inside a volume. The shim opens it and mounts the descriptor at `target`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
 pub struct SubpathMount {
     /// The volume's directory.
     pub root: PathBuf,

@@ -15,7 +15,7 @@ use skep_model::netstate::{
 use skep_model::network::mac_of;
 use skep_proto::codec;
 use skep_proto::netd::netd_client::NetdClient;
-use skep_proto::netd::{Empty, State};
+use skep_proto::netd::{Caller, State};
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::{Path, PathBuf};
@@ -105,7 +105,7 @@ async fn measure(program: &Path, services: u32) -> Measured {
     let start = Instant::now();
     client.set_cluster(State { body }).await.unwrap();
     let loaded = start.elapsed();
-    let status = client.status(Empty {}).await.unwrap().into_inner().body;
+    let status = client.status(Caller { version: env!("CARGO_PKG_VERSION").into() }).await.unwrap().into_inner().body;
     let status: NetdStatus = codec::decode(&status).unwrap();
     assert!(status.failing.is_empty(), "{:?}", status.failing);
     let (changed, change_bytes) = change(&mut client, &mut state, 1).await;

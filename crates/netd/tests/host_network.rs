@@ -99,6 +99,8 @@ fn every_rule_is_listed_in_a_form_that_loads_again() {
             nft::apply(&mut socket(&booted), *family, &difference(Some(table), Some(&loaded))).unwrap();
         }
         assert_eq!(booted.run("nft list ruleset"), host.run("nft list ruleset"));
+        // Also without `flush ruleset`, on top of the rules that it was saved from.
+        host.run("nft list ruleset | nft -f -");
     }
 }
 

@@ -130,7 +130,7 @@ fn encode(family: TableFamily, index: usize, change: &Change) -> Vec<Request> {
                     })
                 }
             };
-            let notes = listing::user_data(*key, *kind);
+            let notes = listing::user_data(name, *key, *kind);
             if !notes.is_empty() {
                 a.bytes(13, &notes);
             }

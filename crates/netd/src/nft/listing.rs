@@ -25,6 +25,8 @@ const ETHER_SADDR: [u32; 2] = [17, 2];
 const IP_DADDR: [u32; 2] = [12, 12];
 const IP6_DADDR: [u32; 2] = [13, 9];
 const TH_DPORT: [u32; 2] = [11, 2];
+/// The destination port by protocol, each with the word that stands for the protocol in the name of a set.
+const DPORTS: [(&str, [u32; 2]); 3] = [("tcp", [8, 2]), ("udp", [6, 2]), ("sctp", [10, 2])];
 /// `@th,96,24`: no header, no field, then base, offset and length.
 const RAW_VNI: [u32; 5] = [0, 0, 3, 96, 24];
 /// The key, and no direction.
@@ -33,7 +35,7 @@ const CT_ZONE: [u32; 2] = [17, u32::MAX];
 const NUMGEN: [u32; 3] = [0, 2, 0];
 
 /// Returns the user data of a set; empty when nft needs none.
-pub fn user_data(key: DataType, kind: SetKind) -> Vec<u8> {
+pub fn user_data(name: &str, key: DataType, kind: SetKind) -> Vec<u8> {
     let value = match kind {
         SetKind::Map(value) => Some(value),
         SetKind::Set | SetKind::VerdictMap | SetKind::Recent => None,
@@ -42,6 +44,9 @@ pub fn user_data(key: DataType, kind: SetKind) -> Vec<u8> {
     data.extend(value.into_iter().flat_map(|value| byte_order(VALUE_BYTE_ORDER, value)));
     if key.number == TYPE_INTEGER || value.is_some_and(|value| value.number == TYPE_INTEGER) {
         let verdict = (kind == SetKind::VerdictMap).then(|| expression(EXPRESSION_VERDICT, &[]));
+        // On top of the running ruleset, nft 1.0.6 loads a map of ports only if it has the protocol of its rule.
+        let named = DPORTS.into_iter().find(|(protocol, _)| name.split('_').any(|word| word == *protocol));
+        let type_of = |data| type_of(data, named.map_or(TH_DPORT, |(_, port)| port));
         let expressions = [(KEY_TYPEOF, type_of(key)), (VALUE_TYPEOF, value.and_then(type_of).or(verdict))];
         data.extend(expressions.into_iter().filter_map(|(tag, bytes)| Some(attribute(tag, &bytes?))).flatten());
     }
@@ -59,14 +64,14 @@ fn byte_order(tag: u8, data: DataType) -> Vec<u8> {
 }
 
 /// Returns an expression of the type, for each type that shares a set with an integer.
-fn type_of(data: DataType) -> Option<Vec<u8>> {
+fn type_of(data: DataType, port: [u32; 2]) -> Option<Vec<u8>> {
     let payload = |fields: &[u32]| expression(EXPRESSION_PAYLOAD, &numbers(fields));
     for (family, field) in [(Family::V4, IP_DADDR), (Family::V6, IP6_DADDR)] {
         if data == DataType::address(family) {
             return Some(payload(&field));
         }
         if data == DataType::address(family).and(DataType::PORT) {
-            let parts = [attribute(0, &payload(&field)), attribute(1, &payload(&TH_DPORT))];
+            let parts = [attribute(0, &payload(&field)), attribute(1, &payload(&port))];
             return Some(expression(EXPRESSION_CONCATENATION, &parts.concat()));
         }
     }

@@ -12,7 +12,8 @@ use crate::plan::MESH_TUNNEL;
 const INGRESS: &str = "ingress";
 const INGRESS_HERE: &str = "ingress_here";
 const INGRESS_PORTS: &str = "ingress_ports";
-const ZONES: &str = "mesh_zones";
+/// Not `mesh_zones`: versions before 0.4 leave a map of that name, which `nft` lists in a form that does not load.
+const ZONES: &str = "mesh_node_zones";
 const REPLIES: &str = "mesh_replies";
 /// The connection mark by which versions before 0.4 route replies; the lower half is the node's number.
 const CONNECTION_MARK_BEFORE_0_4: u32 = 0x7946_0000;
