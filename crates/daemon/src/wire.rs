@@ -161,7 +161,8 @@ async fn serve(
     }
     // Containers have stop timeouts of their own, which the daemon's limit must not cut short.
     let postponed = ending.asked.postpone();
-    if !serves || host_shutdown::is_under_way().await == Some(true) {
+    let host_goes_down = !serves || host_shutdown::is_under_way().await == Some(true);
+    if host_goes_down {
         host_shutdown::stop_containers(&engine, &roles, &facts).await;
     } else {
         tracing::info!("ending; containers go on");
@@ -173,7 +174,9 @@ async fn serve(
     serving.await??;
     // The rest of the time is for netd, and for what comes after.
     let deadline = asked + config.shutdown_timeout * 4 / 5;
-    Ok(take_down(&engine, &roles, netd, &ending.arguments, deadline).await)
+    let needs_netd = take_down(&engine, &roles, netd, &ending.arguments, deadline).await;
+    // netd would rebuild the links and mounts that the rest of the shutdown removes.
+    Ok(needs_netd && !host_goes_down)
 }
 
 /// Ends the swarm's roles and the engine; returns whether netd is still needed.

@@ -493,7 +493,7 @@ async fn leaving_leaves_nothing_and_a_killed_netd_disturbs_nothing() {
     let inside = first.run_in_namespace("1-overlaynet", "ip addr show br0");
     assert!(inside.contains("10.0.1.201/24") && inside.contains("10.0.1.1/24"), "{inside}");
     assert_eq!(first.run_in_namespace("lb_overlayne", "ip addr show br0"), inside);
-    assert!(first.run_in_namespace("ingress_sbox", "nft list table inet skep").contains("mesh_zones"));
+    assert!(first.run_in_namespace("ingress_sbox", "nft list table inet skep").contains("mesh_node_zones"));
     assert!(working.contains("skep-ingress") && working.contains("79460"), "{working}");
     first.kill_netd();
     first.start_netd();

@@ -80,9 +80,8 @@ impl Launcher {
 
     /// Returns the main processes of the containers whose namespaces `info` joins.
     fn joined_processes(&self, info: &ContainerInfo) -> Result<Vec<Started>> {
-        let modes = [&info.host.network_mode, &info.host.pid_mode, &info.host.ipc_mode];
         let mut joined = Vec::new();
-        for name in modes.into_iter().filter_map(|mode| mode.strip_prefix("container:")) {
+        for name in joined_containers(info) {
             let other = self.registry.info(name)?;
             // `namespaces_of` refuses a container that does not run, in Docker's words.
             if other.state.pid != 0 {
@@ -180,9 +179,8 @@ impl Launcher {
         };
         let place = self.config.exec_root.join(USERS_DIR);
         roots::make(&place)?;
-        let modes = [&info.host.network_mode, &info.host.pid_mode, &info.host.ipc_mode];
         // Whose namespaces it shares has the rights over them.
-        let other = modes.into_iter().find_map(|mode| mode.strip_prefix("container:"));
+        let other = joined_containers(info).next();
         let other = other.map(|other| self.registry.find(other).map(|other| other.info().state.pid)).transpose()?;
         let namespace = other.filter(|pid| *pid != 0).map(|pid| format!("/proc/{pid}/ns/user").into());
         Ok(Some(ShimUsers { range, namespace, place, own_files: self.config.data_root.clone() }))
@@ -253,6 +251,12 @@ impl Launcher {
         }
         Ok(out)
     }
+}
+
+/// Returns the ids of the containers whose namespaces a container joins.
+pub(crate) fn joined_containers(info: &ContainerInfo) -> impl Iterator<Item = &str> {
+    let modes = [&info.host.network_mode, &info.host.pid_mode, &info.host.ipc_mode];
+    modes.into_iter().filter_map(|mode| mode.strip_prefix("container:"))
 }
 
 /// Removes a run directory, and the mount that may be in it.

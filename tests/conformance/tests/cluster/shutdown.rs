@@ -106,6 +106,8 @@ fn containers_stop_with_or_without_a_daemon(lab: &mut Lab) -> Result<()> {
         node.ok(&[&["run", "-d", "--name", name], &idle[..]].concat())?;
     }
     node.ok(&["kill", "stopped"])?;
+    // It can start only after the container whose network it joins.
+    node.ok(&[&["run", "-d", "--name", "sidecar", "--network", "container:always"], &idle[..]].concat())?;
     let state =
         |name: &str| node.ok(&["inspect", "-f", "{{.State.Status}} {{.State.ExitCode}} {{.State.Error}}", name]);
     let logs_become = |name: &str, expected: &str| {
@@ -139,14 +141,15 @@ fn containers_stop_with_or_without_a_daemon(lab: &mut Lab) -> Result<()> {
         }
         let output = node.spawn_beside_daemon(&[&hook, "host-shutdown"])?.wait_with_output()?;
         ensure!(output.status.success(), "{output:?}");
+        ensure!(node.role_pids("netd")?.is_empty(), "netd outlives the shutdown");
         boot_again(node)?;
 
         ensure!(state("no")? == "exited 7", "{}", state("no")?);
         log += "\nlast line";
         logs_become("no", &log)?;
         log += "\nup";
-        wait::until("the paused container to run again", || {
-            ensure!(state("paused")? == "running 0");
+        wait::until("the paused container and the sidecar to run again", || {
+            ensure!(state("paused")? == "running 0" && state("sidecar")? == "running 0");
             Ok(())
         })?;
         ensure!(state("stopped")? == "exited 137");

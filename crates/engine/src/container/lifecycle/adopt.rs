@@ -2,6 +2,7 @@
 
 use super::{Containers, monitor, unreadable};
 use crate::container::exec::probe_of;
+use crate::container::launcher::joined_containers;
 use crate::container::registry::Container;
 use crate::container::{record, shim};
 use crate::folders::subdirectories;
@@ -12,6 +13,7 @@ use futures_util::future::join_all;
 use skep_model::container::{ContainerInfo, ContainerStatus, Health, HealthStatus, RestartMode};
 use skep_model::id::ContainerId;
 use skep_model::shim::Started;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
@@ -117,7 +119,7 @@ impl Containers {
 
     /// Applies `--rm`, and restart policies once `plugins_answer` is cancelled.
     pub(crate) async fn apply_policies(self: &Arc<Self>, plugins_answer: CancellationToken) {
-        let mut removals = Vec::new();
+        let (mut removals, mut starts) = (Vec::new(), Vec::new());
         for container in self.registry.all() {
             let info = container.info();
             if info.state.status.is_running() || info.unreadable.is_some() || !info.plugin.is_empty() {
@@ -127,17 +129,33 @@ impl Containers {
                 let this = self.clone();
                 removals.push(self.tasks.finish(async move { this.remove_after_exit(&container).await }));
             } else if wants_start(&info) && !self.is_host_shutting_down() {
-                let (this, plugins_answer) = (self.clone(), plugins_answer.clone());
-                self.tasks.watch(async move {
-                    plugins_answer.cancelled().await;
-                    this.networks.have_come(&info).await;
-                    let tasks = this.tasks.clone();
-                    tasks.finish(async move { this.start_by_policy(&info.id).await });
-                });
+                starts.push(info);
             }
         }
+        self.start_in_order(starts, &plugins_answer);
         // A plugin that does not answer holds up its own volumes, not the API.
         let _ = tokio::time::timeout(REMOVALS_MAX, join_all(removals)).await;
+    }
+
+    /// Starts containers side by side, but each after those whose namespaces it joins. Those were created before it,
+    /// so there is no cycle.
+    fn start_in_order(self: &Arc<Self>, starts: Vec<Arc<ContainerInfo>>, plugins_answer: &CancellationToken) {
+        let attempted: BTreeMap<&str, CancellationToken> =
+            starts.iter().map(|info| (info.id.as_str(), CancellationToken::new())).collect();
+        for info in &starts {
+            let joined = joined_containers(info).filter_map(|id| attempted.get(id));
+            let awaited: Vec<CancellationToken> = joined.chain([plugins_answer]).cloned().collect();
+            let (this, info, done) = (self.clone(), info.clone(), attempted[info.id.as_str()].clone().drop_guard());
+            self.tasks.watch(async move {
+                join_all(awaited.iter().map(CancellationToken::cancelled)).await;
+                this.networks.have_come(&info).await;
+                let tasks = this.tasks.clone();
+                tasks.finish(async move {
+                    this.start_by_policy(&info.id).await;
+                    drop(done);
+                });
+            });
+        }
     }
 
     async fn start_by_policy(self: Arc<Self>, id: &ContainerId) {
