@@ -129,10 +129,12 @@ fn host_shutdown(args: Vec<OsString>) -> Result<()> {
     }
     drop(runtime);
     let Some((directory, args)) = host_shutdown::SavedArguments::in_directory(&directory).read()? else {
+        let shown = directory.display();
+        complain(&format!("skep: nothing to stop: no daemon with the exec root {shown} has left containers running"));
         return Ok(());
     };
     std::env::set_current_dir(&directory).with_context(|| directory.display().to_string())?;
-    daemon(args, Purpose::StopContainers)
+    daemon(args, Purpose::StopContainers).context("cannot stop the containers (the daemon must have ended first)")
 }
 
 fn daemon(args: Vec<OsString>, purpose: Purpose) -> Result<()> {
