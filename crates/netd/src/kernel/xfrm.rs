@@ -37,7 +37,11 @@ pub fn is_usable() -> bool {
     // One that was interrupted has left it.
     let remove = || Change::RemoveAssociation(probe);
     let tried = apply(&[remove(), Change::AddAssociation(probe, key), remove()]);
-    tried.map_err(|error| tracing::debug!(%error, "the kernel has no IPsec")).is_ok()
+    match tried {
+        // The daemon and netd may probe at the same moment, and the other's association proves as much.
+        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => true,
+        tried => tried.map_err(|error| tracing::debug!(%error, "the kernel has no IPsec")).is_ok(),
+    }
 }
 
 /// Reads our associations and policies; nothing where the kernel has no IPsec.
