@@ -66,6 +66,8 @@ id_types! {
     SecretId,
     /// A config.
     ConfigId,
+    /// A volume that the swarm keeps track of.
+    VolumeId,
     /// A container on this machine.
     ContainerId,
     /// A standalone container's attachment to a network of the swarm; its node chooses the id.

@@ -4,6 +4,7 @@ use crate::id::{NodeId, TaskId};
 use crate::image::Reference;
 use crate::stored::{Stored, Unknown};
 use crate::time::Timestamp;
+use crate::volume::VolumeCopy;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,6 +18,10 @@ pub struct Inventory {
     pub images: Vec<HeldImage>,
     /// Named volumes whose content is on the node's own disk.
     pub volumes: BTreeSet<String>,
+    /// Details of each of `volumes`. A node before level 0.4 sends none.
+    pub copies: BTreeMap<String, VolumeCopy>,
+    /// Free space on the file system of the volumes.
+    pub volume_space_bytes: Option<u64>,
     pub layers: BTreeSet<LayerKey>,
 }
 

@@ -15,6 +15,8 @@ impl Level {
     pub const OWN: Self = Self(0, 4);
     /// The first whose nodes report their images and volumes, and whose managers read `skep.*` labels of services.
     pub const INVENTORIES: Self = Self(0, 3);
+    /// Nodes tell the copies of a volume apart, and check them before a task starts.
+    pub const VOLUME_COPIES: Self = Self(0, 4);
     /// The oldest that this program shares a swarm with.
     pub const OLDEST_PEER: Self = Self::FIRST;
 

@@ -6,7 +6,7 @@ use crate::id::{AttachmentId, NetworkId, NodeId};
 use crate::level::Level;
 use crate::stored::{Stored, Unknown};
 use crate::time::Timestamp;
-use crate::volume::VolumeMove;
+use crate::volume::{VolumeCopy, VolumeMove};
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -205,6 +205,12 @@ pub struct Node {
     /// Named volumes on its own disk, as it last reported them.
     #[stored(sparse)]
     pub volumes: BTreeSet<String>,
+    /// Details of each of `volumes`. A node before level 0.4 reports none.
+    #[stored(sparse)]
+    pub copies: BTreeMap<String, VolumeCopy>,
+    /// Approximate free space on the file system of its volumes, if it has reported that.
+    #[stored(sparse)]
+    pub volume_space_bytes: Option<u64>,
     /// Volumes on their way from this node to others.
     #[stored(sparse)]
     pub moves: Vec<VolumeMove>,

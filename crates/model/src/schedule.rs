@@ -81,5 +81,14 @@ pub struct BackupStatus {
     /// The next backup is due at the schedule's first time after this.
     pub tried_at: Timestamp,
     pub succeeded_at: Timestamp,
+    /// Attempts that have failed in a row. The delay before the next one grows with them.
+    #[stored(sparse)]
+    pub failures: u32,
+    /// Number of the last run that a user asked for.
+    #[stored(sparse)]
+    pub requested: u64,
+    /// Number of the last requested run that has ended.
+    #[stored(sparse)]
+    pub served: u64,
     pub unknown: Unknown,
 }

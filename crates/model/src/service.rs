@@ -225,14 +225,21 @@ pub struct Service {
     /// Set for jobs that run by the clock.
     #[stored(sparse)]
     pub schedule: Option<Schedule>,
-    /// Node with each slot's volumes, by the slot's number.
+    /// Node with each slot's volumes, by the slot's number. Managers before level 0.4 place tasks by it.
     #[stored(sparse)]
     pub homes: BTreeMap<String, NodeId>,
+    /// Its updates stop a task that writes to a volume first, unless a label says otherwise. Not set for a service
+    /// from before level 0.4, which keeps its order.
+    #[stored(sparse)]
+    pub has_single_writer: bool,
     #[stored(sparse)]
     pub backup: Option<BackupStatus>,
     /// Image last rolled out because its tag moved; one that failed is not tried again.
     #[stored(sparse)]
     pub followed: String,
+    /// When the newest local build that the service has run got its tag. An older build is not followed.
+    #[stored(sparse)]
+    pub followed_build_at: Timestamp,
     /// Present failures of the leader's upkeep, by topic: `backup`, `certificate of HOST`.
     #[stored(sparse)]
     pub troubles: BTreeMap<String, String>,

@@ -158,6 +158,13 @@ pub struct Task {
     /// The task of the same slot that runs until this one does, and is told to stop then:
     /// a move from one node to another without a gap.
     pub beside: Option<TaskId>,
+    /// The volume copies that the scheduler chose, by name, each identified by its time of creation. An unset time
+    /// stands for a volume that is new, or on a node that reports no times.
+    #[stored(sparse)]
+    pub volumes: BTreeMap<String, Timestamp>,
+    /// It may start while a task that is stopping still writes to one of its volumes.
+    #[stored(sparse)]
+    pub shares_volumes: bool,
     /// Raft index of its creation: the order of a slot's tasks, whatever leaders' clocks
     /// say. Set by the store.
     pub created_index: u64,

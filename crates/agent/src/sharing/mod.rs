@@ -122,7 +122,10 @@ impl Sharing {
         let named =
             self.engine.volume_list().into_iter().filter(|volume| !volume.anonymous && volume.is_on_this_disk());
         let layers = self.engine.images().layer_keys().into_iter().take(LAYERS_MAX).collect();
-        let present = (session, Inventory { images, volumes: named.map(|volume| volume.name).collect(), layers });
+        let present = (
+            session,
+            Inventory { images, volumes: named.map(|volume| volume.name).collect(), layers, ..Inventory::default() },
+        );
         if reported.as_ref() == Some(&present) {
             return Ok(());
         }

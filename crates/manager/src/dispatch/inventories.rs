@@ -196,7 +196,7 @@ impl inventories_server::Inventories for Inventories {
     async fn report(&self, request: Request<Encoded>) -> Result<Response<Encoded>, Status> {
         self.check_leader()?;
         let (node, _) = caller_of(&request)?;
-        let Inventory { images, volumes, layers } = decode(&request.into_inner().value)?;
+        let Inventory { images, volumes, layers, .. } = decode(&request.into_inner().value)?;
         let store = self.replicator.store().snapshot();
         self.known.send_modify(|known| {
             known.layers.insert(node.clone(), layers);
