@@ -4,7 +4,7 @@ use crate::images::Images;
 use crate::network_info::network_info;
 use crate::proxy::{ProxyCommand, ProxyKeeper};
 use crate::serving;
-use crate::sharing::Sharing;
+use crate::sharing::{Sharing, check_copies};
 use crate::spec::{TASK_ID_LABEL, TASK_LABEL, container_spec, needs_gateway};
 use crate::step::Started;
 use crate::swarm_view::SwarmView;
@@ -25,6 +25,7 @@ use skep_model::node::{AttachmentWish, NodeDescription};
 use skep_model::service::{PortConfig, PublishMode};
 use skep_model::stored::Unknown;
 use skep_model::task::{Task, TaskContainerStatus};
+use skep_model::volume_mounts::SlotMounts;
 use skep_model::{Error, ErrorKind, Result};
 use skep_netd::client::NetdClient;
 use std::collections::{BTreeMap, BTreeSet};
@@ -167,6 +168,7 @@ impl EngineExecutor {
         }
         let gateway = if needs_gateway(task) { Some(self.engine.gateway_network().await?.spec.name) } else { None };
         self.check_grants(task)?;
+        self.check_volumes(task).await?;
         let mut spec = container_spec(task, &self.node, gateway.as_deref(), files)?;
         spec.image_id = task.spec.container.image_pin.as_ref().and_then(|pin| self.images.find(pin));
         let (id, warnings) = self.engine.create(spec).await?;
@@ -192,6 +194,23 @@ impl EngineExecutor {
                 Err(Error::forbidden(format!("this node does not allow services {grant}: see allow-services")))
             }
             None => Ok(()),
+        }
+    }
+
+    async fn check_volumes(&self, task: &Task) -> Result<()> {
+        let checked = check_copies(task, |name| self.engine.volume_find(name));
+        if let (Err(_), Some(sharing)) = (&checked, &self.images.sharing) {
+            // With this report the leader lets the next task wait.
+            sharing.report_now().await;
+        }
+        checked
+    }
+
+    fn note_volume_user(&self, task: &Task) {
+        for volume in SlotMounts::of_task(task).names() {
+            if let Err(error) = self.engine.volume_note_user(&volume, &task.slot_name()) {
+                tracing::warn!(volume, %error, "cannot note which task uses a volume");
+            }
         }
     }
 
@@ -247,6 +266,13 @@ impl Executor for EngineExecutor {
         self.ensure_container(task, files).await?;
         let info = self.require(task)?;
         if !was_started(&info) {
+            // Again, because only the container keeps a volume from being removed.
+            self.check_volumes(task).await?;
+            if let Some(sharing) =
+                self.images.sharing.as_ref().filter(|_| task.volumes.values().any(|copy| !copy.is_set()))
+            {
+                sharing.report_new_volumes().await?;
+            }
             unless(self.engine.start(info.id.as_str()).await, &[ErrorKind::NotModified])?;
         }
         let info = self.engine.inspect(info.id.as_str())?;
@@ -264,6 +290,8 @@ impl Executor for EngineExecutor {
     async fn watch(&self, task: &Task, until: Until) -> Result<Seen> {
         let (_, mut events) = self.engine.events().subscribe(None);
         let id = self.require(task)?.id.clone();
+        // Here and not at the start, so that the tasks of an earlier version count too.
+        self.note_volume_user(task);
         let exited = self.engine.wait(id.as_str(), WaitCondition::NotRunning)?;
         tokio::pin!(exited);
         let ports = served_ports(task);
@@ -345,7 +373,11 @@ impl Executor for EngineExecutor {
 
     async fn run(&self, view: watch::Receiver<SwarmView>) {
         if let Some(sharing) = &self.images.sharing {
-            tokio::join!(Box::pin(sharing.keep_reporting(view)), Box::pin(self.proxy.run()));
+            tokio::join!(
+                Box::pin(sharing.keep_reporting(view)),
+                Box::pin(sharing.keep_measuring()),
+                Box::pin(self.proxy.run())
+            );
         }
     }
 

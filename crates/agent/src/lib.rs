@@ -29,6 +29,7 @@ mod session;
 mod sharing;
 mod spec;
 mod step;
+mod stopping_tasks;
 mod swarm_view;
 mod task_loop;
 mod template;
@@ -135,6 +136,7 @@ impl Agent {
         let contents = Contents::default();
         let host_shutdown = HostShutdown::default();
         let shared = Arc::new(Shared {
+            stopping: Default::default(),
             executor: config.executor.clone(),
             db: db.clone(),
             reporter: reporter.clone(),

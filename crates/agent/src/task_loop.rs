@@ -9,6 +9,7 @@ use crate::network::{NetworkKeeper, takes_connections};
 use crate::report::Reporter;
 use crate::serving::drain_max;
 use crate::step::{Action, Outcome, Situation, step};
+use crate::stopping_tasks::StoppingTasks;
 use futures_util::FutureExt;
 use skep_model::task::{Task, TaskState, TaskStatus};
 use skep_model::{Error, ErrorKind, Result};
@@ -34,6 +35,7 @@ pub(crate) struct Shared {
     /// One for all tasks: a full disk fails every state change of every task.
     pub(crate) troubles: Recurring,
     pub(crate) host_shutdown: HostShutdown,
+    pub(crate) stopping: StoppingTasks,
 }
 
 /// The mutable part of a task's assignment.
@@ -276,6 +278,11 @@ impl TaskLoop {
     async fn start(&mut self) -> Option<Option<Outcome>> {
         if !self.told().await? {
             return Some(None);
+        }
+        tokio::select! {
+            biased;
+            changed = self.wanted.changed() => return changed.ok().map(|()| None),
+            () = self.shared.stopping.wait_for_writers(&self.task) => {}
         }
         let started = async {
             self.shared.network.wait_for_networks(&self.task).await?;

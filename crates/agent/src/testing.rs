@@ -205,6 +205,7 @@ impl Executor for FakeExecutor {
 /// Builds the task loops' shared state over a fake machine. The network keeper does not run.
 pub(crate) fn shared(directory: &Path, executor: Arc<FakeExecutor>) -> Arc<Shared> {
     Arc::new(Shared {
+        stopping: Default::default(),
         executor,
         db: LocalDb::open(directory).unwrap(),
         reporter: Arc::new(Reporter::default()),

@@ -2,13 +2,15 @@
 //! what it no longer wants is removed.
 
 use crate::assigned::{AssignedSet, Refused};
+use crate::stopping_tasks::StoppingTask;
 use crate::task_loop::{Shared, TaskLoop, Wanted};
 use skep_model::id::TaskId;
 use skep_model::task::{Task, TaskState, TaskStatus};
+use skep_model::volume_mounts::SlotMounts;
 use skep_model::{Error, Result};
 use skep_proto::dispatcher::AssignmentsMessage;
 use skep_proto::dispatcher::assignments_message::Kind;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 use tokio::sync::watch;
@@ -22,6 +24,8 @@ struct Running {
     wanted: watch::Sender<Wanted>,
     status: watch::Receiver<TaskStatus>,
     handle: JoinHandle<()>,
+    /// See [`SlotMounts::written_names`].
+    written: BTreeSet<String>,
 }
 
 /// See the module. Dropping it ends the loops and leaves the containers as they are.
@@ -63,10 +67,11 @@ impl Worker {
         if message.kind == Kind::Complete as i32 {
             self.report_differences();
         }
-        self.shared.told.send_replace(true);
+        // No task starts before that, because those containers may write to its volumes.
         if first {
             self.remove_strangers().await;
         }
+        self.shared.told.send_replace(true);
         Ok(())
     }
 
@@ -100,6 +105,9 @@ impl Worker {
 
     /// Makes the loops equal to the set.
     fn reconcile(&mut self) {
+        let shared = self.shared.clone();
+        let mut stopping = shared.stopping.lock();
+        stopping.clear();
         self.running.retain(|_, running| !running.handle.is_finished());
         let new: Vec<Arc<Task>> =
             self.assigned.tasks.values().filter(|task| !self.running.contains_key(&task.id)).cloned().collect();
@@ -109,6 +117,9 @@ impl Worker {
         }
         for (id, running) in &self.running {
             let wanted = self.assigned.tasks.get(id.as_str()).map_or_else(Wanted::gone, |task| Wanted::of(task));
+            if wanted.desired > TaskState::Complete && !running.written.is_empty() {
+                stopping.push(StoppingTask { written: running.written.clone(), status: running.status.clone() });
+            }
             running.wanted.send_if_modified(|now| {
                 let changed = *now != wanted;
                 *now = wanted;
@@ -119,11 +130,12 @@ impl Worker {
 
     fn spawn(&mut self, task: Task, wanted: Wanted) {
         let id = task.id.clone();
+        let written = SlotMounts::of_task(&task).written_names();
         let (wanted, wanted_receiver) = watch::channel(wanted);
         let (status_sender, status) = watch::channel(task.status.clone());
         let task_loop = TaskLoop::new(self.shared.clone(), task, wanted_receiver, status_sender);
         let handle = tokio::spawn(task_loop.run());
-        self.running.insert(id, Running { wanted, status, handle });
+        self.running.insert(id, Running { wanted, status, handle, written });
     }
 
     /// Reports again the states that the manager has not heard of, because a report was lost with its session.

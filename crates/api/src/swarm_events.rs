@@ -40,7 +40,7 @@ type Key = (ObjectKind, String);
 /// `None`: it is gone.
 fn look(control: &Control, (kind, id): &Key) -> Option<Seen> {
     match kind {
-        ObjectKind::Cluster | ObjectKind::Task | ObjectKind::Unknown => None,
+        ObjectKind::Cluster | ObjectKind::Task | ObjectKind::Volume | ObjectKind::Unknown => None,
         ObjectKind::Service => control.service(id).ok().map(|service| see_service(&service)),
         ObjectKind::Node => control.node(id).ok().map(|node| see_node(&node)),
         // Nobody can update one; what changes is the address that was given out last.

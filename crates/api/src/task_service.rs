@@ -67,6 +67,7 @@ impl TaskService {
             .route("/images/{*name}", delete(images::remove))
             .route("/volumes/{name}", delete(volumes::remove))
             .route("/build/prune", post(build::prune))
+            .route("/skep/volumes/{name}/stale", post(volumes::mark_stale))
             .merge(volume_copies::paths())
             .merge(volume_copies::leader_paths())
             .fallback(page_not_found)

@@ -42,6 +42,8 @@ enum Known {
     /// A secret or config: whether it was there.
     File(bool),
     Cluster,
+    /// Nodes learn of volumes only through their tasks.
+    Volume,
 }
 
 impl Before {
@@ -54,6 +56,7 @@ impl Before {
             Kind::Network => Known::Network(store.network(&key.id).cloned()),
             Kind::Secret | Kind::Config | Kind::Unknown => Known::File(store.get(key).is_some()),
             Kind::Cluster => Known::Cluster,
+            Kind::Volume => Known::Volume,
         };
         let keys = command.writes.iter().map(crate::command::Write::key);
         Self(keys.map(|key| (key.clone(), known(&key))).collect())
@@ -64,6 +67,7 @@ impl Before {
         let mut audience = Audience::default();
         for (key, known) in &self.0 {
             match known {
+                Known::Volume => {}
                 Known::Node(old) => audience.add_node(after, &key.id, old.as_deref()),
                 Known::Service(old) => audience.add_service(old.as_deref(), after.service(&key.id).map(|s| &**s)),
                 Known::Task(old) => audience.add_task(after, old.as_deref(), after.task(&key.id).map(|t| &**t)),
@@ -226,6 +230,7 @@ mod tests {
                 Kind::Service => Known::Service(before.service(&key.id).cloned()),
                 Kind::Task => Known::Task(before.task(&key.id).cloned()),
                 Kind::Network => Known::Network(before.network(&key.id).cloned()),
+                Kind::Volume => Known::Volume,
                 Kind::Secret | Kind::Config | Kind::Cluster | Kind::Unknown => Known::File(before.get(key).is_some()),
             };
             let changed = keys.into_iter().filter(|key| before.get(key) != after.get(key));
@@ -252,7 +257,7 @@ mod tests {
             Kind::Task => Box::new(store.tasks().map(move |task| key(task.id.as_str()))),
             Kind::Network => Box::new(store.networks().map(move |network| key(network.id.as_str()))),
             Kind::Secret => Box::new(store.secrets().map(move |secret| key(secret.id.as_str()))),
-            Kind::Config | Kind::Cluster | Kind::Unknown => Box::new(std::iter::empty()),
+            Kind::Config | Kind::Cluster | Kind::Volume | Kind::Unknown => Box::new(std::iter::empty()),
         }
     }
 

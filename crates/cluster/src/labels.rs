@@ -95,7 +95,7 @@ pub(crate) fn check(labels: &Labels) -> Result<(), String> {
     https_limits(labels)?;
     follow_period(labels)?;
     backup(labels)?;
-    stays_with_volumes(labels).map(drop)
+    volume_policy(labels).map(drop)
 }
 
 /// Lists the labels that have no effect without another one.
@@ -223,8 +223,33 @@ pub fn followed_nodes(
     names.map(|name| Ok((name.to_owned(), find(name)?))).collect()
 }
 
-pub(crate) fn stays_with_volumes(labels: &Labels) -> Result<bool, String> {
-    Ok(one_of(labels, VOLUMES, &[("stay", true), ("anywhere", false)])?.unwrap_or(true))
+/// A service's choices about its volumes.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct VolumePolicy {
+    /// Its tasks neither follow their volumes nor wait for them.
+    pub(crate) runs_anywhere: bool,
+    /// Whether a new task may write to a volume while the old one still does; `None` if the label does not say.
+    pub(crate) is_shared: Option<bool>,
+}
+
+pub(crate) fn volume_policy(labels: &Labels) -> Result<VolumePolicy, String> {
+    let mut words: Vec<String> = list(labels, VOLUMES).map(str::to_ascii_lowercase).collect();
+    words.sort();
+    let (runs_anywhere, is_shared) = match words.iter().map(String::as_str).collect::<Vec<_>>()[..] {
+        [] => (false, None),
+        ["stay" | "exclusive"] | ["exclusive", "stay"] => (false, Some(false)),
+        ["shared"] | ["shared", "stay"] => (false, Some(true)),
+        ["anywhere"] => (true, None),
+        ["anywhere", "exclusive"] => (true, Some(false)),
+        ["anywhere", "shared"] => (true, Some(true)),
+        _ => {
+            let value = get(labels, VOLUMES).unwrap_or_default();
+            return Err(format!(
+                "label {VOLUMES}: {value:?} is not stay or anywhere, exclusive or shared, or one of each with a comma"
+            ));
+        }
+    };
+    Ok(VolumePolicy { runs_anywhere, is_shared })
 }
 
 /// A service's backups by the clock.

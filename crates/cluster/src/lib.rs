@@ -22,6 +22,8 @@ pub mod store;
 
 #[cfg(test)]
 mod testing;
+#[cfg(test)]
+mod testing_volumes;
 pub mod timetable;
 pub mod volumes;
 

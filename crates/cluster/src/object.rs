@@ -19,6 +19,7 @@ macro_rules! with_kinds {
             Network(skep_model::service::ClusterNetwork) network networks,
             Secret(skep_model::secret::Secret) secret secrets,
             Config(skep_model::secret::Config) config configs,
+            Volume(skep_model::volume::Volume) volume volumes,
         }
     };
 }

@@ -53,7 +53,7 @@ export async function run(verb, given) {
  * @param {string} output
  */
 export function notifyDone(text, output) {
-  const warnings = output.split('\n').filter(line => /^(image|volume) .* (worker|node) /.test(line));
+  const warnings = output.split('\n').filter(line => /^(image|volume) .* (worker|node) |^service .* volume /.test(line));
   notify([text, ...warnings].join(' '), warnings.length > 0);
 }
 

@@ -47,5 +47,5 @@ mod tasks;
 pub mod volume;
 
 pub use config::{AddressPool, DefaultBridge, Defaults, EngineConfig, Transfers};
-pub use engine::{Engine, ImageGuard};
+pub use engine::{Engine, ImageGuard, VolumeWatcher};
 pub use netd::Netd;

@@ -211,7 +211,13 @@ impl Facts {
                     Some(service) => self.look_at_update(service, tells),
                     None => drop(self.updates.remove(&ServiceId::from(key.id.as_str()))),
                 },
-                Kind::Cluster | Kind::Task | Kind::Network | Kind::Secret | Kind::Config | Kind::Unknown => {}
+                Kind::Cluster
+                | Kind::Task
+                | Kind::Network
+                | Kind::Secret
+                | Kind::Config
+                | Kind::Volume
+                | Kind::Unknown => {}
             }
         }
     }

@@ -17,6 +17,7 @@ use skep_cluster::Store;
 use skep_cluster::command::{Key, Kind, Object, Write};
 use skep_cluster::edit::lock_out;
 use skep_cluster::ids::IdSource;
+use skep_cluster::plan::adopt_volumes;
 use skep_identity::{CertificateRequest, Identity, StoredIdentity};
 use skep_model::cluster::Cluster;
 use skep_model::id::NodeId;
@@ -66,7 +67,11 @@ impl Manager {
             let node = Node { certificate: issued.certificate, ..own_node(&node_id, init, &advertise_addr) };
             mark_joined(&config)?;
             let manager = Self::start(&config, replicator, identity, listener, address, advertise_addr);
-            let changed = edit(&manager.replicator, |store, now, _| Ok(((), replace_managers(store, &node, now))));
+            let changed = async {
+                // First, because a backup of version 0.3 knows volumes only as part of the nodes that are removed next.
+                edit(&manager.replicator, |store, now, ids| Ok(((), adopt_volumes(store, now, ids)))).await?;
+                edit(&manager.replicator, |store, now, _| Ok(((), replace_managers(store, &node, now)))).await
+            };
             // Last: a node with an identity has a swarm.
             match changed.await.and_then(|()| Ok(certificates.save(&stored)?)) {
                 Ok(()) => Ok(manager),

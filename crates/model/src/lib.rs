@@ -34,6 +34,7 @@ pub mod task;
 pub mod time;
 pub mod validate;
 pub mod volume;
+pub mod volume_mounts;
 
 pub use error::{Error, ErrorKind, Result};
 pub use time::Timestamp;

@@ -23,6 +23,9 @@ pub struct VolumeInfo {
     pub anonymous: bool,
     /// The container it was made for and lives no longer than; empty for every other volume.
     pub made_for: ContainerId,
+    /// The slot whose task used it last, such as `db.1`. By it a worker knows that a volume has a service's data.
+    #[stored(sparse)]
+    pub used_by: String,
     /// See [`VolumeCopy::stale_since`].
     #[stored(sparse)]
     pub stale_since: Timestamp,

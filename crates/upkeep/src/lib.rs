@@ -11,6 +11,7 @@ mod certificates;
 mod context;
 mod disk;
 mod moves;
+mod stale_copies;
 mod tags;
 
 pub use context::AcmeSettings;
@@ -19,6 +20,7 @@ pub use disk::keep_room;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use skep_engine::Engine;
+use skep_manager::volumes::StaleMark;
 use skep_manager::{Control, backup_plan, follow_period, routes};
 use skep_model::https::SECRET_LABEL;
 use skep_model::id::{NodeId, ServiceId};
@@ -44,6 +46,7 @@ enum Chore {
     Backups(ServiceId),
     /// One phase of a move from a node: the move's id, and the phase as a number.
     Move(NodeId, String, u8),
+    Mark(StaleMark),
 }
 
 /// Runs the chores while this manager leads, until it is dropped.
@@ -89,6 +92,7 @@ async fn wanted(control: &Control) -> BTreeSet<Chore> {
             node.moves.iter().map(|moving| Chore::Move(node.id.clone(), moving.id.clone(), moving.phase as u8)),
         );
     }
+    wanted.extend(control.stale_marks().into_iter().map(Chore::Mark));
     wanted
 }
 
@@ -114,7 +118,7 @@ fn topic(chore: &Chore) -> Option<String> {
         Chore::OwnCertificate(_) => Some(certificates::OWN_TOPIC.into()),
         Chore::Tag(_) => Some(tags::TOPIC.into()),
         Chore::Backups(_) => Some(backups::TOPIC.into()),
-        Chore::PeerCertificate | Chore::Move(..) => None,
+        Chore::PeerCertificate | Chore::Move(..) | Chore::Mark(_) => None,
     }
 }
 
@@ -127,5 +131,6 @@ fn work(context: Arc<Context>, chore: Chore) -> BoxFuture<'static, ()> {
         Chore::Tag(service) => async move { tags::follow(&context, &service).await }.boxed(),
         Chore::Backups(service) => async move { backups::keep(&context, &service).await }.boxed(),
         Chore::Move(from, id, _) => async move { moves::advance(&context, &from, &id).await }.boxed(),
+        Chore::Mark(mark) => async move { stale_copies::mark(&context, &mark).await }.boxed(),
     }
 }

@@ -22,6 +22,10 @@ pub struct Conditions {
     pub disk_full: bool,
     /// Containers ignore the stop signal until they are killed.
     pub ignore_stop: bool,
+    /// Tasks whose volumes are not the ones that the leader chose.
+    pub refused_tasks: BTreeSet<String>,
+    /// Tasks that must not start before their new volumes are reported.
+    pub delayed_tasks: BTreeSet<String>,
 }
 
 pub trait Agent {
@@ -233,6 +237,7 @@ impl SmallAgent {
                 }
             }
             TaskState::Ready if desired >= TaskState::Running => self.enter(id, TaskState::Starting, now),
+            TaskState::Starting if conditions.delayed_tasks.contains(id) => {}
             TaskState::Starting => {
                 let start = self.dice.between(0, 1_000);
                 if self.stage_is_over(id, now_ms, start) {
@@ -256,7 +261,7 @@ impl SmallAgent {
 
     fn prepared(&mut self, id: &str, now: Timestamp, conditions: &Conditions) {
         let missing = self.tasks.get(id).is_some_and(|local| local.task.spec.container.image == "missing");
-        if missing || conditions.disk_full {
+        if missing || conditions.disk_full || conditions.refused_tasks.contains(id) {
             self.containers.remove(id);
             self.enter(id, TaskState::Rejected, now);
         } else {
@@ -267,7 +272,8 @@ impl SmallAgent {
 
     fn started(&mut self, id: &str, now: Timestamp, conditions: &Conditions) {
         let broken = self.tasks.get(id).is_some_and(|local| local.task.spec.container.image == "broken");
-        let failed = broken || self.dice.chance(conditions.start_failures_per_mille);
+        let failed =
+            broken || conditions.refused_tasks.contains(id) || self.dice.chance(conditions.start_failures_per_mille);
         match self.containers.get_mut(id) {
             Some(container) if !failed => {
                 container.running = true;

@@ -12,4 +12,4 @@ pub mod trace;
 pub mod world;
 
 pub use sabotage::Sabotage;
-pub use world::{Outcome, run};
+pub use world::{Outcome, Workload, run, run_with};

@@ -1,12 +1,12 @@
 //! Runs seeds and says which of them fail.
 
 use anyhow::{Context, bail};
-use skep_sim::{Sabotage, run};
+use skep_sim::{Sabotage, Workload, run, run_with};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
-const USAGE: &str = "usage: skep-sim [--seeds N] [--from N] [--seed N [--show]] [--planted]";
+const USAGE: &str = "usage: skep-sim [--seeds N] [--from N] [--seed N [--show] [--databases]] [--planted]";
 /// Every planted bug must show within so many seeds.
 const PLANTED_SEEDS: u64 = 50;
 
@@ -17,6 +17,7 @@ struct Options {
     seed: Option<u64>,
     show: bool,
     planted: bool,
+    databases: bool,
 }
 
 fn main() -> anyhow::Result<()> {
@@ -25,7 +26,7 @@ fn main() -> anyhow::Result<()> {
         return planted();
     }
     if let Some(seed) = options.seed {
-        return one(seed, options.show);
+        return one(if options.databases { Workload::Databases } else { Workload::General }, seed, options.show);
     }
     many(options.from, options.seeds)
 }
@@ -43,6 +44,7 @@ fn parse() -> anyhow::Result<Options> {
             "--from" => options.from = number()?,
             "--seed" => options.seed = Some(number()?),
             "--show" => options.show = true,
+            "--databases" => options.databases = true,
             "--planted" => options.planted = true,
             _ => bail!("unknown word {word}\n{USAGE}"),
         }
@@ -51,8 +53,8 @@ fn parse() -> anyhow::Result<Options> {
 }
 
 #[allow(clippy::print_stdout, reason = "this is a program for people")]
-fn one(seed: u64, show: bool) -> anyhow::Result<()> {
-    let outcome = run(seed, None, show);
+fn one(workload: Workload, seed: u64, show: bool) -> anyhow::Result<()> {
+    let outcome = run_with(workload, seed, None, show);
     match outcome.failure {
         None => println!("seed {seed}: passed, {} events, trace {:016x}", outcome.events, outcome.hash),
         Some(failure) => bail!("seed {seed}: {failure}"),
@@ -74,10 +76,12 @@ fn many(from: u64, seeds: u64) -> anyhow::Result<()> {
                     if seed >= from + seeds {
                         return;
                     }
-                    let outcome = run(seed, None, false);
-                    events.fetch_add(outcome.events, Ordering::Relaxed);
-                    if let Some(failure) = outcome.failure {
-                        failures.lock().expect("no run panics while holding it").push((seed, failure));
+                    for (workload, flag) in [(Workload::General, ""), (Workload::Databases, " --databases")] {
+                        let outcome = run_with(workload, seed, None, false);
+                        events.fetch_add(outcome.events, Ordering::Relaxed);
+                        if let Some(failure) = outcome.failure {
+                            failures.lock().expect("no run panics while holding it").push((seed, flag, failure));
+                        }
                     }
                 }
             });
@@ -85,8 +89,8 @@ fn many(from: u64, seeds: u64) -> anyhow::Result<()> {
     });
     let mut failures = failures.into_inner().expect("all threads have ended");
     failures.sort();
-    for (seed, failure) in &failures {
-        println!("seed {seed}: {failure}\n  repeat with: skep-sim --seed {seed} --show");
+    for (seed, flag, failure) in &failures {
+        println!("seed {seed}: {failure}\n  repeat with: skep-sim --seed {seed}{flag} --show");
     }
     let (count, took) = (failures.len(), started.elapsed().as_secs_f64());
     println!("sim: {seeds} seeds, {count} failures, {} steps, {took:.1} s", events.into_inner());

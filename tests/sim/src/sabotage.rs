@@ -1,10 +1,12 @@
 //! Planted bugs. A checker that never failed proves nothing: each of these must be
 //! found within a few seeds.
 
+use crate::world::Workload;
 use skep_cluster::command::{Key, Kind, Object, Write};
 use skep_cluster::ids::IdSource;
 use skep_cluster::store::Store;
 use skep_model::task::{AssignedResource, Task, TaskState};
+use skep_model::volume::VolumeMove;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -52,10 +54,22 @@ pub enum Sabotage {
     ShareCard,
     /// A schedule's time is still due after its run has begun.
     RepeatTime,
+    /// Every service counts as one whose tasks may share its volumes.
+    OverlapWriters,
+    /// A volume's record goes with its service.
+    ForgetVolumes,
+    /// A volume is known only by its name and node.
+    TrustTheName,
+    /// A move takes one volume of a unit.
+    SplitUnit,
+    /// A move does not copy what changed while the tasks ran.
+    NoLastPass,
+    /// A move goes to the node with the least free space.
+    IgnoreSpace,
 }
 
 impl Sabotage {
-    pub const ALL: [Self; 21] = [
+    pub const ALL: [Self; 27] = [
         Self::FillTwice,
         Self::AnyNode,
         Self::ShareAddress,
@@ -77,7 +91,26 @@ impl Sabotage {
         Self::HastyRemoval,
         Self::ShareCard,
         Self::RepeatTime,
+        Self::OverlapWriters,
+        Self::ForgetVolumes,
+        Self::TrustTheName,
+        Self::SplitUnit,
+        Self::NoLastPass,
+        Self::IgnoreSpace,
     ];
+
+    /// Returns the workload in which the bug shows.
+    pub fn workload(self) -> Workload {
+        match self {
+            Self::OverlapWriters
+            | Self::ForgetVolumes
+            | Self::TrustTheName
+            | Self::SplitUnit
+            | Self::NoLastPass
+            | Self::IgnoreSpace => Workload::Databases,
+            _ => Workload::General,
+        }
+    }
 
     /// Changes the writes to those of a planner with this bug.
     pub fn spoil(self, writes: Vec<Write>, store: &Store, ids: &mut dyn IdSource) -> Vec<Write> {
@@ -124,7 +157,22 @@ impl Sabotage {
                 }
             }),
             Self::RepeatTime => repeat_time(writes, store),
-            Self::UpdateAll
+            Self::ForgetVolumes => {
+                let orphans = store
+                    .volumes()
+                    .filter(|record| record.users.keys().all(|name| store.service_by_name(name).is_none()));
+                let removed = orphans.map(|record| remove(Kind::Volume, record.id.as_str(), record.meta.version));
+                beside_others(writes, removed.collect())
+            }
+            Self::SplitUnit => each_new_move(writes, store, |moving| moving.volumes.retain(|name| name != "wal")),
+            Self::IgnoreSpace => each_new_move(writes, store, |moving| {
+                let fullest = store.nodes().min_by_key(|node| node.volume_space_bytes.unwrap_or(u64::MAX));
+                moving.to = fullest.map(|node| node.id.clone()).unwrap_or_default();
+            }),
+            Self::OverlapWriters
+            | Self::TrustTheName
+            | Self::NoLastPass
+            | Self::UpdateAll
             | Self::ForgetWake
             | Self::AnswerEarly
             | Self::LoseWrite
@@ -140,6 +188,18 @@ fn each_task(mut writes: Vec<Write>, mut change: impl FnMut(&mut Task, u64)) -> 
     for write in &mut writes {
         if let Write::Put { object: Object::Task(task), expected } = write {
             change(Arc::make_mut(task), *expected);
+        }
+    }
+    writes
+}
+
+fn each_new_move(mut writes: Vec<Write>, store: &Store, change: impl Fn(&mut VolumeMove)) -> Vec<Write> {
+    for write in &mut writes {
+        if let Write::Put { object: Object::Node(node), .. } = write
+            && let Some(before) = store.node(node.id.as_str())
+        {
+            let moves = Arc::make_mut(node).moves.iter_mut();
+            moves.filter(|moving| before.moves.iter().all(|known| known.id != moving.id)).for_each(&change);
         }
     }
     writes

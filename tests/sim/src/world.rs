@@ -5,6 +5,7 @@ pub mod check;
 pub mod faults;
 pub mod load;
 pub mod sim_manager;
+pub mod storage;
 
 use crate::agent::{Agent, Conditions, SmallAgent};
 use crate::dice::Dice;
@@ -22,9 +23,12 @@ use skep_cluster::store::Store;
 use skep_cluster::{Command, Write, edit};
 use skep_model::Timestamp;
 use skep_model::id::NodeId;
+use skep_model::level::Level;
 use skep_model::node::{Node, NodeDescription, Platform, Role};
 use std::collections::BTreeMap;
 use std::fmt::Arguments;
+use storage::Storage;
+use storage::operator::Operator;
 
 pub const TICK_MS: u64 = 250;
 /// Faults and users are at work for so long.
@@ -74,6 +78,8 @@ pub struct World {
     pub net: Net,
     pub faults: Option<Faults>,
     pub load: Option<Load>,
+    pub storage: Option<Storage>,
+    operator: Option<Operator>,
     pub ids: Dice,
     pub dice: Dice,
     pub sabotage: Option<Sabotage>,
@@ -84,15 +90,28 @@ pub struct World {
     pub trace: Trace,
 }
 
-/// Runs one seed to its end.
+/// The users of a world.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Workload {
+    /// Services, jobs, networks and secrets of every kind.
+    General,
+    /// Databases on volumes.
+    Databases,
+}
+
+/// Runs one seed to its end, with the workload that shows the planted bug, else the general one.
 pub fn run(seed: u64, sabotage: Option<Sabotage>, show: bool) -> Outcome {
-    let mut world = World::new(seed, sabotage, show);
+    run_with(sabotage.map_or(Workload::General, Sabotage::workload), seed, sabotage, show)
+}
+
+pub fn run_with(workload: Workload, seed: u64, sabotage: Option<Sabotage>, show: bool) -> Outcome {
+    let mut world = World::new(workload, seed, sabotage, show);
     world.run();
     Outcome { failure: world.failure, events: world.trace.events, hash: world.trace.hash() }
 }
 
 impl World {
-    fn new(seed: u64, sabotage: Option<Sabotage>, show: bool) -> Self {
+    fn new(workload: Workload, seed: u64, sabotage: Option<Sabotage>, show: bool) -> Self {
         let mut dice = Dice::new(seed, "world");
         let managers = [1, 3, 3, 3, 5][dice.below(5)];
         let nodes = managers.min(3) + dice.below(4);
@@ -105,6 +124,8 @@ impl World {
             net: Net::new(seed),
             faults: None,
             load: None,
+            storage: None,
+            operator: None,
             ids: Dice::new(seed, "ids"),
             dice,
             sabotage,
@@ -115,7 +136,15 @@ impl World {
         };
         world.bootstrap(nodes);
         world.faults = Some(Faults::new(seed, &mut world.net, &mut world.managers, &mut world.nodes));
-        world.load = Some(Load::new(seed));
+        match workload {
+            Workload::General => world.load = Some(Load::new(seed)),
+            Workload::Databases => {
+                world.storage = Some(Storage::new(seed, nodes));
+                world.operator = Some(Operator::new(seed));
+                // Only nodes of a known version move volumes.
+                world.nodes.iter_mut().for_each(|node| node.description.engine_version = format!("{}.0", Level::OWN));
+            }
+        }
         world
     }
 
@@ -280,6 +309,11 @@ impl World {
         if let Some(mut load) = self.load.take() {
             load.tick(self);
             self.load = Some(load);
+        }
+        if let Some((mut storage, mut operator)) = self.storage.take().zip(self.operator.take()) {
+            operator.tick(self, &mut storage);
+            storage.tick(self);
+            (self.storage, self.operator) = (Some(storage), Some(operator));
         }
         let mut checks = std::mem::take(&mut self.checks);
         let results: Vec<_> = checks.iter_mut().map(|check| (check.name(), check.tick(self))).collect();

@@ -1,6 +1,6 @@
 //! The simulation as a test: old failures, fresh seeds, planted bugs, determinism.
 
-use skep_sim::{Sabotage, run};
+use skep_sim::{Sabotage, Workload, run, run_with};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -45,9 +45,20 @@ fn fresh_seeds_pass() {
 }
 
 #[test]
+fn databases_lose_no_row() {
+    let seeds: Vec<u64> = (1..=2 * FRESH_SEEDS).collect();
+    let failure = |seed: &u64| {
+        Some(format!("seed {seed} with --databases: {}", run_with(Workload::Databases, *seed, None, false).failure?))
+    };
+    assert_eq!(on_all_cores(&seeds, failure), Vec::<String>::new());
+}
+
+#[test]
 fn planted_bugs_are_found() {
     let missed = on_all_cores(&Sabotage::ALL, |sabotage| {
-        let found = (1..=SEEDS).any(|seed| run(seed, Some(*sabotage), false).failure.is_some());
+        // The bugs with volumes must be found by their own checker, not by a side effect.
+        let is_shown = |failure: String| sabotage.workload() == Workload::General || failure.starts_with("volumes:");
+        let found = (1..=SEEDS).any(|seed| run(seed, Some(*sabotage), false).failure.is_some_and(is_shown));
         (!found).then(|| format!("{sabotage:?} is not found within {SEEDS} seeds"))
     });
     assert_eq!(missed, Vec::<String>::new());

@@ -4,6 +4,7 @@
 mod door;
 mod fetch;
 mod layers;
+mod volumes;
 
 use crate::swarm_view::SwarmView;
 use async_trait::async_trait;
@@ -11,7 +12,7 @@ use door::Door;
 pub(crate) use fetch::Fetched;
 pub(crate) use layers::SwarmLayers;
 use skep_engine::image::Granted;
-use skep_engine::{Engine, ImageGuard};
+use skep_engine::{Engine, ImageGuard, VolumeWatcher};
 use skep_identity::Identity;
 use skep_model::id::NodeId;
 use skep_model::image::ImageInfo;
@@ -29,9 +30,13 @@ use tokio::sync::{Notify, watch};
 use tokio::time::timeout;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
+use volumes::VolumeMeter;
+pub(crate) use volumes::check_copies;
 
 /// Time for one call to the leader, with its connection.
 const CALL_MAX: Duration = Duration::from_secs(10);
+/// Time for which the response to a user's change of a volume waits until the leader knows of it.
+const CHANGE_REPORT_MAX: Duration = Duration::from_secs(3);
 /// Pause between two looks at the inventory without an event, which not every change has.
 const LOOK_PERIOD: Duration = Duration::from_secs(20);
 /// Pause after a report that failed.
@@ -52,6 +57,7 @@ pub(crate) struct Sharing {
     fetches: Mutex<BTreeMap<String, Weak<tokio::sync::Mutex<()>>>>,
     /// Told of each layer that a pull has unpacked, which no event tells and other nodes may wait for.
     pub(crate) layer_came: Notify,
+    meter: VolumeMeter,
 }
 
 impl Sharing {
@@ -66,9 +72,15 @@ impl Sharing {
             reported: Default::default(),
             fetches: Mutex::default(),
             layer_came: Notify::new(),
+            meter: VolumeMeter::default(),
         });
         sharing.engine.guard_images(Arc::<Self>::downgrade(&sharing));
+        sharing.engine.watch_volumes(Arc::<Self>::downgrade(&sharing));
         sharing
+    }
+
+    pub(crate) async fn keep_measuring(&self) {
+        self.meter.keep_measuring(&self.engine).await;
     }
 
     /// Reports with each session, and whenever images or volumes change.
@@ -89,7 +101,8 @@ impl Sharing {
                     match events.recv().await {
                         Ok(event) if event.kind == "image" => return,
                         Ok(event)
-                            if event.kind == "volume" && matches!(event.action.as_str(), "create" | "destroy") =>
+                            if event.kind == "volume"
+                                && matches!(event.action.as_str(), "create" | "destroy" | "unmount") =>
                         {
                             return;
                         }
@@ -102,6 +115,7 @@ impl Sharing {
             tokio::select! {
                 () = changed => events = events.resubscribe(),
                 () = self.layer_came.notified() => {}
+                () = self.meter.changed.notified() => {}
                 () = tokio::time::sleep(pause) => {}
                 Ok(_) = view.wait_for(|view| view.connected && (view.sessions != session || !is_connected)) => {}
             }
@@ -113,19 +127,24 @@ impl Sharing {
         drop(self.report().await);
     }
 
+    /// Makes sure that the swarm knows of a task's new volumes. If this node were lost after the task has written to
+    /// them, the swarm would otherwise start the task empty elsewhere.
+    pub(crate) async fn report_new_volumes(&self) -> skep_model::Result<()> {
+        self.report().await.map_err(|status| {
+            skep_model::Error::unavailable(format!("cannot report a new volume to the leader: {}", status.message()))
+        })
+    }
+
     async fn report(&self) -> Result<(), Status> {
         let mut reported = self.reported.lock().await;
         let (session, leader) = self.session()?;
         let mut images = self.engine.images().inventory();
         images.sort_by_key(|held| held.names.is_empty());
         images.truncate(IMAGES_MAX);
-        let named =
-            self.engine.volume_list().into_iter().filter(|volume| !volume.anonymous && volume.is_on_this_disk());
+        let (copies, volume_space_bytes) = self.meter.describe(&self.engine);
+        let volumes = copies.keys().cloned().collect();
         let layers = self.engine.images().layer_keys().into_iter().take(LAYERS_MAX).collect();
-        let present = (
-            session,
-            Inventory { images, volumes: named.map(|volume| volume.name).collect(), layers, ..Inventory::default() },
-        );
+        let present = (session, Inventory { images, volumes, copies, volume_space_bytes, layers });
         if reported.as_ref() == Some(&present) {
             return Ok(());
         }
@@ -165,6 +184,15 @@ impl Sharing {
 
 async fn in_time<T>(call: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
     timeout(CALL_MAX, Box::pin(call)).await.map_err(|_| Status::unavailable("the leader does not answer"))?
+}
+
+#[async_trait]
+impl VolumeWatcher for Sharing {
+    async fn volumes_changed(&self) {
+        if timeout(CHANGE_REPORT_MAX, self.report_now()).await.is_err() {
+            tracing::debug!("the leader learns later that the volumes have changed");
+        }
+    }
 }
 
 #[async_trait]

@@ -13,6 +13,7 @@ pub(super) fn of(service: &Service) -> Option<Value> {
         ("ImageID", service.spec.task.container.image_pin.as_ref().map(|pin| json!(pin.id))),
         ("Schedule", service.schedule.as_ref().map(schedule)),
         ("VolumeNodes", (!service.homes.is_empty()).then(|| json!(service.homes))),
+        ("VolumeRisk", skep_manager::volumes::overlap_risk(service).map(Value::from)),
         ("Backup", backup),
         ("Troubles", (!service.troubles.is_empty()).then(|| json!(service.troubles))),
     ];

@@ -42,6 +42,9 @@ pub(crate) struct Volume {
     pub(crate) name: String,
     options: Option<BTreeMap<String, String>>,
     scope: &'static str,
+    /// Docker's place for a driver's own facts: `UsedBy` and `StaleSince`.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    status: BTreeMap<&'static str, String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) usage_data: Option<Usage>,
 }
@@ -72,6 +75,7 @@ impl Volume {
             mountpoint: volume.mountpoint.clone(),
             name: volume.name.clone(),
             options: map_or_null(volume.options.clone()),
+            status: status(volume),
             scope: if volume.global { "global" } else { "local" },
             usage_data: None,
         }
@@ -88,6 +92,12 @@ pub(crate) fn matches(volume: &VolumeInfo, used: bool, filters: &Filters) -> Res
         && filters.exact("driver", if volume.driver.is_empty() { "local" } else { &volume.driver })
         && filters.pattern("name", &volume.name)
         && filters.labels("label", &volume.labels))
+}
+
+fn status(volume: &VolumeInfo) -> BTreeMap<&'static str, String> {
+    let used_by = (!volume.used_by.is_empty()).then(|| ("UsedBy", volume.used_by.clone()));
+    let stale_since = volume.stale_since.is_set().then(|| ("StaleSince", volume.stale_since.to_rfc3339()));
+    used_by.into_iter().chain(stale_since).collect()
 }
 
 #[cfg(test)]

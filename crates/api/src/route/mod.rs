@@ -25,4 +25,5 @@ pub(crate) mod swarm_backup;
 pub(crate) mod swarm_wide;
 pub(crate) mod system;
 pub(crate) mod volume_copies;
+pub(crate) mod volume_records;
 pub(crate) mod volumes;

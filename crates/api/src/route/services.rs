@@ -97,7 +97,7 @@ async fn complete(
     let mut all = warnings(spec, &control.networks());
     all.extend(pinned.warning(&container.image));
     all.extend(mount_warnings(backend, control, spec, before).await);
-    all.extend(control.takeover_warnings(spec, before));
+    all.extend(control.volume_warnings(spec));
     spec.task.container.image_pin = pinned.after(same.and_then(|same| same.task.container.image_pin.as_ref()));
     Ok(all)
 }

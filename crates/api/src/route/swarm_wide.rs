@@ -1,4 +1,4 @@
-//! Our own additions on a manager: images and volumes of all nodes, and the way to one node.
+//! Our own additions on a manager: images of all nodes, and the way to one node.
 
 use crate::backend::Backend;
 use crate::error::{Reply, no_content, ok};
@@ -6,17 +6,14 @@ use crate::pin::{Occasion, pin_image};
 use crate::reach::forward;
 use crate::request::{Name, Query};
 use axum::extract::{Path, Request, State};
-use serde_json::Value;
 use skep_json::json;
-use skep_manager::{Control, volumes};
+use skep_manager::Control;
 use skep_model::Error;
 use skep_model::id::NodeId;
 use skep_model::level::Level;
-use skep_model::node::Node;
 use skep_model::service::{ServiceSpec, TaskContainer};
-use std::collections::BTreeSet;
 
-fn hostname(control: &Control, node: &NodeId) -> String {
+pub(super) fn hostname(control: &Control, node: &NodeId) -> String {
     control.node(node.as_str()).map_or_else(|_| node.to_string(), |node| node.description.hostname.clone())
 }
 
@@ -56,36 +53,6 @@ pub(crate) async fn pin(State(backend): State<Backend>, query: Query) -> Reply {
 pub(crate) async fn run_job(State(backend): State<Backend>, Name(name): Name) -> Reply {
     backend.swarm.control()?.run_job(&name).await?;
     no_content()
-}
-
-/// Lists the named volumes on the nodes' disks, also of nodes that are down.
-pub(crate) async fn volumes(State(backend): State<Backend>) -> Reply {
-    let control = backend.swarm.control()?;
-    ok(&control.nodes().iter().flat_map(|node| volumes_of(&control, node)).collect::<Vec<_>>())
-}
-
-fn volumes_of(control: &Control, node: &Node) -> Vec<Value> {
-    let tasks = control.tasks_of_node(&node.id);
-    let uses: Vec<_> = tasks.iter().map(|task| (task, volumes::of_task_on(task, node))).collect();
-    let entry = |name: &String| {
-        let users: BTreeSet<&str> =
-            uses.iter().filter(|(_, used)| used.contains(name)).map(|(task, _)| task.service_name.as_str()).collect();
-        let moving = node.moves.iter().find(|moving| moving.volumes.contains(name)).map(|moving| {
-            json!({"ID": moving.id, "To": hostname(control, &moving.to), "Phase": moving.phase, "Error": moving.error})
-        });
-        json!({
-            "Name": name, "NodeID": node.id, "Node": node.description.hostname, "NodeState": node.status.state,
-            "Services": users, "Move": moving,
-        })
-    };
-    node.volumes.iter().map(entry).collect()
-}
-
-pub(crate) async fn move_volume(State(backend): State<Backend>, Name(name): Name, query: Query) -> Reply {
-    let control = backend.swarm.control()?;
-    let (from, to) = (control.node(query.get("from"))?, control.node(query.get("to"))?);
-    let moving = control.move_volume(&name, &from.id, &to.id).await?;
-    ok(&json!({"ID": moving.id, "Volumes": moving.volumes}))
 }
 
 /// Lets a node answer the rest of the path; it serves only what `TaskService` lists.

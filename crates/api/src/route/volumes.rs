@@ -8,7 +8,7 @@ use crate::route::disk::directory_size;
 use axum::extract::State;
 use http::StatusCode;
 use skep_json::json;
-use skep_model::Error;
+use skep_model::{Error, Timestamp};
 use std::path::PathBuf;
 
 pub(crate) async fn list(State(backend): State<Backend>, query: Query) -> Reply {
@@ -47,6 +47,19 @@ pub(crate) async fn update() -> ApiError {
 
 pub(crate) async fn remove(State(backend): State<Backend>, Name(name): Name, query: Query) -> Reply {
     backend.engine.volume_remove(&name, query.flag("force")).await?;
+    no_content()
+}
+
+/// Sets or removes the mark of a stale copy. Only the leader calls it.
+pub(crate) async fn mark_stale(State(backend): State<Backend>, Name(name): Name, query: Query) -> Reply {
+    let time = |key: &str| {
+        query
+            .get(key)
+            .parse()
+            .map(Timestamp)
+            .map_err(|_| Error::invalid(format!("{key} must be a time in nanoseconds")))
+    };
+    backend.engine.volume_mark_stale(&name, time("created")?, time("since")?).await?;
     no_content()
 }
 

@@ -55,6 +55,8 @@ pub(crate) mod system;
 mod task;
 mod top;
 mod volume_copies;
+mod volume_loss;
+mod volume_swarm;
 
 use crate::context::Said;
 use crate::flags::container::Top;

@@ -193,21 +193,21 @@ pub(crate) async fn volumes(client: &Client, verb: Volume) -> Outcome {
     match verb {
         Volume::Create(flags) => create_volume(client, &flags).await,
         Volume::Inspect(flags) => inspect_kind(client, &flags.names, &flags.format, &VOLUME).await,
-        Volume::Ls(flags) if flags.swarm => super::volume_copies::list(client, &flags.list).await,
+        Volume::Ls(flags) if flags.swarm => super::volume_swarm::list(client, &flags.list).await,
         Volume::Ls(flags) => list_volumes(client, &flags.list).await,
         Volume::Backup(flags) => super::volume_copies::backup(client, &flags).await,
         Volume::Restore(flags) => super::volume_copies::restore(client, &flags).await,
-        Volume::Move(flags) => super::volume_copies::move_to(client, &flags).await,
+        Volume::Move(flags) => super::volume_swarm::move_to(client, &flags).await,
+        Volume::Use(flags) => super::volume_swarm::use_copy(client, &flags).await,
+        Volume::Abandon(flags) => super::volume_swarm::abandon(client, &flags).await,
         Volume::Prune(flags) => {
-            super::system::prune_kind(
-                client,
-                "volumes",
-                &flags,
-                "This will remove anonymous local volumes not used by at least one container.",
-            )
-            .await
+            let warning = super::volume_loss::prune_warning(client, &flags).await?;
+            super::system::prune_kind(client, "volumes", &flags, &warning).await
         }
-        Volume::Rm(flags) => remove(client, &flags, "volumes").await,
+        Volume::Rm(flags) => {
+            super::volume_loss::confirm_volume_removal(client, &flags).await?;
+            remove(client, &flags, "volumes").await
+        }
         Volume::Update(flags) => {
             let to = flags.availability.map(|availability| format!(" to {availability}")).unwrap_or_default();
             Err(anyhow!("cannot change {}{to}: only cluster volumes (CSI) can change, and there are none", flags.name)

@@ -33,6 +33,7 @@ pub(crate) async fn dispatch(client: &Client, verb: Node) -> Outcome {
         Node::Ls(flags) => list(client, &flags).await,
         Node::Ps(flags) => tasks(client, flags).await,
         Node::Rm(flags) => {
+            super::volume_loss::confirm_node_removal(client, &flags.names, flags.force).await?;
             let force = query(&[("force", if flags.force { "1" } else { "" })]);
             let force = &force;
             for_each(&flags.names, |name| async move {

@@ -36,6 +36,8 @@ pub(crate) struct Look {
     pub(crate) partial: bool,
     /// The newest error of any task.
     pub(crate) error: Option<String>,
+    /// Why the service waits for a volume.
+    pub(crate) wait: Option<String>,
     /// Why there is nothing more to wait for.
     pub(crate) ended: Option<String>,
 }
@@ -49,6 +51,7 @@ pub(crate) async fn converge(client: &Client, id: &str, quiet: bool) -> Outcome 
     let display = live.then(Display::new);
     let mut stable_since: Option<Instant> = None;
     let mut told = String::new();
+    let mut last_wait = None;
     loop {
         let (service, look) = read(client, id).await?;
         if let Some(schedule) = service["Skep"].get("Schedule") {
@@ -61,6 +64,14 @@ pub(crate) async fn converge(client: &Client, id: &str, quiet: bool) -> Outcome 
             return Err(anyhow!("service {}: {message}", text(&service["Spec"]["Name"])).into());
         }
         let line = look.line();
+        // Without a terminal there are no bars that would show it.
+        let wait = look.wait.clone().filter(|_| !quiet && last_wait != look.wait);
+        match (&display, wait) {
+            (Some(display), Some(wait)) => display.verify(&wait),
+            (None, Some(wait)) => eprintln!("{wait}"),
+            (_, None) => {}
+        }
+        last_wait.clone_from(&look.wait);
         match &display {
             Some(display) => display.show(&line, &look),
             None if !quiet && line != told => println!("{line}"),
@@ -186,9 +197,17 @@ pub(crate) fn look<'a>(service: &Value, tasks: impl Iterator<Item = &'a Value>) 
         updating,
         partial: per_node && (updating || slots.is_empty()),
         ended: stopped_update(service).or(given_up),
+        wait: volume_wait(service, slots.values().copied()),
         error,
         slots: slots.into_iter().map(|(slot, task)| (slot, shown(task))).collect(),
     }
+}
+
+fn volume_wait<'a>(service: &Value, tasks: impl Iterator<Item = &'a Value>) -> Option<String> {
+    let of_update =
+        Some(text(&service["UpdateStatus"]["Message"])).filter(|message| message.starts_with("update waits"));
+    let mut errors = tasks.filter(|task| state(task) == "pending").map(|task| text(&task["Status"]["Err"]));
+    of_update.or_else(|| errors.find(|error| error.contains("volume ")))
 }
 
 /// Why the last update did not get to its end: it paused, or the swarm took it back.

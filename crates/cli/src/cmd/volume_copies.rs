@@ -1,49 +1,125 @@
-//! `volume backup`, `restore`, `move` and `ls --swarm`: what stock clients do not have.
+//! `volume backup` and `restore`.
 
+use super::volume_swarm::{Copy, choose, copies, copies_if_manager, meant, missing};
 use crate::cell::text;
 use crate::client::{Payload, query, segment};
-use crate::flags::ListFlags;
-use crate::flags::network::{VolumeBackup, VolumeMove, VolumeRestore};
-use crate::format::Listing;
-use crate::{Client, Failure, Outcome, raw, stream, terminal};
+use crate::flags::network::{VolumeBackup, VolumeRestore};
+use crate::{Client, Failure, Outcome, stream, terminal};
 use anyhow::{Context, anyhow};
 use hyper::Method;
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::Value;
-use skep_json::json;
-use std::time::Duration;
 use tokio::io::AsyncRead;
 
-const POLL: Duration = Duration::from_millis(200);
+/// Names the volume that has the content which a restore has replaced.
+const REPLACED_HEADER: &str = "Skep-Replaced-Volume";
 
-async fn all(client: &Client) -> Outcome<Vec<Value>> {
-    Ok(client.get("/skep/volumes").await?.as_array().cloned().unwrap_or_default())
+/// The copy of a volume that a command reads or writes.
+struct Place {
+    /// The API's path of its content.
+    path: String,
+    node_id: String,
+    /// The swarm's volumes; `None` on a node that is no manager.
+    swarm: Option<Vec<Copy>>,
+    /// This node is a worker, which does not know the swarm's records.
+    is_worker: bool,
 }
 
-/// Returns the id of the only node that has a volume; `None` if none does. `flag` is how the user names one.
-async fn holder(client: &Client, volume: &str, flag: &str) -> Outcome<Option<String>> {
-    let mut copies = all(client).await?;
-    copies.retain(|copy| copy["Name"] == volume && copy["Move"]["Phase"] != "removing");
-    if copies.len() > 1 {
-        let nodes: Vec<String> = copies.iter().map(|copy| text(&copy["Node"])).collect();
-        return Err(anyhow!("volume {volume} is on the nodes {}: name one with {flag}", nodes.join(", ")).into());
+impl Place {
+    /// Finds the copy on the node that was named, else the current one, else the one here, else the only one.
+    async fn find(client: &Client, volume: &str, node: Option<&String>) -> Outcome<Self> {
+        let info = client.get("/info").await?;
+        let own_id = text(&info["Swarm"]["NodeID"]);
+        let swarm = copies_if_manager(client).await?;
+        let node_id = match (node, &swarm) {
+            (Some(node), _) => text(&client.get(&format!("/nodes/{}", segment(node))).await?["ID"]),
+            (None, None) => own_id.clone(),
+            (None, Some(all)) => default_node(client, all, volume, &own_id).await?,
+        };
+        let there = if node_id == own_id { String::new() } else { format!("/skep/nodes/{}", segment(&node_id)) };
+        let is_worker = swarm.is_none() && !own_id.is_empty();
+        Ok(Self { path: format!("{there}/skep/volumes/{}/backup", segment(volume)), node_id, swarm, is_worker })
     }
-    Ok(copies.first().map(|copy| text(&copy["NodeID"])))
+
+    fn copy(&self, volume: &str) -> Option<&Copy> {
+        self.swarm
+            .iter()
+            .flatten()
+            .find(|copy| copy.name() == volume && copy.node_id() == self.node_id && copy.exists())
+    }
 }
 
-/// Returns the path of a volume's content: on the node that was named, else here, else on the node that has it.
-async fn place(client: &Client, volume: &str, node: Option<&String>) -> Outcome<String> {
-    let node = match node {
-        Some(node) => Some(node.clone()),
-        None if client.get(&format!("/volumes/{}", segment(volume))).await.is_ok() => None,
-        None => match holder(client, volume, "--node").await {
-            // This node is no manager, and knows only itself.
-            Err(Failure::Api(error)) if error.status == 503 => None,
-            found => found?,
-        },
+async fn default_node(client: &Client, all: &[Copy], volume: &str, own_id: &str) -> Outcome<String> {
+    let recorded: Vec<&Copy> =
+        all.iter().filter(|copy| copy.name() == volume && (copy.is_current() || copy.is_missing())).collect();
+    let is_here = match recorded.is_empty() {
+        true => client.get(&format!("/volumes/{}", segment(volume))).await.is_ok(),
+        false => recorded.iter().any(|copy| copy.is_current() && copy.node_id() == own_id),
     };
-    let there = node.map(|node| format!("/skep/nodes/{}", segment(&node))).unwrap_or_default();
-    Ok(format!("{there}/skep/volumes/{}/backup", segment(volume)))
+    if is_here {
+        return Ok(own_id.to_owned());
+    }
+    match meant(all, volume, "--node")? {
+        None => Ok(own_id.to_owned()),
+        Some(copy) if copy.is_reachable() => Ok(copy.node_id()),
+        Some(copy) => Err(anyhow!(
+            "volume {volume} is on node {}, which is down or has left the swarm: name another node with --node",
+            copy.node()
+        )
+        .into()),
+    }
+}
+
+/// Refuses a backup of a copy that services do not use, unless the user has named its node.
+async fn check_source(client: &Client, place: &Place, flags: &VolumeBackup) -> Outcome {
+    let volume = &flags.volume;
+    if place.is_worker {
+        let status = client.get(&format!("/volumes/{}", segment(volume))).await?["Status"].take();
+        if !status["StaleSince"].is_null() {
+            return Err(anyhow!(
+                "this node's copy of volume {volume} is stale: on a manager, skep volume backup takes the current \
+                 copy, or this one with --node"
+            )
+            .into());
+        }
+        if status["UsedBy"].is_null() {
+            eprintln!(
+                "WARNING: no task has used this node's volume {volume}. To back up the copy that a service uses, run \
+                 the command on a manager."
+            );
+        }
+        return Ok(());
+    }
+    let all = place.swarm.as_deref().unwrap_or_default();
+    let lost = all.iter().find(|copy| copy.name() == *volume && copy.is_missing() && copy.node_id() == place.node_id);
+    if let Some(lost) = lost.filter(|_| flags.node.is_none()) {
+        return Err(missing(lost));
+    }
+    let Some(copy) = place.copy(volume) else { return Ok(()) };
+    if copy.is_stale() && flags.node.is_none() {
+        let node = copy.node();
+        return Err(
+            anyhow!("the copy of volume {volume} on node {node} is stale: to back it up, give --node {node}").into()
+        );
+    }
+    if copy.is_stale() {
+        eprintln!("WARNING: the copy of volume {volume} on node {} is stale: services do not use it.", copy.node());
+    }
+    let services = copy.services();
+    let is_of_unit = |other: &&Copy| {
+        other.name() != *volume
+            && other.node_id() == place.node_id
+            && other.services().iter().any(|user| services.contains(user))
+    };
+    if let Some(other) = all.iter().find(is_of_unit) {
+        eprintln!(
+            "WARNING: {} also uses volume {}, which is not in this backup. skep service backup saves all volumes of a \
+             service at one instant.",
+            services.join(", "),
+            other.name()
+        );
+    }
+    Ok(())
 }
 
 /// Counts bytes on standard error, if that is a terminal.
@@ -54,12 +130,24 @@ fn meter() -> ProgressBar {
 }
 
 pub(super) async fn backup(client: &Client, flags: &VolumeBackup) -> Outcome {
-    let path = place(client, &flags.volume, flags.node.as_ref()).await? + &query(&[("command", &flags.command)]);
+    let place = Place::find(client, &flags.volume, flags.node.as_ref()).await?;
+    check_source(client, &place, flags).await?;
+    download(client, &format!("{}{}", place.path, query(&[("command", &flags.command)])), flags).await?;
+    if let Some(id) = place.copy(&flags.volume).and_then(Copy::record_id) {
+        let path = format!("/skep/volumes/{}/backed-up{}", segment(&flags.volume), query(&[("id", id)]));
+        if let Err(failure) = client.post(&path, Value::Null).await {
+            eprintln!("WARNING: the backup is complete, but the swarm has not noted its time: {failure}");
+        }
+    }
+    Ok(())
+}
+
+async fn download(client: &Client, path: &str, flags: &VolumeBackup) -> Outcome {
     if flags.file == "-" {
         if terminal::output_is_terminal() {
             return Err(anyhow!("refusing to write a backup to a terminal: name a file, or redirect").into());
         }
-        return stream::print_body(stream::get_stream(client, &path).await?).await;
+        return stream::print_body(stream::get_stream(client, path).await?).await;
     }
     // A backup that breaks off must not look like one, nor cost the one before.
     let partial = format!("{}.partial", flags.file);
@@ -73,7 +161,7 @@ pub(super) async fn backup(client: &Client, flags: &VolumeBackup) -> Outcome {
         .await
         .with_context(|| partial.clone())?;
     let written = async {
-        stream::download(stream::get_stream(client, &path).await?, meter().wrap_async_write(&mut file)).await?;
+        stream::download(stream::get_stream(client, path).await?, meter().wrap_async_write(&mut file)).await?;
         file.sync_all().await?;
         Ok(tokio::fs::rename(&partial, &flags.file).await?)
     };
@@ -94,72 +182,45 @@ pub(super) async fn restore(client: &Client, flags: &VolumeRestore) -> Outcome {
             meter().wrap_async_read(tokio::fs::File::open(path).await.with_context(|| format!("open {path}"))?),
         ),
     };
-    let path = place(client, &flags.volume, flags.node.as_ref()).await?
-        + &query(&[("force", if flags.force { "1" } else { "" })]);
-    client.send(Method::PUT, &path, &[], Payload::Stream { reader, content_type: "application/x-tar" }).await?;
+    let place = Place::find(client, &flags.volume, flags.node.as_ref()).await?;
+    let path = format!("{}{}", place.path, query(&[("force", if flags.force { "1" } else { "" })]));
+    let response =
+        client.send(Method::PUT, &path, &[], Payload::Stream { reader, content_type: "application/x-tar" }).await?;
+    if let Some(kept) = response.headers().get(REPLACED_HEADER).and_then(|name| name.to_str().ok()) {
+        eprintln!("The previous content is kept as volume {kept} on the same node, until you remove it.");
+    }
+    if place.swarm.is_some() {
+        settle_restored(client, &place, flags).await?;
+    }
     println!("{}", flags.volume);
     Ok(())
 }
 
-pub(super) async fn move_to(client: &Client, flags: &VolumeMove) -> Outcome {
+/// Makes a restored copy the current one if that is lost. Says so if services go on using another.
+async fn settle_restored(client: &Client, place: &Place, flags: &VolumeRestore) -> Outcome {
     let volume = &flags.volume;
-    let from = match &flags.from {
-        Some(from) => from.clone(),
-        None => holder(client, volume, "--from")
-            .await?
-            .ok_or_else(|| anyhow!("no node has a volume {volume} on its disk"))?,
-    };
-    let path = format!("/skep/volumes/{}/move{}", segment(volume), query(&[("from", &from), ("to", &flags.node)]));
-    let begun = client.post(&path, Value::Null).await?;
-    if !flags.detach {
-        follow_move(client, volume, &begun).await?;
+    let all = copies(client).await?;
+    let named: Vec<&Copy> = all.iter().filter(|copy| copy.name() == *volume).collect();
+    if named.iter().any(|copy| copy.is_current() && copy.node_id() == place.node_id) {
+        return Ok(());
     }
-    begun["Volumes"].as_array().into_iter().flatten().for_each(|volume| println!("{}", text(volume)));
+    let is_lost =
+        |copy: &&&Copy| copy.is_missing() || copy.is_abandoned() || (copy.is_current() && !copy.is_reachable());
+    let is_marked = named.iter().any(|copy| copy.is_stale() && copy.node_id() == place.node_id);
+    match (named.iter().find(is_lost), named.iter().find(|copy| copy.is_current())) {
+        (None, Some(current)) if flags.from.is_none() => eprintln!(
+            "WARNING: services go on using the copy of volume {volume} on node {}. To change that, stop them and run \
+             skep volume use {volume} {}",
+            current.node(),
+            flags.node.as_deref().unwrap_or("NODE")
+        ),
+        (None, None) if !is_marked => {}
+        _ => {
+            let not_chosen =
+                |failure: Failure| anyhow!("volume {volume} is restored, but services do not use it yet: {failure}");
+            choose(client, volume, &place.node_id, flags.from.as_deref()).await.map_err(not_chosen)?;
+            eprintln!("The restored copy of volume {volume} is now the current one.");
+        }
+    }
     Ok(())
-}
-
-/// Tells of each phase of a move until it is over.
-async fn follow_move(client: &Client, volume: &str, begun: &Value) -> Outcome {
-    let mut told = String::new();
-    loop {
-        let copies = all(client).await?;
-        let Some(moving) = copies.iter().map(|copy| &copy["Move"]).find(|moving| moving["ID"] == begun["ID"]) else {
-            return Ok(());
-        };
-        if moving["Phase"] == "failed" {
-            return Err(anyhow!("volume {volume} stays where it is: {}", text(&moving["Error"])).into());
-        }
-        let state = move_state(moving);
-        if state != told {
-            eprintln!("{state}");
-        }
-        told = state;
-        tokio::time::sleep(POLL).await;
-    }
-}
-
-fn move_state(moving: &Value) -> String {
-    let to = text(&moving["To"]);
-    match moving["Phase"].as_str().unwrap_or_default() {
-        "copying" => format!("copying to {to} while its tasks run"),
-        "stopping" => format!("stopping its tasks and copying the rest to {to}"),
-        "removing" => format!("moved to {to}; removing the old copy"),
-        _ => format!("its move to {to} failed: {}", text(&moving["Error"])),
-    }
-}
-
-pub(super) async fn list(client: &Client, flags: &ListFlags) -> Outcome {
-    let row = |copy: &Value| {
-        let services: Vec<String> = copy["Services"].as_array().into_iter().flatten().map(text).collect();
-        let status = match &copy["Move"] {
-            _ if copy["NodeState"] == "down" => "its node is down".to_owned(),
-            Value::Null => String::new(),
-            moving => move_state(moving),
-        };
-        json!({"Name": copy["Name"], "Node": copy["Node"], "Services": services.join(", "), "Status": status})
-    };
-    let mut rows: Vec<Value> = all(client).await?.iter().map(row).collect();
-    rows.sort_by_key(|row| (text(&row["Name"]), text(&row["Node"])));
-    let columns = [("Name", "VOLUME NAME"), ("Node", "NODE"), ("Services", "SERVICES"), ("Status", "STATUS")];
-    Listing { columns: &columns, rows, id: "Name", formats: raw::NONE }.print(&flags.format, flags.quiet)
 }

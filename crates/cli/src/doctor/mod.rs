@@ -8,6 +8,7 @@ mod kernel;
 mod network;
 mod swarm;
 mod verdict;
+mod volumes;
 
 use crate::cell::text;
 use crate::flags::system::Doctor;
@@ -55,7 +56,9 @@ pub(crate) async fn run(client: &Client, flags: &Doctor) -> Outcome {
 async fn swarm_facts(client: &Client) -> SwarmFacts {
     let ask = async |path: &str| client.get(path).await.unwrap_or_default();
     let health = ask("/skep/nodes/health").await;
-    SwarmFacts { nodes: ask("/nodes").await, health, swarm: ask("/swarm").await }
+    let services = ask("/services").await;
+    let volumes = ask("/skep/volumes?all=1").await;
+    SwarmFacts { nodes: ask("/nodes").await, health, swarm: ask("/swarm").await, services, volumes }
 }
 
 fn json_of(finding: &Finding) -> Value {

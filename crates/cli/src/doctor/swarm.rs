@@ -22,6 +22,10 @@ pub(super) struct SwarmFacts {
     pub(super) health: Value,
     /// `GET /swarm`
     pub(super) swarm: Value,
+    /// `GET /services`
+    pub(super) services: Value,
+    /// `GET /skep/volumes?all=1`
+    pub(super) volumes: Value,
 }
 
 /// A node that is in no swarm has no findings, and a worker knows only whether it is a member.
@@ -43,6 +47,7 @@ pub(super) fn judge(section: &Value, facts: Option<&SwarmFacts>, now: DateTime<U
             found.extend(nodes(facts));
             found.extend(clocks(facts));
             found.extend(certificates(facts, now));
+            found.extend(super::volumes::judge(&facts.services, &facts.volumes));
             found
         }
         (state, None) => vec![Finding::ok("swarm", format!("{state}, a worker: a manager's doctor knows more"))],
@@ -174,6 +179,7 @@ mod tests {
             nodes: json!([node("n1", "reachable"), node("n2", "reachable"), node("n3", "reachable")]),
             health: json!({"Leader": true, "Nodes": [health("n1"), health("n2"), health("n3")]}),
             swarm: json!({"Spec": {"CAConfig": {"NodeCertExpiry": 7_776_000_000_000_000_u64}}}),
+            ..SwarmFacts::default()
         }
     }
 

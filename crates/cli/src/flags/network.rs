@@ -157,6 +157,8 @@ pub(crate) struct Disconnect {
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum Volume {
+    /// Give up the data of volumes, so that their tasks start with empty ones
+    Abandon(VolumeAbandon),
     /// Write a volume's content to a compressed tar
     Backup(VolumeBackup),
     /// Create a volume
@@ -177,6 +179,8 @@ pub(crate) enum Volume {
     Rm(RemoveFlags),
     /// Change a volume of the cluster (not supported)
     Update(VolumeUpdate),
+    /// Make a node's copy of a volume the one that services use
+    Use(VolumeUse),
 }
 
 #[derive(Args, Debug)]
@@ -193,7 +197,7 @@ pub(crate) struct VolumeBackup {
     /// Run this in a container that uses the volume first, instead of pausing those that do
     #[arg(long, default_value = "")]
     pub(crate) command: String,
-    /// Node that has it (default: this one, else the only one)
+    /// Node that has it (default: the one with the current copy)
     #[arg(long)]
     pub(crate) node: Option<String>,
     /// Name of the volume
@@ -204,12 +208,15 @@ pub(crate) struct VolumeBackup {
 
 #[derive(Args, Debug)]
 pub(crate) struct VolumeRestore {
-    /// Replace the content of a volume that is not empty
+    /// Replace the content of a volume that is not empty; the old content is kept as another volume
     #[arg(short, long)]
     pub(crate) force: bool,
-    /// Node that is to have it (default: the one that has it, else this one)
+    /// Node that is to have it (default: the one with the current copy, else this one)
     #[arg(long)]
     pub(crate) node: Option<String>,
+    /// Node of the lost volume that it replaces, if replicas each have one of that name
+    #[arg(long)]
+    pub(crate) from: Option<String>,
     /// Name of the volume
     pub(crate) volume: String,
     /// Tar to read, compressed or not, or - for standard input
@@ -228,6 +235,27 @@ pub(crate) struct VolumeMove {
     pub(crate) volume: String,
     /// Node that is to have it
     pub(crate) node: String,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct VolumeUse {
+    /// Node of the copy that it replaces, if replicas each have a volume of that name
+    #[arg(long)]
+    pub(crate) from: Option<String>,
+    /// Name of the volume
+    pub(crate) volume: String,
+    /// Node whose copy becomes current
+    pub(crate) node: String,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct VolumeAbandon {
+    /// Node of the volume, if replicas each have one of that name
+    #[arg(long)]
+    pub(crate) from: Option<String>,
+    /// Names of the volumes
+    #[arg(required = true, value_name = "VOLUME")]
+    pub(crate) volumes: Vec<String>,
 }
 
 #[derive(Args, Debug)]

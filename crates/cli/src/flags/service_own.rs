@@ -43,7 +43,7 @@ pub(crate) struct OwnSettings {
     /// Workers whose builds --follow-tag rolls out too (host names or ids, separated by commas)
     #[arg(long)]
     follow_tag_nodes: Option<String>,
-    /// Tasks stay with their named volumes (default), or run anywhere
+    /// Named volumes: stay (default) or anywhere; exclusive (default) or shared in start-first updates
     #[arg(long)]
     volumes: Option<String>,
     /// Back up its volumes at these times

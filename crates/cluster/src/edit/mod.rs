@@ -25,7 +25,7 @@ pub use renew::{update_config, update_secret};
 pub use secret::{create_config, create_secret, remove_config, remove_secret};
 pub use service::{create_service, remove_service, run_job, update_service};
 pub use upkeep::{note_service, put_own_secret, renew_login};
-pub use volumes::{advance_move, move_volume, node_volumes};
+pub use volumes::{abandon_volume, advance_move, move_volume, node_volumes, note_backup, use_copy};
 
 use crate::store::Store;
 use skep_model::{Error, Result};

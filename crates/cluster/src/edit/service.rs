@@ -7,7 +7,7 @@ use crate::command::{Object, Write};
 use crate::former::previous_spec;
 use crate::ids::IdSource;
 use crate::store::Store;
-use crate::{labels, levels, runs};
+use crate::{labels, levels, runs, volumes};
 use skep_model::cluster::Meta;
 use skep_model::id::{NetworkId, ServiceId};
 use skep_model::network::Protocol;
@@ -45,6 +45,7 @@ pub fn create_service(
     let job_status =
         spec.mode.is_job().then_some(JobStatus { iteration: 0, last_execution: now, unknown: Unknown::NONE });
     let mut service = Service { id: id.clone(), meta, spec, job_status, ..Service::default() };
+    service.has_single_writer = volumes::has_single_writer(store, &service.spec, None);
     follow_labels(store, &mut service, now)?;
     Ok((id, put_with_level(store, service)?))
 }
@@ -96,6 +97,7 @@ pub fn update_service(
     if service.spec.task != before.task || before.mode.is_job() {
         service.restarts.clear();
     }
+    service.has_single_writer = volumes::has_single_writer(store, &service.spec, Some(present));
     follow_labels(store, &mut service, now)?;
     if service.schedule.is_some() {
         // `--force` is the stock client's only way to ask for a run now.

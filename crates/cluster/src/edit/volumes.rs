@@ -1,17 +1,27 @@
-//! Volumes of nodes: their reports, and the steps of a move from one node to another.
+//! Volumes of nodes: their reports, the steps of a move from one node to another, and a user's choice of a copy.
 
 use super::{invalid, not_found, precondition};
-use crate::command::{Object, Write};
+use crate::command::{Key, Kind, Object, Write};
 use crate::ids::IdSource;
-use crate::plan::{move_refusal, volume_group};
+use crate::levels;
+use crate::plan::move_refusal;
 use crate::store::Store;
-use crate::volumes::{holds, move_of, of_slot};
-use skep_model::id::NodeId;
-use skep_model::node::Node;
-use skep_model::volume::{MovePhase, VolumeMove};
-use skep_model::{Error, Result};
+use crate::volumes::{
+    Presence, binds, choose_copy, holds, is_arriving, is_current, is_stale, live_users, move_of, note_report,
+    of_task_on, presence, record_on, unit,
+};
+use skep_model::id::{NodeId, VolumeId};
+use skep_model::inventory::Inventory;
+use skep_model::level::Level;
+use skep_model::node::{Node, NodeState};
+use skep_model::volume::{MovePhase, Volume, VolumeMove, VolumeState};
+use skep_model::volume_mounts::SlotMounts;
+use skep_model::{Error, Result, Timestamp};
 use std::collections::BTreeSet;
 use std::sync::Arc;
+
+/// Volumes stored of one node.
+const VOLUMES_MAX: usize = 10_000;
 
 fn find(store: &Store, id: &NodeId) -> Result<Node> {
     store.node(id.as_str()).map(|node| Node::clone(node)).ok_or_else(|| not_found("node", id.as_str()))
@@ -21,21 +31,57 @@ fn put(node: Node) -> Write {
     Write::put(Object::Node(Arc::new(node)))
 }
 
-/// Records a node's volumes. A move is over once they are gone from the node that they left.
+fn put_record(record: Volume) -> Write {
+    Write::put(Object::Volume(Arc::new(record)))
+}
+
+fn remove_record(record: &Volume) -> Write {
+    Write::Remove { key: Key::new(Kind::Volume, record.id.as_str()), expected: record.meta.version }
+}
+
+/// Stores a node's report of its volumes. A move is over once they are gone from the node that they left.
+///
+/// Records change in the same command where a later one would be too late: a volume that a task has just created must
+/// be known before the task starts, and one that a user has removed must be forgotten before the next service is
+/// created.
 ///
 /// # Errors
 /// The node is not in the swarm.
-pub fn node_volumes(store: &Store, id: &NodeId, volumes: &BTreeSet<String>) -> Result<Vec<Write>> {
-    let mut node = find(store, id)?;
-    if node.volumes == *volumes {
+pub fn node_volumes(store: &Store, id: &NodeId, report: &Inventory) -> Result<Vec<Write>> {
+    let before = store.node(id.as_str()).ok_or_else(|| not_found("node", id.as_str()))?;
+    let mut node = Node::clone(before);
+    node.volumes = report.volumes.iter().take(VOLUMES_MAX).cloned().collect();
+    node.copies =
+        node.volumes.iter().filter_map(|name| Some((name.clone(), report.copies.get(name)?.clone()))).collect();
+    node.volume_space_bytes = report.volume_space_bytes;
+    if node == **before {
         return Ok(Vec::new());
     }
-    node.volumes.clone_from(volumes);
-    node.moves.retain(|moving| !moving.volumes.is_disjoint(volumes));
-    Ok(vec![put(node)])
+    node.moves.retain(|moving| !moving.volumes.is_disjoint(&report.volumes));
+    let mut writes = Vec::new();
+    for record in store.volumes_of_node(id.as_str()) {
+        let was_removed = is_current(record, before) && !is_current(record, &node);
+        if was_removed && !is_named_by_a_service(store, record) {
+            writes.push(remove_record(record));
+        } else if record.state == VolumeState::Reserved && is_current(record, &node) {
+            let mut created = Volume::clone(record);
+            note_report(&mut created, &node);
+            writes.push(put_record(created));
+        }
+    }
+    writes.push(put(node));
+    Ok(writes)
 }
 
-/// Begins to move a volume, with those that its tasks use beside it.
+/// A service that has not run yet has no slot in the record, and would still take it over.
+fn is_named_by_a_service(store: &Store, record: &Volume) -> bool {
+    let is_only_one = store.volumes_named(&record.name).count() == 1;
+    let mut services = store.services().filter(|service| !service.pending_delete && binds(service));
+    live_users(store, record).next().is_some()
+        || (is_only_one && services.any(|service| SlotMounts::of_service(service, 1).names().contains(&record.name)))
+}
+
+/// Begins to move a volume, with the other volumes of its unit.
 ///
 /// # Errors
 /// It is not on `from`, moves already, or cannot be used on `to`.
@@ -46,14 +92,23 @@ pub fn move_volume(
     to: &NodeId,
     ids: &mut dyn IdSource,
 ) -> Result<(VolumeMove, Vec<Write>)> {
-    let (mut node, target) = (find(store, from)?, find(store, to)?);
+    let mut node = find(store, from)?;
+    let target = find(store, to)?;
     if !holds(&node, volume) {
-        return Err(Error::not_found(format!("node {} has no volume {volume} on its disk", node.description.hostname)));
+        return Err(no_copy(&node, volume));
     }
     if from == to {
         return Err(invalid(format!("volume {volume} is on node {} already", node.description.hostname)));
     }
-    let volumes = volume_group(store, &node, BTreeSet::from([volume.to_owned()]));
+    // On its new node it would lose its mark, and could be taken for good data.
+    if is_stale(store, &node, volume) {
+        let host = &node.description.hostname;
+        return Err(precondition(format!(
+            "cannot move volume {volume}: the copy on node {host} is stale: back it up or remove it, or make it \
+             current with skep volume use {volume} {host}"
+        )));
+    }
+    let volumes = unit(store, &node, BTreeSet::from([volume.to_owned()]));
     node.moves.retain(|moving| moving.phase != MovePhase::Failed || moving.volumes.is_disjoint(&volumes));
     let is_moving = move_of(&node, &volumes).map(|_| "it is being moved already".to_owned());
     if let Some(reason) = is_moving.or_else(|| move_refusal(store, &node, &target, &volumes)) {
@@ -65,8 +120,12 @@ pub fn move_volume(
     Ok((moving, vec![put(node)]))
 }
 
-/// Takes a move from the phase in `seen` to `next`; `None` forgets it. With [`MovePhase::Removing`] the slots
-/// whose volumes these are get their new home in the same command.
+fn no_copy(node: &Node, volume: &str) -> Error {
+    Error::not_found(format!("node {} has no volume {volume} on its disk", node.description.hostname))
+}
+
+/// Takes a move from the phase in `seen` to `next`; `None` forgets it. With [`MovePhase::Removing`] the new copies
+/// become the current ones in the same command.
 ///
 /// # Errors
 /// It is in another phase by now, or gone.
@@ -74,27 +133,190 @@ pub fn advance_move(
     store: &Store,
     from: &NodeId,
     seen: &VolumeMove,
-    next: Option<MovePhase>,
-    error: &str,
+    (next, error): (Option<MovePhase>, &str),
+    now: Timestamp,
 ) -> Result<Vec<Write>> {
     let mut node = find(store, from)?;
     let at = node.moves.iter().position(|moving| (&moving.id, moving.phase) == (&seen.id, seen.phase));
     let at = at.ok_or_else(|| Error::conflict("the move has gone on meanwhile"))?;
-    match next {
-        Some(phase) => (node.moves[at].phase, node.moves[at].error) = (phase, error.to_owned()),
-        None => drop(node.moves.remove(at)),
-    }
-    let mut writes = vec![put(node)];
-    for present in store.services().filter(|_| next == Some(MovePhase::Removing)) {
-        let mut service = skep_model::service::Service::clone(present);
-        for (slot, home) in service.homes.iter_mut().filter(|(_, home)| *home == from) {
-            // Clients, and so templates, count a job's slots from 0.
-            let slot = slot.parse::<u64>().unwrap_or(0).saturating_sub(u64::from(present.spec.mode.is_job()));
-            if !of_slot(&present.spec.task, &present.spec.name, slot).is_disjoint(&seen.volumes) {
-                home.clone_from(&seen.to);
+    let mut writes = Vec::new();
+    let outcome = match next {
+        Some(MovePhase::Removing) => match switch_to_target(store, &node, seen, now) {
+            Ok(switched) => {
+                writes = switched;
+                Some((MovePhase::Removing, String::new()))
             }
-        }
-        writes.extend((service != **present).then(|| Write::put(Object::Service(Arc::new(service)))));
+            Err(reason) => Some((MovePhase::Failed, reason)),
+        },
+        next => next.map(|phase| (phase, error.to_owned())),
+    };
+    match outcome {
+        Some((phase, error)) => (node.moves[at].phase, node.moves[at].error) = (phase, error),
+        None => _ = node.moves.remove(at),
+    }
+    writes.push(put(node));
+    Ok(writes)
+}
+
+/// Returns the writes that make a move's new copies current, or the reason why the old ones must stay so.
+fn switch_to_target(
+    store: &Store,
+    from: &Node,
+    moving: &VolumeMove,
+    now: Timestamp,
+) -> std::result::Result<Vec<Write>, String> {
+    let target = store.node(moving.to.as_str()).filter(|target| moving.volumes.is_subset(&target.volumes));
+    let target = target.ok_or("the new copy is gone")?;
+    let mut tasks = store.tasks_of_node(from.id.as_str()).filter(|task| !task.status.state.is_terminal());
+    if let Some(task) = tasks.find(|task| !of_task_on(task, from).is_disjoint(&moving.volumes)) {
+        return Err(format!("task {} started while the rest was being copied", task.slot_name()));
+    }
+    let mut writes = Vec::new();
+    let records = store.volumes_of_node(from.id.as_str()).filter(|record| is_current(record, from));
+    for record in records.filter(|record| moving.volumes.contains(&record.name)) {
+        let mut moved = Volume::clone(record);
+        choose_copy(&mut moved, target, now);
+        moved.size_bytes = moved.size_bytes.or(record.size_bytes);
+        writes.push(put_record(moved));
     }
     Ok(writes)
+}
+
+/// Makes the copy of a volume on `node` the current one. `from` is the node of the present one, by host name or id,
+/// which is needed where several volumes have that name.
+///
+/// # Errors
+/// The node has no such copy, a task runs on the present one, or it is not clear which volume is meant.
+pub fn use_copy(
+    store: &Store,
+    (volume, from): (&str, Option<&str>),
+    node: &NodeId,
+    now: Timestamp,
+    ids: &mut dyn IdSource,
+) -> Result<Vec<Write>> {
+    let node = find(store, node)?;
+    let host = &node.description.hostname;
+    if !holds(&node, volume) {
+        return Err(no_copy(&node, volume));
+    }
+    if is_arriving(store, &node, &BTreeSet::from([volume.to_owned()])) {
+        return Err(precondition(format!(
+            "volume {volume} is being moved to node {host}: wait for the end of the move"
+        )));
+    }
+    let here = record_on(store, &node, volume).filter(|record| record.is_binding);
+    let chosen = match here {
+        Some(record) if from.is_none() => Some(record),
+        _ => find_record(store, volume, from)?,
+    };
+    if let Some(other) = here.filter(|here| chosen.is_some_and(|chosen| chosen.id != here.id)) {
+        let user = &other.last_user;
+        return Err(precondition(format!("volume {volume} on node {host} belongs to {user}: use another node")));
+    }
+    let mut record = match chosen.or_else(|| record_on(store, &node, volume)) {
+        Some(record)
+            if record.is_binding && is_current(record, &node) && presence(store, record) != Presence::Superseded =>
+        {
+            return Ok(Vec::new());
+        }
+        Some(record) => {
+            check_at_rest(store, record)?;
+            Volume::clone(record)
+        }
+        None if levels::of_swarm(store) < Level::INVENTORIES => return Err(no_copy(&node, volume)),
+        None => Volume { id: ids.swarm_id().into(), name: volume.to_owned(), idle_since: now, ..Volume::default() },
+    };
+    choose_copy(&mut record, &node, now);
+    record.is_binding = true;
+    record.backups_since = now;
+    let unbound = record_on(store, &node, volume).filter(|other| other.id != record.id);
+    Ok(unbound.map(|other| remove_record(other)).into_iter().chain([put_record(record)]).collect())
+}
+
+/// Gives up the data of a volume: its tasks start with an empty one. No copy is removed.
+///
+/// # Errors
+/// No service has used it, a task runs on it, or it is not clear which volume is meant.
+pub fn abandon_volume(
+    store: &Store,
+    (volume, from): (&str, Option<&str>),
+    now: Timestamp,
+    ids: &mut dyn IdSource,
+) -> Result<Vec<Write>> {
+    let record = find_record(store, volume, from)?.ok_or_else(|| {
+        Error::not_found(format!("no service has used a volume {volume}: skep volume ls --swarm lists the volumes"))
+    })?;
+    if record.state == VolumeState::Reserved {
+        return Ok(Vec::new());
+    }
+    check_at_rest(store, record)?;
+    let mut superseded = record.superseded.clone();
+    superseded.push(record.copy);
+    let is_current_on = |node: &Node| record_on(store, node, volume).is_some_and(|other| is_current(other, node));
+    let others = store.nodes().filter(|node| !is_current_on(node)).filter_map(|node| node.copies.get(volume));
+    superseded.extend(others.map(|copy| copy.created));
+    let has_copies = store.nodes().any(|node| node.volumes.contains(volume));
+    // Without a record, the next service of that volume would take over a copy that is left.
+    let replacement = (has_copies || is_named_by_a_service(store, record)).then(|| Volume {
+        id: ids.swarm_id().into(),
+        name: record.name.clone(),
+        state: VolumeState::Reserved,
+        chosen_at: now.max(Timestamp(record.chosen_at.0 + 1)),
+        superseded,
+        users: record.users.clone(),
+        is_binding: true,
+        last_user: record.last_user.clone(),
+        idle_since: record.idle_since,
+        backups_since: now,
+        ..Volume::default()
+    });
+    Ok([remove_record(record)].into_iter().chain(replacement.map(put_record)).collect())
+}
+
+/// Finds the record that a user means: the only one of that name, the only one that is lost, or the one on `from`.
+fn find_record<'a>(store: &'a Store, volume: &str, from: Option<&str>) -> Result<Option<&'a Arc<Volume>>> {
+    let mut records: Vec<&Arc<Volume>> = store.volumes_named(volume).filter(|record| record.is_binding).collect();
+    let hosts: Vec<&str> =
+        records.iter().map(|record| record.hostname.as_str()).filter(|host| !host.is_empty()).collect();
+    let hosts = hosts.join(", ");
+    let is_lost = |record: &&Arc<Volume>| !matches!(presence(store, record), Presence::Present | Presence::NotCreated);
+    if let Some(from) = from {
+        records.retain(|record| record.hostname == from || record.node.as_str() == from);
+        if records.is_empty() {
+            return Err(Error::not_found(format!("node {from} does not have the current copy of a volume {volume}")));
+        }
+    }
+    if records.len() > 1 && records.iter().any(is_lost) {
+        records.retain(is_lost);
+    }
+    match records[..] {
+        [] => Ok(None),
+        [record] => Ok(Some(record)),
+        _ => Err(invalid(format!("the nodes {hosts} each have a volume {volume} of their own: name one with --from"))),
+    }
+}
+
+fn check_at_rest(store: &Store, record: &Volume) -> Result<()> {
+    let Some(node) = store.node(record.node.as_str()).filter(|node| node.status.state != NodeState::Down) else {
+        return Ok(());
+    };
+    let (volume, host) = (&record.name, &node.description.hostname);
+    if move_of(node, &BTreeSet::from([volume.clone()])).is_some_and(|moving| moving.phase != MovePhase::Failed) {
+        return Err(precondition(format!("volume {volume} is being moved: wait for the end of the move")));
+    }
+    let mut tasks = store.tasks_of_node(node.id.as_str()).filter(|task| !task.status.state.is_terminal());
+    match tasks.find(|task| is_current(record, node) && of_task_on(task, node).contains(volume)) {
+        None => Ok(()),
+        Some(task) => Err(precondition(format!(
+            "task {} uses the current copy of volume {volume} on node {host}: first run skep service stop {}",
+            task.slot_name(),
+            task.service_name
+        ))),
+    }
+}
+
+/// Notes the time of a backup of these volumes. Those that are gone by now are left out.
+pub fn note_backup(store: &Store, volumes: &[VolumeId], at: Timestamp) -> Vec<Write> {
+    let records = volumes.iter().filter_map(|id| store.volume(id.as_str())).filter(|record| record.backed_up_at < at);
+    records.map(|record| put_record(Volume { backed_up_at: at, ..Volume::clone(record) })).collect()
 }

@@ -11,6 +11,7 @@ use skep_model::id::TaskId;
 use skep_model::node::Node;
 use skep_model::service::{ClusterNetwork, Service, TaskSpec};
 use skep_model::task::{Task, TaskState};
+use skep_model::volume::Volume;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -195,6 +196,19 @@ impl<'a> Draft<'a> {
         if node != *before {
             self.put(Object::Node(Arc::new(node)));
         }
+    }
+
+    /// Adds or replaces the record of a volume.
+    pub(crate) fn put_volume(&mut self, volume: Volume) {
+        if self.store.volume(volume.id.as_str()).is_none_or(|before| **before != volume) {
+            self.put(Object::Volume(Arc::new(volume)));
+        }
+    }
+
+    pub(crate) fn edit_volume(&mut self, id: &str, edit: impl FnOnce(&mut Volume)) {
+        let Some(mut volume) = self.store.volume(id).map(|before| Volume::clone(before)) else { return };
+        edit(&mut volume);
+        self.put_volume(volume);
     }
 
     pub(crate) fn add_network(&mut self, network: ClusterNetwork) {

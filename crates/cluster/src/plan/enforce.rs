@@ -2,7 +2,7 @@
 //! matching the task's constraints or reservations.
 
 use super::draft::Draft;
-use super::homes;
+use super::homes::{self, Relocation};
 use super::slots::{SlotKey, Vacancy, after, age, fill, placement_allows, relieve, slot_key};
 use crate::store::Store;
 use crate::volumes;
@@ -26,6 +26,7 @@ enum Reason {
     Resources,
     Grants,
     VolumesMove,
+    StaleCopy,
 }
 
 impl Reason {
@@ -38,6 +39,7 @@ impl Reason {
             Self::Resources => "assigned node no longer has the reserved resources",
             Self::Grants => "assigned node no longer allows the access to its host",
             Self::VolumesMove => "its volumes move to another node",
+            Self::StaleCopy => "another copy of its volume was chosen",
         }
     }
 }
@@ -45,20 +47,32 @@ impl Reason {
 pub(super) fn run(draft: &mut Draft<'_>, nodes: &BTreeSet<String>) {
     // The empty id stands for tasks that have no node yet.
     for id in nodes.iter().filter(|id| !id.is_empty()) {
-        homes::undrain(draft, id);
         let tasks: Vec<Arc<Task>> = draft.store.tasks_of_node(id).cloned().collect();
         let node = draft.store.node(id).cloned();
         let overfull = node.as_deref().map(|node| overfull(node, &tasks)).unwrap_or_default();
         for task in tasks.iter().filter(|task| !task.status.state.is_terminal()) {
             let reason = node.as_deref().map_or(Some(Reason::Gone), |node| reason(&draft.store, node, task, &overfull));
             if let Some(reason) = reason.filter(|_| task.is_wanted())
-                && !(reason == Reason::Drained
-                    && (homes::stays_for_copy(draft, task) || stays_until_relieved(draft, task)))
+                && !stays_for_now(draft, task, reason)
             {
                 displace(draft, task, reason);
             }
             orphan(draft, node.as_deref(), task);
         }
+    }
+}
+
+/// Whether a task that must leave its node keeps running there until it can go on elsewhere.
+fn stays_for_now(draft: &mut Draft<'_>, task: &Task, reason: Reason) -> bool {
+    match reason {
+        // The last step of its volumes' move stops it. Without a move, stopping it would only take it down.
+        Reason::Drained => !volumes::binding(&draft.store, task).is_empty() || stays_until_relieved(draft, task),
+        Reason::Constraints => {
+            let service = draft.store.service(task.service_id.as_str()).cloned();
+            let relocation = service.and_then(|service| homes::follow_constraint(draft, &service, task));
+            matches!(relocation, Some(Relocation::Moving(_)))
+        }
+        _ => false,
     }
 }
 
@@ -158,9 +172,16 @@ impl<'a> Left<'a> {
     }
 }
 
-/// Looks for tasks of a start-first service that lost the one that was to relieve them on
-/// their drained node, for whatever reason.
+/// Looks for tasks that were assigned while a user chose another copy of their volume, and for tasks of a start-first
+/// service that lost the one that was to relieve them on their drained node.
 pub(super) fn service(draft: &mut Draft<'_>, service: &Service) {
+    if volumes::binds(service) {
+        let is_misplaced = |task: &&Arc<Task>| task.is_wanted() && homes::uses_superseded_copy(&draft.store, task);
+        let tasks = draft.store.tasks_of_service(service.id.as_str()).filter(is_misplaced);
+        for task in tasks.cloned().collect::<Vec<_>>() {
+            displace(draft, &task, Reason::StaleCopy);
+        }
+    }
     if !starts_first(service) {
         return;
     }

@@ -21,7 +21,6 @@ mod roles;
 mod schedule;
 mod scope;
 mod slots;
-mod takeover;
 mod update;
 mod waiting;
 mod why;
@@ -31,12 +30,12 @@ pub(crate) use allocate::{
     note_last, overlapping, wanted_vni,
 };
 pub(crate) use constraint::parse as parse_constraints;
-pub(crate) use homes::{group as volume_group, refusal as move_refusal};
+pub use homes::{adopt_volumes, takeover_warnings};
+pub(crate) use homes::{drain_obstacle, records_of_slot, refusal as move_refusal};
 pub(crate) use overlay_keys::encrypts;
 pub(crate) use predefined::{PREDEFINED, predefined_network};
 pub use rebalance::{Move, Rebalance, rebalance};
 pub use slots::is_current;
-pub use takeover::takeover_warnings;
 pub use why::{TaskReason, Why, why};
 
 use crate::command::{Key, Write};
@@ -94,6 +93,7 @@ fn round(draft: &mut Draft<'_>, scope: &mut Scope) {
     predefined::run(draft);
     allocate::networks(draft);
     overlay_keys::run(draft);
+    homes::reattach(draft, &scope.nodes);
     enforce::run(draft, &scope.nodes);
     scope.calm.clear();
     for id in scope.services.clone() {
@@ -103,6 +103,7 @@ fn round(draft: &mut Draft<'_>, scope: &mut Scope) {
             Some(_) => {}
         }
     }
+    homes::tend_moves(draft);
     // Whoever waits for addresses, ports or a node may be served by what became free.
     let (mut waiters, owners) = waiting::collect(&draft.store);
     scope.services.extend(owners);
@@ -113,6 +114,7 @@ fn round(draft: &mut Draft<'_>, scope: &mut Scope) {
         reap::service(draft, id);
     }
     scope.balancers.append(&mut draft.touched_nodes);
+    homes::of_nodes(draft, &scope.balancers);
     if allocate::any_is_nearly_full(&draft.store) {
         scope.balancers.extend(draft.store.nodes().map(|node| node.id.0.clone()));
     }
@@ -131,7 +133,7 @@ fn orchestrate(draft: &mut Draft<'_>, scope: &mut Scope, service: &Arc<Service>)
         scope.postponed.insert(service.id.0.clone());
         return;
     }
-    homes::record(draft, service);
+    homes::of_service(draft, service);
     enforce::service(draft, service);
     if is_calm(draft, service) {
         scope.calm.insert(service.id.0.clone());
@@ -182,6 +184,8 @@ mod clock_tests;
 #[cfg(test)]
 mod homes_tests;
 #[cfg(test)]
+mod identity_tests;
+#[cfg(test)]
 mod job_tests;
 #[cfg(test)]
 mod rebalance_tests;
@@ -191,3 +195,5 @@ mod schedule_tests;
 mod tests;
 #[cfg(test)]
 mod update_tests;
+#[cfg(test)]
+mod writers_tests;

@@ -1,7 +1,9 @@
 //! As many occupied slots as replicas are wanted.
 
 use super::draft::Draft;
+use super::homes;
 use super::slots::{Slot, SlotKey, Vacancy, fill, is_leaving, slots, vacancy, wanted};
+use crate::volumes;
 use skep_model::service::Service;
 use skep_model::task::{Task, TaskState};
 use std::collections::{BTreeMap, BTreeSet};
@@ -42,7 +44,7 @@ fn occupied_number(draft: &mut Draft<'_>, service: &Service, key: &SlotKey, slot
     }
 }
 
-/// Fills the lowest free numbers.
+/// Fills the slots that have volumes from before, then the lowest free numbers.
 fn scale_up(
     draft: &mut Draft<'_>,
     service: &Service,
@@ -51,17 +53,15 @@ fn scale_up(
     missing: u64,
 ) {
     draft.expect_tasks(missing);
-    let mut missing = missing;
-    let mut number = 0;
-    while missing > 0 {
-        number += 1;
-        if occupied.contains(&number) {
-            continue;
-        }
+    let mut preferred = homes::preferred_slots(&draft.store, service);
+    let mut seen = BTreeSet::new();
+    preferred.retain(|number| seen.insert(*number));
+    let others = (1..).filter(|number| !seen.contains(number));
+    let free = preferred.into_iter().chain(others).filter(|number| !occupied.contains(number));
+    for number in free.take(usize::try_from(missing).unwrap_or(usize::MAX)) {
         let key = SlotKey::Number(number);
         let predecessor = slots.get(&key).and_then(predecessor);
         fill(draft, service, &key, predecessor.as_deref());
-        missing -= 1;
     }
 }
 
@@ -72,7 +72,8 @@ fn predecessor(slot: &Slot) -> Option<Arc<Task>> {
     leaving.or(last).cloned()
 }
 
-/// Empties slots that do not run first, then those on the nodes with most copies.
+/// Empties slots that do not run first, then those on the nodes with most copies. Replicas with volumes are not
+/// interchangeable, so there the highest numbers go, whatever their state.
 fn scale_down(
     draft: &mut Draft<'_>,
     service: &Service,
@@ -80,8 +81,9 @@ fn scale_down(
     occupied: &BTreeSet<u64>,
     surplus: u64,
 ) {
+    let has_data = !service.homes.is_empty() && volumes::binds(service);
     let running_on = |number: u64| -> Option<String> {
-        let slot = slots.get(&SlotKey::Number(number))?;
+        let slot = slots.get(&SlotKey::Number(number)).filter(|_| !has_data)?;
         let running = wanted(slot).find(|task| task.status.state == TaskState::Running)?;
         Some(running.node_id.0.clone())
     };

@@ -5,6 +5,7 @@ use super::slots::{
     Slot, SlotKey, Vacancy, after, fill, goal, is_leaving, is_result, iteration, may_still_run, node_is_eligible,
     record_restart, slots, wanted,
 };
+use crate::volumes::stopping_writer;
 use skep_model::service::Service;
 use skep_model::task::{Task, TaskState};
 use std::sync::Arc;
@@ -84,6 +85,13 @@ pub(super) fn release(draft: &mut Draft<'_>, service: &Service) {
         let Some(task) = wanted(&slot).rev().find(held) else { continue };
         if task.replaces.is_some() && !is_alone(draft, &slot, task) {
             draft.waiting(|| format!("task {} waits until the one it replaces is told to stop", task.id));
+            continue;
+        }
+        // This wait has no timeout: the old task is killed at the end of its grace period.
+        let writer = stopping_writer(&draft.store, task, task.node_id.as_str())
+            .filter(|_| task.status.state >= TaskState::Assigned);
+        if let Some((old, volume)) = writer.map(|(old, volume)| (old.container_name(), volume)) {
+            draft.waiting(|| format!("task {} waits until {old} has stopped writing to volume {volume}", task.id));
             continue;
         }
         match held_until(draft, &slot, task) {

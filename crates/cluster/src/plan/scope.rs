@@ -2,10 +2,13 @@
 
 use super::enforce::reserves;
 use super::slots::{node_keeps_tasks, placement_allows};
+use super::update::is_under_way;
 use crate::command::{Key, Kind};
 use crate::store::Store;
 use skep_model::service::Service;
-use skep_model::task::Task;
+use skep_model::task::{Task, TaskState};
+use skep_model::volume::Volume;
+use skep_model::volume_mounts::has_named_volume;
 use std::collections::BTreeSet;
 
 #[derive(Debug, Default)]
@@ -37,6 +40,7 @@ impl Scope {
     fn include_all(&mut self, store: &Store) {
         self.services.extend(store.services().map(|service| service.id.0.clone()));
         self.nodes.extend(store.nodes().map(|node| node.id.0.clone()));
+        self.balancers.extend(store.volumes().map(|volume| volume.node.0.clone()));
         for task in store.tasks() {
             if !self.services.contains(task.service_id.as_str()) {
                 self.services.insert(task.service_id.0.clone());
@@ -59,6 +63,12 @@ impl Scope {
                     return;
                 }
                 self.balancers.insert(task.node_id.0.clone());
+                // Tasks of other services may be held until it has let go of a volume.
+                if task.status.state.is_terminal() && has_named_volume(&task.spec) {
+                    let others = store.tasks_of_node(task.node_id.as_str());
+                    let held = others.filter(|other| other.desired_state < TaskState::Running);
+                    self.services.extend(held.map(|other| other.service_id.0.clone()));
+                }
                 // Whom it is to relieve may need another successor.
                 if let Some(old) = task.beside.as_ref().and_then(|id| store.task(id.as_str())) {
                     self.nodes.insert(old.node_id.0.clone());
@@ -71,6 +81,11 @@ impl Scope {
             Kind::Node => {
                 self.nodes.insert(key.id.clone());
                 self.services.extend(store.tasks_of_node(&key.id).map(|task| task.service_id.0.clone()));
+                // A stopped service, or a job between its runs, has no task on the node of its volumes.
+                store.volumes_of_node(&key.id).for_each(|volume| self.include_users(store, volume));
+                // An update may wait for a node that can take its volumes.
+                let updating = store.services().filter(|service| is_under_way(service) && !service.homes.is_empty());
+                self.services.extend(updating.map(|service| service.id.0.clone()));
                 let global = store.services().filter(|service| service.spec.mode.is_per_node());
                 self.services.extend(global.map(|service| service.id.0.clone()));
             }
@@ -85,8 +100,18 @@ impl Scope {
                     self.nodes.extend(without.map(|node| node.id.0.clone()));
                 }
             }
+            Kind::Volume => {
+                let Some(volume) = store.volume(&key.id) else { return };
+                self.balancers.insert(volume.node.0.clone());
+                self.include_users(store, volume);
+            }
             Kind::Cluster | Kind::Secret | Kind::Config | Kind::Unknown => {}
         }
+    }
+
+    fn include_users(&mut self, store: &Store, volume: &Volume) {
+        let users = volume.users.keys().filter_map(|name| store.service_by_name(name));
+        self.services.extend(users.map(|service| service.id.0.clone()));
     }
 }
 

@@ -246,6 +246,7 @@ pub(crate) fn new_task(draft: &mut Draft<'_>, service: &Service, key: &SlotKey) 
         spec_version: service.spec_version,
         job_iteration: iteration(service),
         desired_state: goal(service),
+        shares_volumes: crate::volumes::is_shared(&service.spec),
         status: TaskStatus { timestamp: draft.now, message: "created".into(), ..TaskStatus::default() },
         ..Task::default()
     };

@@ -3,10 +3,12 @@
 //! last one stopped.
 
 use super::draft::Draft;
+use super::homes::{self, Relocation};
 use super::slots::{
     Slot, SlotKey, Vacancy, ended_by_itself, fill, hold_back, is_current, new_task, node_is_eligible, retry_at, slots,
     vacancy, wanted,
 };
+use crate::volumes;
 use skep_model::Timestamp;
 use skep_model::id::TaskId;
 use skep_model::node::Availability;
@@ -194,9 +196,24 @@ fn advance(draft: &mut Draft<'_>, service: &Arc<Service>, config: &UpdateConfig,
     let parallelism =
         if config.parallelism == 0 { usize::MAX } else { usize::try_from(config.parallelism).unwrap_or(usize::MAX) };
     let mut free = parallelism.saturating_sub(progress.busy);
+    let mut obstacle = None;
     for (key, slot) in &progress.outdated {
         if free == 0 {
             break;
+        }
+        // A task whose volumes must move first keeps running until the last step of that move stops it.
+        let running = wanted(slot).find(|task| task.status.state == TaskState::Running);
+        match running.and_then(|task| Some((task, homes::follow_constraint(draft, service, task)?))) {
+            Some((task, Relocation::Moving(to))) => {
+                free -= 1;
+                obstacle = Some(format!("the volumes of {} are being copied to node {to}", task.slot_name()));
+                continue;
+            }
+            Some((task, Relocation::Blocked(reason))) => {
+                obstacle = Some(format!("the volumes of {} cannot move: {reason}", task.slot_name()));
+                continue;
+            }
+            None => {}
         }
         // Others go on while a slot waits for its next attempt.
         match failed_beside(service, slot).and_then(|failed| retry_at(service, failed, draft.now)) {
@@ -207,6 +224,7 @@ fn advance(draft: &mut Draft<'_>, service: &Arc<Service>, config: &UpdateConfig,
             }
         }
     }
+    note_obstacle(draft, service, obstacle);
     let (outdated, busy) = (progress.outdated.len(), progress.busy);
     if outdated > 0 {
         progress.free_at.into_iter().for_each(|at| draft.wake(at));
@@ -214,6 +232,20 @@ fn advance(draft: &mut Draft<'_>, service: &Arc<Service>, config: &UpdateConfig,
     } else if progress.unsettled == 0 {
         complete(draft, service, config, progress.last_done);
     }
+}
+
+/// Shows in the status of an update what it waits for, since no task does.
+fn note_obstacle(draft: &mut Draft<'_>, service: &Service, obstacle: Option<String>) {
+    const WAITS: &str = "update waits: ";
+    let Some(status) = &service.update_status else { return };
+    let message = match obstacle {
+        Some(obstacle) => format!("{WAITS}{obstacle}"),
+        None if status.message.starts_with(WAITS) => "update in progress".to_owned(),
+        None => return,
+    };
+    draft.edit_service(service.id.as_str(), |service| {
+        service.update_status.iter_mut().for_each(|status| status.message.clone_from(&message));
+    });
 }
 
 fn too_many_failed<'a>(config: &UpdateConfig, progress: &Progress<'a>) -> Option<&'a Task> {
@@ -261,6 +293,7 @@ fn react(draft: &mut Draft<'_>, service: &Service, config: &UpdateConfig, failed
 fn replace(draft: &mut Draft<'_>, service: &Service, config: &UpdateConfig, key: &SlotKey, slot: &Slot) {
     let old: Vec<&Arc<Task>> = wanted(slot).collect();
     let running = old.iter().rev().find(|task| task.status.state == TaskState::Running);
+    let running = running.filter(|running| !volumes::stops_first(service, running));
     if let (UpdateOrder::StartFirst, Some(running)) = (config.order, running) {
         let surplus = old.iter().filter(|task| task.id != running.id);
         surplus.for_each(|task| draft.desire(task.id.as_str(), TaskState::Shutdown));

@@ -69,7 +69,7 @@ pub fn why(store: &Store, service: &Service, now: Timestamp) -> Why {
     Why {
         service: service.spec.name.clone(),
         summary: summary(service, &tasks),
-        causes: causes(store, service, now),
+        causes: [crate::volumes::advice(store, service), causes(store, service, now)].concat(),
         waiting,
         tasks: reasons,
     }

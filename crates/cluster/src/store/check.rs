@@ -59,7 +59,7 @@ impl Store {
                 let named = self.config_by_name(&config.spec.name);
                 unless(named.is_some_and(|named| named.id != config.id), || taken("config", &config.spec.name))
             }
-            Object::Unknown(_) => Ok(()),
+            Object::Volume(_) | Object::Unknown(_) => Ok(()),
         }
     }
 
@@ -78,9 +78,12 @@ impl Store {
                     |service: &Service| service.spec.task.container.configs.iter().any(|c| c.config_id == config.id);
                 unless(!self.services_where(uses).is_empty(), || format!("config {} is in use", config.spec.name))
             }
-            Object::Network(_) | Object::Cluster(_) | Object::Node(_) | Object::Service(_) | Object::Unknown(_) => {
-                Ok(())
-            }
+            Object::Network(_)
+            | Object::Cluster(_)
+            | Object::Node(_)
+            | Object::Service(_)
+            | Object::Volume(_)
+            | Object::Unknown(_) => Ok(()),
         }
     }
 

@@ -48,6 +48,10 @@ pub(super) struct Indices {
     pub(super) tasks_of_service: Group,
     /// Node id to the tasks assigned to it; the empty id has those not assigned yet.
     pub(super) tasks_of_node: Group,
+    /// Name to the records of volumes that have it.
+    pub(super) volumes_named: Group,
+    /// Node id to the records whose current copy is there.
+    pub(super) volumes_of_node: Group,
     /// Nodes that take part in Raft.
     pub(super) managers: Arc<BTreeSet<Arc<str>>>,
     /// Digest of a node's public key to its id.
@@ -138,6 +142,14 @@ impl Indices {
             }
             Object::Secret(secret) => {
                 self.secret_names.set(&secret.spec.name, &secret.id.as_str().into(), add);
+            }
+            Object::Volume(volume) => {
+                let id = Id::of(volume.id.as_str());
+                for (group, key) in
+                    [(&mut self.volumes_named, volume.name.as_str()), (&mut self.volumes_of_node, volume.node.as_str())]
+                {
+                    change_group(group, &id, (!add).then(|| Id::of(key)), add.then(|| Id::of(key)));
+                }
             }
             Object::Config(config) => {
                 self.config_names.set(&config.spec.name, &config.id.as_str().into(), add);

@@ -25,6 +25,7 @@ use skep_model::node::Node;
 use skep_model::secret::{Config, Secret};
 use skep_model::service::{ClusterNetwork, Service};
 use skep_model::task::{Task, TaskState};
+use skep_model::volume::Volume;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -330,6 +331,34 @@ impl Store {
 
     pub fn config_by_name(&self, name: &str) -> Option<&Arc<Config>> {
         self.config(self.indices.config_names.get(name)?)
+    }
+
+    pub fn volume(&self, id: &str) -> Option<&Arc<Volume>> {
+        self.tables.volumes.get(id)
+    }
+
+    pub fn volumes(&self) -> impl Iterator<Item = &Arc<Volume>> {
+        self.tables.volumes.values()
+    }
+
+    pub fn volumes_named(&self, name: &str) -> impl Iterator<Item = &Arc<Volume>> + use<'_> {
+        self.volumes_in(self.indices.volumes_named.get(name))
+    }
+
+    /// Lists the records whose current copy is on a node, or is expected there.
+    pub fn volumes_of_node(&self, node: &str) -> impl Iterator<Item = &Arc<Volume>> + use<'_> {
+        self.volumes_in(self.indices.volumes_of_node.get(node))
+    }
+
+    /// Lists the records of one name on one node. Either a name or a node can have thousands.
+    pub(crate) fn volumes_at(&self, node: &str, name: &str) -> impl Iterator<Item = &Arc<Volume>> + use<'_> {
+        let groups = self.indices.volumes_of_node.get(node).zip(self.indices.volumes_named.get(name));
+        let ids = groups.into_iter().flat_map(|(of_node, named)| of_node.intersection(named));
+        ids.filter_map(|id| self.tables.volumes.find(id))
+    }
+
+    fn volumes_in<'a>(&'a self, ids: Option<&'a Arc<BTreeSet<id::Id>>>) -> impl Iterator<Item = &'a Arc<Volume>> {
+        ids.into_iter().flat_map(|ids| ids.iter()).filter_map(|id| self.tables.volumes.find(id))
     }
 
     /// Addresses in use on a network and by whom; `None` when there is none.

@@ -61,7 +61,9 @@ impl Store {
             }
             Object::Network(network) => network_claims(network)
                 .is_some_and(|vni| self.vni_holder(vni).is_some_and(|id| id != network.id.as_str())),
-            Object::Cluster(_) | Object::Secret(_) | Object::Config(_) | Object::Unknown(_) => false,
+            Object::Cluster(_) | Object::Secret(_) | Object::Config(_) | Object::Volume(_) | Object::Unknown(_) => {
+                false
+            }
         }
     }
 

@@ -14,6 +14,7 @@ import {follow} from '../live.js';
  * @property {string[]} facts
  * @property {string[]} users
  * @property {string[]} urls Each removes one copy.
+ * @property {string} [loss] Says what a removal loses.
  */
 
 /** Asks for the whole swarm's; a node that is no manager has none. @param {string} url @returns {Promise<Item[]>} */
@@ -27,13 +28,13 @@ const userOf = container => container.Labels['com.docker.swarm.service.name'] ??
 
 /** @param {string} title @param {string[]} head @param {() => Promise<Entry[]>} list @param {string} note @returns {View} */
 function listing(title, head, list, note) {
-  const row = (/** @type {Entry} */ {key, name, facts, users, urls}) => {
+  const row = (/** @type {Entry} */ {key, name, facts, users, urls, loss = ''}) => {
     const remove = action('Remove', name, async () => {
-      if ((await ask(`Remove ${name} for good${urls.length > 1 ? ` from ${urls.length} nodes` : ''}?`, 'Remove')) === null) return;
+      if ((await ask(`Remove ${name} for good${urls.length > 1 ? ` from ${urls.length} nodes` : ''}?${loss}`, 'Remove')) === null) return;
       for (const url of urls) await send('DELETE', `/api${url}`);
       return `${name} is removed.`;
     });
-    return {key, cells: [name, ...facts, users.length ? [...new Set(users)].join(', ') : [toned('busy', 'unused'), ' ', remove]]};
+    return {key, cells: [name, ...facts, users.length ? [...new Set(users)].join(', ') : [toned('busy', 'unused'), ' ', urls.length ? remove : '']]};
   };
   return async (root, signal) => {
     const place = h('div');
@@ -65,21 +66,42 @@ export const images = listing('Images', ['Nodes', 'Size'], async () => {
   });
 }, OTHER_NODES);
 
-export const volumes = listing('Volumes', ['Node', 'State'], async () => {
-  const [copies, own, containers, services, info] = await Promise.all([ofSwarm('/skep/volumes'), get('/volumes'), get('/containers/json?all=1'), ofSwarm('/services'), get('/info')]);
-  const isHere = (/** @type {Item} */ copy) => copy.NodeID === info.Swarm.NodeID;
+/** Describes where a copy of a volume is in trouble or on its way. @param {Item} copy @returns {string} */
+function volumeState(copy) {
+  if (copy.NodeState === 'down') return 'its node is down';
+  if (copy.Copy === 'missing') return copy.NodeState ? 'gone from its node' : 'its node is not in the swarm';
+  if (copy.DrainObstacle) return `stays on its drained node: ${copy.DrainObstacle}`;
+  return copy.Move ? `move to ${copy.Move.To}: ${copy.Move.Error || copy.Move.Phase}` : '';
+}
+
+/** @param {string} at @returns {string} */
+function age(at) {
+  const minutes = Math.max(0, Math.round((Date.now() - Date.parse(at)) / 60000));
+  const words = new Intl.RelativeTimeFormat('en');
+  if (minutes < 120) return words.format(-minutes, 'minute');
+  return minutes < 2880 ? words.format(-Math.round(minutes / 60), 'hour') : words.format(-Math.round(minutes / 1440), 'day');
+}
+
+export const volumes = listing('Volumes', ['Node', 'Copy', 'Size', 'Last backup', 'State'], async () => {
+  const [copies, own, containers, services, info] = await Promise.all([ofSwarm('/skep/volumes?all=1'), get('/volumes'), get('/containers/json?all=1'), ofSwarm('/services'), get('/info')]);
+  const exists = (/** @type {Item} */ copy) => copy.Copy !== 'missing' && copy.Copy !== 'new';
+  const isHere = (/** @type {Item} */ copy) => copy.NodeID === info.Swarm.NodeID && exists(copy);
   const local = (own.Volumes ?? []).map((/** @type {Item} */ one) => ({
     Name: one.Name, Node: info.Name, NodeID: info.Swarm.NodeID, Services: [],
     ...copies.find(copy => isHere(copy) && copy.Name === one.Name),
   }));
   return [...local, ...copies.filter(copy => !isHere(copy))].map(copy => {
     const mounts = (/** @type {Item[] | undefined} */ all, /** @type {string} */ key) => all?.some(mount => mount[key] === copy.Name);
-    // Also a service that has no task just now needs its data.
-    const named = services.filter(one => mounts(one.Spec.TaskTemplate.ContainerSpec.Mounts, 'Source')).map(one => one.Spec.Name);
+    // A service that has never run needs the volume too, unless another copy is its current one.
+    const named = services.filter(one => copy.Copy !== 'stale' && mounts(one.Spec.TaskTemplate.ContainerSpec.Mounts, 'Source')).map(one => one.Spec.Name);
     const mounted = containers.filter((/** @type {Item} */ one) => isHere(copy) && mounts(one.Mounts, 'Name')).map(userOf);
-    const state = copy.Move ? `move to ${copy.Move.To}: ${copy.Move.Error || copy.Move.Phase}` : copy.NodeState === 'down' ? 'its node is down' : '';
-    const urls = [on(copy.NodeID, info) + path`/volumes/${copy.Name}`];
-    return {key: `${copy.NodeID} ${copy.Name}`, name: copy.Name, facts: [copy.Node, state], users: [...copy.Services, ...named, ...mounted], urls};
+    const users = [...copy.Services, ...named, ...mounted];
+    const lastBackup = copy.BackedUpAt ? age(copy.BackedUpAt) : copy.ID ? 'never' : '';
+    const lastUser = !users.length && copy.LastUser ? `last used by ${copy.LastUser}` : '';
+    const facts = [copy.Node, copy.Copy === 'unused' ? '' : copy.Copy ?? '', typeof copy.Size === 'number' ? bytes(copy.Size) : '', lastBackup, volumeState(copy) || lastUser];
+    const urls = exists(copy) ? [on(copy.NodeID, info) + path`/volumes/${copy.Name}`] : [];
+    const loss = copy.Copy === 'current' ? ` It is the only current copy of the data of ${copy.LastUser}.` : '';
+    return {key: `${copy.NodeID} ${copy.Name} ${exists(copy)}`, name: copy.Name, facts, users, urls, loss};
   });
 }, OTHER_NODES);
 

@@ -29,6 +29,7 @@ pub use images::ImageGuard;
 use skep_model::Result;
 use skep_model::container::ContainerInfo;
 use std::sync::{Arc, Mutex, Weak};
+pub use volumes::VolumeWatcher;
 
 /// Everything of this machine. Cheap to clone; all clones are one engine.
 #[derive(Clone)]
@@ -49,6 +50,7 @@ pub struct Engine {
     builds: Arc<Builds>,
     apparmor: Arc<AppArmor>,
     guard: Arc<Mutex<Option<Weak<dyn ImageGuard>>>>,
+    volume_watcher: Arc<Mutex<Option<Weak<dyn VolumeWatcher>>>>,
 }
 
 impl Engine {

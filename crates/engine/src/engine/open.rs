@@ -76,6 +76,7 @@ impl Engine {
             builds,
             apparmor,
             guard: Arc::default(),
+            volume_watcher: Arc::default(),
         })
     }
 

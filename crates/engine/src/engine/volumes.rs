@@ -1,11 +1,36 @@
 //! Verbs on volumes.
 
 use super::Engine;
-use skep_model::Result;
+use crate::mutex::lock;
+use crate::own_thread;
+use crate::volume::usage;
+use async_trait::async_trait;
 use skep_model::volume::VolumeInfo;
+use skep_model::{Error, Result, Timestamp};
 use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::Weak;
+
+/// Is told of a change of a named volume before the user who made it gets a response, so that the user's next request
+/// to a manager meets a swarm that knows of it.
+#[async_trait]
+pub trait VolumeWatcher: Send + Sync {
+    async fn volumes_changed(&self);
+}
 
 impl Engine {
+    /// Has `watcher` told of changes, for as long as it lives.
+    pub fn watch_volumes(&self, watcher: Weak<dyn VolumeWatcher>) {
+        *lock(&self.volume_watcher) = Some(watcher);
+    }
+
+    async fn announce_volume(&self, volume: &VolumeInfo) {
+        let watcher = lock(&self.volume_watcher).as_ref().and_then(Weak::upgrade);
+        if let Some(watcher) = watcher.filter(|_| !volume.anonymous && volume.is_on_this_disk()) {
+            watcher.volumes_changed().await;
+        }
+    }
+
     pub async fn volume_create(
         &self,
         name: &str,
@@ -15,7 +40,10 @@ impl Engine {
     ) -> Result<VolumeInfo> {
         let volumes = self.volumes.clone();
         let (name, driver) = (name.to_owned(), driver.to_owned());
-        self.shared.tasks.run(async move { volumes.create(&name, &driver, options, labels).await }).await
+        let created =
+            self.shared.tasks.run(async move { volumes.create(&name, &driver, options, labels).await }).await?;
+        self.announce_volume(&created).await;
+        Ok(created)
     }
 
     /// Plugins are asked too.
@@ -42,6 +70,43 @@ impl Engine {
         let volumes = self.volumes.clone();
         let name = name.to_owned();
         let users = self.registry.clone();
-        self.shared.tasks.run(async move { volumes.remove(&name, force, &*users).await }).await
+        let known = self.volume_find(&name);
+        self.shared.tasks.run(async move { volumes.remove(&name, force, &*users).await }).await?;
+        if let Some(removed) = known {
+            self.announce_volume(&removed).await;
+        }
+        Ok(())
+    }
+
+    /// Finds a volume that was created here. No plugin is asked.
+    pub fn volume_find(&self, name: &str) -> Option<VolumeInfo> {
+        self.volumes.find_created(name)
+    }
+
+    /// Stores [`VolumeInfo::stale_since`] with the volume, if that is still the one that was `created` then.
+    pub async fn volume_mark_stale(&self, name: &str, created: Timestamp, since: Timestamp) -> Result<()> {
+        let volume = self.volumes.edit(name, created, |volume| volume.stale_since = since)?;
+        self.announce_volume(&volume).await;
+        Ok(())
+    }
+
+    /// Stores [`VolumeInfo::used_by`] with a volume in the data root. Other volumes are left as they are.
+    pub fn volume_note_user(&self, name: &str, slot: &str) -> Result<()> {
+        if let Some(volume) = self.volume_find(name).filter(VolumeInfo::is_on_this_disk) {
+            self.volumes.edit(name, volume.created, |volume| slot.clone_into(&mut volume.used_by))?;
+        }
+        Ok(())
+    }
+
+    /// Measures the space that a volume in the data root takes on the disk.
+    pub async fn volume_disk_usage(&self, volume: &VolumeInfo) -> Result<u64> {
+        let root = PathBuf::from(&volume.mountpoint);
+        let measuring = own_thread::start("volume", move || usage::disk_usage(&root))?;
+        measuring.await.map_err(|_| Error::internal(format!("measuring volume {} was broken off", volume.name)))
+    }
+
+    /// Returns the space that is left for volumes in the data root.
+    pub fn volume_free_space(&self) -> Result<u64> {
+        self.volumes.free_space()
     }
 }

@@ -10,6 +10,7 @@ mod mounted;
 mod records;
 mod secrets;
 mod sshfs;
+pub(crate) mod usage;
 
 use crate::events::Events;
 use crate::plugin::{Installed, SearchPath};
@@ -17,8 +18,8 @@ use crate::shared::Shared;
 use crate::tasks::Tasks;
 use driver::Wanted;
 use records::Records;
-use skep_model::Result;
 use skep_model::volume::VolumeInfo;
+use skep_model::{Result, Timestamp};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -69,6 +70,24 @@ impl Volumes {
     /// Lists the volumes that were created here.
     pub(crate) fn list(&self) -> Vec<VolumeInfo> {
         self.records.list()
+    }
+
+    pub(crate) fn find_created(&self, name: &str) -> Option<VolumeInfo> {
+        self.records.find(name)
+    }
+
+    pub(crate) fn edit(
+        &self,
+        name: &str,
+        created: Timestamp,
+        edit: impl FnOnce(&mut VolumeInfo),
+    ) -> Result<VolumeInfo> {
+        self.records.edit(name, created, edit)
+    }
+
+    pub(crate) fn free_space(&self) -> Result<u64> {
+        let stats = rustix::fs::statvfs(self.records.folder("")).map_err(std::io::Error::from)?;
+        Ok(stats.f_bavail.saturating_mul(stats.f_frsize))
     }
 
     /// Lets a container's anonymous volume outlive it.

@@ -11,6 +11,7 @@ mod raft_view;
 mod reach;
 mod swarm;
 mod upkeep;
+mod volume_records;
 
 use crate::dispatch::Inventories;
 use crate::external_ca::ExternalSigner;

@@ -1,13 +1,12 @@
-//! Requests about images, volumes and runs, and the notes of the leader's upkeep.
+//! Requests about images and runs, and the notes of the leader's upkeep.
 
 use super::{Control, find_service};
-use skep_cluster::{edit as decide, labels, plan};
+use skep_cluster::{edit as decide, labels};
 use skep_model::id::{NodeId, ServiceId};
 use skep_model::inventory::{Holdings, ImagePin};
 use skep_model::secret::{Secret, SecretSpec};
 use skep_model::service::{PullAuth, Service, ServiceSpec};
 use skep_model::task::Task;
-use skep_model::volume::{MovePhase, VolumeMove};
 use skep_model::{Error, Result};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -28,11 +27,6 @@ impl Control {
         labels::followed_nodes(&self.store(), &spec.labels, before).map_err(Error::invalid)
     }
 
-    /// See [`plan::takeover_warnings`].
-    pub fn takeover_warnings(&self, spec: &ServiceSpec, before: Option<&ServiceSpec>) -> Vec<String> {
-        plan::takeover_warnings(&self.store(), spec, before)
-    }
-
     /// Runs a job now.
     pub async fn run_job(&self, name: &str) -> Result<()> {
         self.edit(|store, now, _| Ok(((), decide::run_job(store, &find_service(store, name)?.id, now)?))).await
@@ -44,22 +38,6 @@ impl Control {
 
     pub fn tasks_of_service(&self, service: &ServiceId) -> Vec<Arc<Task>> {
         self.store().tasks_of_service(service.as_str()).cloned().collect()
-    }
-
-    /// Begins a move, which the leader carries out.
-    pub async fn move_volume(&self, volume: &str, from: &NodeId, to: &NodeId) -> Result<VolumeMove> {
-        self.edit(|store, _, ids| decide::move_volume(store, volume, from, to, ids)).await
-    }
-
-    /// Takes a move to its next phase; `None` forgets it.
-    pub async fn advance_move(
-        &self,
-        from: &NodeId,
-        seen: &VolumeMove,
-        next: Option<MovePhase>,
-        error: &str,
-    ) -> Result<()> {
-        self.edit(|store, _, _| Ok(((), decide::advance_move(store, from, seen, next, error)?))).await
     }
 
     /// Gives new credentials to the services that have that user's for that registry; returns their names.

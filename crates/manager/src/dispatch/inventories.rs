@@ -34,8 +34,6 @@ const CALL_MAX: Duration = Duration::from_secs(6);
 const PULL_WAIT_MAX: Duration = Duration::from_secs(300);
 /// Pause of a waiting wish before it looks at the store again: its task may be gone, or a sender down.
 const LOOK_AGAIN: Duration = Duration::from_secs(1);
-/// Volumes stored of one node.
-const VOLUMES_MAX: usize = 10_000;
 const LIST_BYTES_MAX: usize = 256 << 20;
 
 type Pieces = mpsc::Sender<Result<TunnelPiece, Status>>;
@@ -196,19 +194,18 @@ impl inventories_server::Inventories for Inventories {
     async fn report(&self, request: Request<Encoded>) -> Result<Response<Encoded>, Status> {
         self.check_leader()?;
         let (node, _) = caller_of(&request)?;
-        let Inventory { images, volumes, layers, .. } = decode(&request.into_inner().value)?;
+        let mut report: Inventory = decode(&request.into_inner().value)?;
         let store = self.replicator.store().snapshot();
         self.known.send_modify(|known| {
-            known.layers.insert(node.clone(), layers);
-            known.report(&store, &node, images, Instant::now());
+            known.layers.insert(node.clone(), std::mem::take(&mut report.layers));
+            known.report(&store, &node, std::mem::take(&mut report.images), Instant::now());
         });
-        // A manager of 0.1 would drop the field, and its store differ from the others'.
+        // A manager of 0.1 would drop the fields, and its store differ from the others'.
         let is_stored = levels::of_swarm(&store) >= Level::INVENTORIES;
-        let volumes = volumes.into_iter().take(VOLUMES_MAX).collect();
-        let differs = store.node(node.as_str()).is_some_and(|node| node.volumes != volumes);
+        let differs = node_volumes(&store, &node, &report).is_ok_and(|writes| !writes.is_empty());
         drop(store);
         if is_stored && differs {
-            edit(&self.replicator, |store, _, _| Ok(((), node_volumes(store, &node, &volumes)?)))
+            edit(&self.replicator, |store, _, _| Ok(((), node_volumes(store, &node, &report)?)))
                 .await
                 .map_err(status_of)?;
         }

@@ -10,6 +10,7 @@ mod churn;
 mod clocks;
 mod console;
 mod course;
+mod database;
 mod distant;
 mod dual_stack;
 mod everyday;
@@ -61,6 +62,7 @@ const LONG: &[&str] = &[
     "console_in_chromium",
     "course_8_networks",
     "course_8_services_stacks_secrets",
+    "databases_under_random_operations",
     "dual_stack",
     "either_of_two_managers_may_move",
     "everyday_backups_in_a_bucket",
@@ -105,6 +107,7 @@ fn main() {
         storm::SCENARIOS,
         versions::SCENARIOS,
         upgrade::SCENARIOS,
+        database::SCENARIOS,
         everyday::SCENARIOS,
         monitoring::SCENARIOS,
         console::SCENARIOS,

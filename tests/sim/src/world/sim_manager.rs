@@ -429,7 +429,22 @@ fn shown(write: &Write, dropped: &[Key]) -> String {
             service.update_status.as_ref().map(|status| (status.state, &status.message)),
         ),
         Write::Put { object: Object::Node(node), .. } => {
-            format!("= node {} {:?} {:?}", &node.id.as_str()[..6], node.status.state, node.spec.availability)
+            let moves: Vec<_> =
+                node.moves.iter().map(|moving| (&moving.volumes, &moving.to.as_str()[..6], moving.phase)).collect();
+            let copies: Vec<_> = node.copies.iter().map(|(name, copy)| (name, copy.created.0)).collect();
+            format!(
+                "= node {} {:?} {:?} {copies:?} {moves:?}",
+                &node.id.as_str()[..6],
+                node.status.state,
+                node.spec.availability
+            )
+        }
+        Write::Put { object: Object::Volume(record), .. } => {
+            let node = record.node.as_str().get(..6).unwrap_or("-");
+            format!(
+                "= volume {} {:?} on {node}, copy {} of {:?}",
+                record.name, record.state, record.copy.0, record.users
+            )
         }
         Write::Put { object, .. } => format!("= {:?}", object.key()),
     };

@@ -58,7 +58,13 @@ pub(super) async fn stack(client: &Client, stack: &str, deployed: &[Service], qu
 fn line(look: &Look) -> String {
     let what = if look.is_job { "tasks completed" } else { "tasks" };
     let updating = if look.updating { ", updating" } else { "" };
-    let error = look.error.as_ref().filter(|_| !look.reached()).map(|error| format!(" ({error})")).unwrap_or_default();
+    let error = look
+        .wait
+        .as_ref()
+        .or(look.error.as_ref())
+        .filter(|_| !look.reached())
+        .map(|error| format!(" ({error})"))
+        .unwrap_or_default();
     format!("{} out of {} {what}{updating}{error}", look.done(), look.wanted)
 }
 

@@ -64,6 +64,8 @@ pub(super) const EXAMPLES: &[(&[&str], &str)] = &[
     (&["network rm"], "backend"),
     (&["network trace"], "--all-nodes shop_web"),
     (&["network verify"], "--all-nodes"),
+    (&["volume abandon"], "data"),
+    (&["volume use"], "data three"),
     (&["volume backup"], "data data.tar.zst"),
     (&["volume move"], "data two"),
     (&["volume restore"], "--force data data.tar.zst"),

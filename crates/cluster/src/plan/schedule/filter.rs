@@ -6,7 +6,7 @@ use crate::plan::constraint::{self, Constraint};
 use crate::plan::slots::takes_new_tasks;
 use crate::store::Store;
 use skep_model::level::Level;
-use skep_model::node::{ENCRYPTION_PLUGIN, Node};
+use skep_model::node::{Availability, ENCRYPTION_PLUGIN, Node, NodeState};
 use skep_model::task::Task;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -54,9 +54,21 @@ impl Filters {
 
     /// The first filter that refuses the node; `of_service` of its tasks are there already.
     pub(super) fn failing(&self, load: &NodeLoad, of_service: u32) -> Option<Failed> {
+        self.first_failing(load, of_service, takes_new_tasks(&load.node))
+    }
+
+    /// The same for the node that has the task's data. A drain does not keep the task off it: the data may be unable
+    /// to leave.
+    pub(super) fn failing_at_home(&self, load: &NodeLoad, of_service: u32) -> Option<Failed> {
+        let node = &load.node;
+        let is_up = node.status.state == NodeState::Ready && !node.description.shutting_down;
+        self.first_failing(load, of_service, is_up && node.spec.availability != Availability::Pause)
+    }
+
+    fn first_failing(&self, load: &NodeLoad, of_service: u32, is_ready: bool) -> Option<Failed> {
         let node: &Node = &load.node;
         let rules: [(bool, Failed); 9] = [
-            (takes_new_tasks(node), Failed::Ready),
+            (is_ready, Failed::Ready),
             (self.has_level(node), Failed::Version),
             (self.grants.is_subset(&node.description.grants), Failed::Grant),
             (self.has_resources(load), Failed::Resources),

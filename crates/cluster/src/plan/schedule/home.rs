@@ -1,59 +1,152 @@
-//! Finds the node that has a task's volumes.
+//! Assigns the tasks that stay with their volumes.
 
+use super::filter::{self, Filters};
 use super::lacks::name;
+use super::load::Loads;
+use super::{assign, awaited_writer, place, refuse};
 use crate::plan::constraint;
+use crate::plan::draft::Draft;
+use crate::plan::homes::{self, Home, Relocation};
+use crate::plan::slots::is_leaving;
 use crate::store::Store;
-use crate::volumes::{is_leaving, move_of, of_slot, of_task_on};
+use crate::volumes::{self, move_of, of_task_on};
 use skep_model::node::{Availability, Node, NodeState};
 use skep_model::service::Service;
-use skep_model::task::Task;
+use skep_model::task::{Task, TaskState};
 use skep_model::volume::MovePhase;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// Returns the only node on which a task may run; `None` leaves the choice to the scheduler. A constraint that
-/// excludes the volume's node wins: the user has said where the task belongs.
-pub(super) fn home(store: &Store, service: &Service, task: &Task) -> Option<Arc<Node>> {
-    let has_them =
-        |node: &&Arc<Node>| !of_task_on(task, node).is_empty() && constraint::matches(&task.spec.placement, node);
-    let slot = task.slot.to_string();
-    let holders: Vec<&Arc<Node>> = store.nodes().filter(has_them).collect();
-    let recorded = holders.iter().find(|node| service.homes.get(&slot) == Some(&node.id));
-    // The receiver of a move has the volumes a moment before they are whole.
-    if let Some(node) = recorded.or_else(|| holders.iter().find(|node| is_leaving(task, node))) {
-        return Some(Arc::clone(node));
+/// Assigns each task to the node that has its volumes, or lets it wait for that node. Those with new volumes are placed
+/// like any other task.
+pub(super) fn place_bound(draft: &mut Draft<'_>, loads: &mut Loads, service: &Service, tasks: &[&str]) {
+    let mut free = Vec::new();
+    for id in tasks.iter().copied() {
+        let Some(task) = draft.store.task(id).cloned() else { continue };
+        let waits = match homes::home(&draft.store, service, &task) {
+            Home::Anywhere { except } if except.is_empty() => {
+                free.push(id);
+                None
+            }
+            Home::Anywhere { except } => {
+                place(draft, loads, service.id.as_str(), &[id], &except);
+                claim_if_assigned(draft, service, id);
+                None
+            }
+            Home::At { node, name } => place_at(draft, loads, service, &task, (&node, &name)),
+            Home::Excluded { node, volumes } => Some(leave_excluded(draft, service, &task, &node, volumes)),
+            Home::Split { from, volumes, to, may_move } => {
+                Some(gather(draft, service, &task, (&from, &to), volumes, may_move))
+            }
+            Home::Unavailable(reason) => Some(reason),
+        };
+        if let Some(reason) = waits {
+            refuse(draft, id, &format!("no suitable node ({reason})"));
+        }
     }
-    // Where all slots name one volume, each copy of it belongs to one slot.
-    let names = |slot| of_slot(&task.spec, &task.service_name, slot);
-    let is_taken = |node: &Node| {
-        let mut tasks = store.tasks_of_node(node.id.as_str());
-        service.homes.iter().any(|(other, home)| *other != slot && *home == node.id)
-            || tasks.any(|other| other.service_id == task.service_id && other.slot != task.slot && other.is_wanted())
-    };
-    let (taken, free): (Vec<&Arc<Node>>, Vec<_>) =
-        holders.into_iter().partition(|node| names(1) == names(2) && is_taken(node));
-    let is_up = |node: &Node| node.status.state != NodeState::Down && node.spec.availability == Availability::Active;
-    let best = free.into_iter().max_by_key(|node| (of_task_on(task, node).len(), is_up(node)))?;
-    // A further replica does not wait for a copy that it never used.
-    (taken.is_empty() || is_up(best)).then(|| Arc::clone(best))
+    place(draft, loads, service.id.as_str(), &free, &BTreeSet::new());
+    free.into_iter().for_each(|id| claim_if_assigned(draft, service, id));
 }
 
-/// Explains why a task waits for its home; `unfit` is the scheduler's reason against that node.
-pub(super) fn explain(store: &Store, task: &Task, node: &Node, unfit: &str) -> String {
-    let volumes = of_task_on(task, node);
-    let volume = volumes.first().map_or("", String::as_str);
-    let moving = move_of(node, &volumes)
-        .map(|moving| (moving, store.node(moving.to.as_str()).map_or(moving.to.as_str(), |to| name(to))));
-    let state = match (moving, node.status.state, node.spec.availability) {
+fn claim_if_assigned(draft: &mut Draft<'_>, service: &Service, id: &str) {
+    if draft.store.task(id).is_some_and(|task| task.status.state == TaskState::Assigned) {
+        homes::claim(draft, service, id);
+    }
+}
+
+/// Returns the reason to wait, if there is one.
+fn place_at(
+    draft: &mut Draft<'_>,
+    loads: &mut Loads,
+    service: &Service,
+    task: &Task,
+    (node, volume): (&Node, &str),
+) -> Option<String> {
+    let at = loads.position(node.id.as_str())?;
+    let filters = Filters::of(&draft.store, task);
+    // The task that it replaces in an update counts against no limit: there is no other node to wait on.
+    let is_sibling =
+        |other: &&Arc<Task>| other.service_id == task.service_id && other.slot != task.slot && other.is_wanted();
+    let siblings = draft.store.tasks_of_node(node.id.as_str()).filter(is_sibling).count();
+    let load = &mut loads.0[at];
+    let siblings = u32::try_from(siblings).unwrap_or(u32::MAX);
+    let failed = match volumes::holds(node, volume) {
+        true => filters.failing_at_home(load, siblings),
+        false => filters.failing(load, siblings),
+    };
+    let unfit = failed.map(|failed| filter::text(failed, 1)).or_else(|| overlap(&draft.store, task, node));
+    if unfit.is_none() && !volumes::is_leaving(task, node) {
+        let resources = load.take(&filters.reservation);
+        assign(draft, task.id.as_str(), load, resources, "scheduler assigned task to the node of its volumes");
+        homes::claim(draft, service, task.id.as_str());
+        return None;
+    }
+    let state = node_state(&draft.store, task, node, &unfit.unwrap_or_default());
+    Some(format!("volume {volume} is on node {}, {state}", name(node)))
+}
+
+/// A node that comes back still runs the task that it had. A task that is held may fetch its image meanwhile.
+fn overlap(store: &Store, task: &Task, node: &Node) -> Option<String> {
+    let is_held = task.replaces.is_some() && task.desired_state < TaskState::Running;
+    let is_former = |old: &Arc<Task>| (&old.service_id, old.slot) == (&task.service_id, task.slot) && is_leaving(old);
+    let overlaps = !is_held && store.tasks_of_node(node.id.as_str()).any(is_former);
+    overlaps
+        .then(|| "the former task has not stopped yet".to_owned())
+        .or_else(|| awaited_writer(store, task, node.id.as_str()))
+}
+
+fn node_state(store: &Store, task: &Task, node: &Node, unfit: &str) -> String {
+    let stopping = move_of(node, &of_task_on(task, node)).filter(|moving| moving.phase == MovePhase::Stopping);
+    match (stopping, node.status.state, node.spec.availability) {
         (_, NodeState::Down, _) => "which is down".to_owned(),
-        (Some((moving, to)), ..) if moving.phase != MovePhase::Failed => format!("and moves to {to}"),
-        (Some((moving, to)), _, Availability::Drain) => {
-            format!("which is drained; its move to {to} failed: {}", moving.error)
+        (Some(moving), ..) => {
+            format!("and moves to {}", store.node(moving.to.as_str()).map_or(moving.to.as_str(), |to| name(to)))
         }
-        (_, _, Availability::Drain) => "which is drained: make it active, or see skep volume move".to_owned(),
         (_, _, Availability::Pause) => "which is paused".to_owned(),
         _ if node.description.shutting_down => "which is shutting down".to_owned(),
         (_, NodeState::Unknown | NodeState::Disconnected, _) => "which has not reported yet".to_owned(),
-        (_, NodeState::Ready, Availability::Active) => format!("but {unfit}"),
+        (_, NodeState::Ready, _) => format!("but {unfit}"),
+    }
+}
+
+fn leave_excluded(
+    draft: &mut Draft<'_>,
+    service: &Service,
+    task: &Task,
+    node: &Node,
+    volumes: BTreeSet<String>,
+) -> String {
+    let volume = volumes.first().cloned().unwrap_or_default();
+    let outcome = match homes::relocate(draft, node, volumes, Some((service, task.slot)), None) {
+        Relocation::Moving(to) => format!("and moves to {to}"),
+        Relocation::Blocked(reason) => format!("and cannot move: {reason}"),
     };
-    format!("no suitable node (volume {volume} is on node {}, {state})", name(node))
+    format!("volume {volume} is on node {}, which the constraints exclude, {outcome}", name(node))
+}
+
+/// Brings a task's volumes onto one node.
+fn gather(
+    draft: &mut Draft<'_>,
+    service: &Service,
+    task: &Task,
+    (from, to): (&Node, &Node),
+    volumes: BTreeSet<String>,
+    may_move: bool,
+) -> String {
+    let volume = volumes.first().cloned().unwrap_or_default();
+    let (here, there) = (name(from), name(to));
+    if !may_move {
+        return format!(
+            "volume {volume} is on node {here}, and the other volumes on node {there}: bring them together with skep \
+             volume move {volume} {there}"
+        );
+    }
+    // If the constraints exclude both nodes, the volumes meet on a third.
+    let only = constraint::matches(&task.spec.placement, to).then_some(to);
+    match homes::relocate(draft, from, volumes, Some((service, task.slot)), only) {
+        Relocation::Moving(to) => format!("volume {volume} is on node {here}, and moves to {to}"),
+        Relocation::Blocked(reason) => {
+            format!("volume {volume} is on node {here}, and cannot join the other volumes on node {there}: {reason}")
+        }
+    }
 }

@@ -11,13 +11,16 @@ pub(crate) use lacks::{lacks, name, names};
 pub(crate) use load::{FAILURES_WINDOW, Loads, NodeLoad};
 
 use super::draft::Draft;
-use super::slots::is_leaving;
+use super::homes;
 use super::waiting::{Waiter, Waiters};
+use crate::store::Store;
 use crate::volumes;
 use filter::explain;
-use skep_model::service::Service;
+use skep_model::id::NodeId;
+use skep_model::node::Node;
 use skep_model::task::{AssignedResource, Task, TaskState};
-use std::collections::BTreeMap;
+use skep_model::volume_mounts::{SlotMounts, has_named_volume};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use tree::Tree;
 
@@ -43,47 +46,32 @@ pub(super) fn run(draft: &mut Draft<'_>, waiters: Waiters) {
     for task in preassigned {
         confirm(draft, &mut loads, &task);
     }
-    for (service, mut tasks) in alike {
-        if let Some(bound) = draft.store.service(&service).filter(|service| volumes::binds(service)).cloned() {
-            tasks.retain(|task| !place_at_home(draft, &mut loads, &bound, &task.id));
+    for (service, tasks) in alike {
+        let tasks: Vec<&str> = tasks.iter().map(|task| task.id.as_str()).collect();
+        match draft.store.service(&service).filter(|service| volumes::binds(service)).cloned() {
+            Some(bound) => home::place_bound(draft, &mut loads, &bound, &tasks),
+            None => place(draft, &mut loads, &service, &tasks, &BTreeSet::new()),
         }
-        place(draft, &mut loads, &service, &tasks);
     }
 }
 
-/// Assigns a task to the node that has its volumes, or lets it wait for that node. Returns whether there is one.
-fn place_at_home(draft: &mut Draft<'_>, loads: &mut Loads, service: &Service, id: &str) -> bool {
-    let Some(task) = draft.store.task(id).cloned() else { return false };
-    let Some(node) = home::home(&draft.store, service, &task) else { return false };
-    let Some(at) = loads.position(node.id.as_str()) else { return false };
-    let filters = Filters::of(&draft.store, &task);
-    // The task that it replaces in an update counts against no limit: there is no other node to wait on.
-    let others =
-        |other: &&Arc<Task>| other.service_id == task.service_id && other.slot != task.slot && other.is_wanted();
-    let of_service = draft.store.tasks_of_node(node.id.as_str()).filter(others).count();
-    // A node that comes back still runs the task that it had, and two must not write at once. In an update the
-    // new task is held for the same reason, and may fetch its image meanwhile.
-    let is_held = task.replaces.is_some() && task.desired_state < TaskState::Running;
-    let is_former = |old: &Arc<Task>| (&old.service_id, old.slot) == (&task.service_id, task.slot) && is_leaving(old);
-    let would_overlap = !is_held && draft.store.tasks_of_node(node.id.as_str()).any(is_former);
-    let load = &mut loads.0[at];
-    match filters.failing(load, u32::try_from(of_service).unwrap_or(u32::MAX)) {
-        None if !would_overlap && !volumes::is_leaving(&task, &node) => {
-            let resources = load.take(&filters.reservation);
-            assign(draft, id, load, resources, "scheduler assigned task to the node of its volumes");
-        }
-        failed => {
-            let unfit = failed.map_or_else(|| "the former task has not stopped yet".into(), |why| filter::text(why, 1));
-            refuse(draft, id, &home::explain(&draft.store, &task, &node, &unfit));
-        }
+/// Says why a task that would start at once must not be assigned to a node yet. A held task may be assigned, and
+/// fetch its image: it is not let go before the writer has stopped.
+fn awaited_writer(store: &Store, task: &Task, node: &str) -> Option<String> {
+    if task.desired_state < TaskState::Running {
+        return None;
     }
-    true
+    let (old, volume) = volumes::stopping_writer(store, task, node)?;
+    Some(format!("task {} has not stopped writing to volume {volume} yet", old.container_name()))
 }
 
 /// A global service's task, or one that is moved, runs on its node or nowhere.
 fn confirm(draft: &mut Draft<'_>, loads: &mut Loads, task: &Task) {
     let filters = Filters::of(&draft.store, task);
     let Some(at) = loads.position(task.node_id.as_str()) else { return };
+    if let Some(reason) = awaited_writer(&draft.store, task, task.node_id.as_str()) {
+        return refuse(draft, task.id.as_str(), &format!("no suitable node ({reason})"));
+    }
     let own = |other: &&Arc<Task>| other.service_id == task.service_id && other.is_wanted();
     let of_service = draft.store.tasks_of_node(task.node_id.as_str()).filter(own).count();
     let load = &mut loads.0[at];
@@ -102,8 +90,9 @@ fn confirm(draft: &mut Draft<'_>, loads: &mut Loads, task: &Task) {
     }
 }
 
-fn place(draft: &mut Draft<'_>, loads: &mut Loads, service: &str, tasks: &[Waiter]) {
-    let Some(first) = tasks.first().and_then(|task| draft.store.task(&task.id)).cloned() else { return };
+/// Spreads tasks of one spec over the nodes. `stale` are nodes with a copy of their volumes that they must not use.
+fn place(draft: &mut Draft<'_>, loads: &mut Loads, service: &str, tasks: &[&str], stale: &BTreeSet<NodeId>) {
+    let Some(first) = tasks.first().and_then(|id| draft.store.task(id)).cloned() else { return };
     let filters = Filters::of(&draft.store, &first);
     let spec_version = draft.store.service(service).map(|service| service.spec_version);
     let all_wait = draft.store.task_count_of_service(service) == tasks.len();
@@ -113,10 +102,17 @@ fn place(draft: &mut Draft<'_>, loads: &mut Loads, service: &str, tasks: &[Waite
         loads.history(&draft.store, service, spec_version, draft.now)
     };
     let spread = &first.spec.placement.spread;
-    let mut tree = Tree::of(loads, &counts, &failures, spread, |at| filters.suits(&loads.0[at].node));
+    let mut tree = Tree::of(loads, &counts, &failures, spread, |at| {
+        filters.suits(&loads.0[at].node) && !stale.contains(&loads.0[at].node.id)
+    });
+    let has_volumes = has_named_volume(&first.spec);
     let mut left = tasks.iter();
-    while let Some(Waiter { id, .. }) = left.as_slice().first() {
-        let Some(at) = tree.take(&|at| filters.fits(&loads.0[at], counts[at])) else { break };
+    while let Some(id) = left.as_slice().first() {
+        let writer = |node: &NodeId| awaited_writer(&draft.store, draft.store.task(id)?, node.as_str());
+        let fits = |at: usize| {
+            filters.fits(&loads.0[at], counts[at]) && !(has_volumes && writer(&loads.0[at].node.id).is_some())
+        };
+        let Some(at) = tree.take(&fits) else { break };
         counts[at] += 1;
         let load = &mut loads.0[at];
         let resources = load.take(&filters.reservation);
@@ -128,8 +124,28 @@ fn place(draft: &mut Draft<'_>, loads: &mut Loads, service: &str, tasks: &[Waite
     }
     let failed: Vec<_> =
         loads.0.iter().zip(&counts).filter_map(|(load, count)| filters.failing(load, *count)).collect();
-    let reason = explain(&failed);
-    left.for_each(|task| refuse(draft, &task.id, &reason));
+    let suitable = loads.0.iter().zip(&counts).filter(|(load, count)| filters.failing(load, **count).is_none());
+    let suitable: Vec<&Node> = suitable.map(|(load, _)| &*load.node).collect();
+    for id in left {
+        let reason = volume_obstacle(&draft.store, id, &suitable, stale);
+        refuse(draft, id, &reason.map_or_else(|| explain(&failed), |reason| format!("no suitable node ({reason})")));
+    }
+}
+
+/// Says what keeps a task off the nodes that pass all filters.
+fn volume_obstacle(store: &Store, task: &str, suitable: &[&Node], stale: &BTreeSet<NodeId>) -> Option<String> {
+    let task = store.task(task).filter(|_| !suitable.is_empty())?;
+    let writer = suitable.iter().find_map(|node| awaited_writer(store, task, node.id.as_str()));
+    writer.or_else(|| {
+        let node = suitable.iter().find(|node| stale.contains(&node.id))?;
+        let volume =
+            SlotMounts::of_task(task).names().into_iter().find(|volume| homes::is_unusable(store, node, volume))?;
+        let host = name(node);
+        Some(format!(
+            "node {host} has an old copy of volume {volume}: to start empty, remove it there with skep volume rm \
+             {volume}; to keep it, run skep volume use {volume} {host}"
+        ))
+    })
 }
 
 fn assign(

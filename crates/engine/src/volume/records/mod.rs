@@ -11,7 +11,7 @@ use crate::{own_thread, state_file};
 use serde::{Deserialize, Serialize};
 use skep_model::id::ContainerId;
 use skep_model::volume::VolumeInfo;
-use skep_model::{Error, Result};
+use skep_model::{Error, Result, Timestamp};
 use skep_os::Durability;
 use std::collections::BTreeMap;
 use std::os::unix::fs::PermissionsExt;
@@ -148,6 +148,25 @@ impl Records {
         self.write(&kept, Durability::Whole)?;
         *volume = kept;
         Ok(())
+    }
+
+    /// Changes the record of the volume that was `created` then, durably.
+    pub(crate) fn edit(
+        &self,
+        name: &str,
+        created: Timestamp,
+        edit: impl FnOnce(&mut VolumeInfo),
+    ) -> Result<VolumeInfo> {
+        let mut table = lock(&self.table);
+        let record = table.get_mut(name).filter(|record| record.info.created == created);
+        let record = record.ok_or_else(|| Error::not_found(format!("get {name}: no such volume")))?;
+        let mut edited = record.clone();
+        edit(&mut edited.info);
+        if edited.info != record.info {
+            self.write(&edited, Durability::Durable)?;
+            *record = edited;
+        }
+        Ok(record.info.clone())
     }
 
     /// Returns the error for using a volume whose record is damaged.

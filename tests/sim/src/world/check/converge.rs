@@ -7,6 +7,7 @@ use skep_cluster::store::Store;
 use skep_model::node::{Availability, NodeState};
 use skep_model::service::{RestartCondition, Service, ServiceMode, UpdateState};
 use skep_model::task::{Task, TaskState};
+use skep_model::volume::MovePhase;
 use std::sync::Arc;
 
 /// The first thing that is not as it should be at rest.
@@ -34,7 +35,21 @@ pub fn unmet(world: &World) -> Option<String> {
             return Some(format!("node {number} still has task {}", container.task.id));
         }
     }
+    if world.storage.is_some()
+        && let Some(reason) = databases_unmet(store)
+    {
+        return Some(reason);
+    }
     store.services().find_map(|service| service_unmet(store, service))
+}
+
+/// Every database runs, also if its node is drained and no other can take it.
+fn databases_unmet(store: &Store) -> Option<String> {
+    if let Some(task) = store.tasks().find(|task| task.is_wanted() && task.status.state != TaskState::Running) {
+        return Some(format!("task {} does not run: {}", task.container_name(), task.status.err));
+    }
+    let mut moves = store.nodes().flat_map(|node| &node.moves);
+    moves.find(|moving| moving.phase != MovePhase::Failed).map(|moving| format!("{:?} are moving", moving.volumes))
 }
 
 fn service_unmet(store: &Store, service: &Arc<Service>) -> Option<String> {
@@ -66,8 +81,12 @@ fn service_unmet(store: &Store, service: &Arc<Service>) -> Option<String> {
     count_unmet(store, service)
 }
 
-/// A task that starts its successor first stays where it is while that one finds no place.
+/// A task that starts its successor first stays where it is while that one finds no place, and so does one
+/// whose volumes find none.
 fn is_kept(store: &Store, service: &Service, task: &Task) -> bool {
+    if !task.volumes.is_empty() {
+        return true;
+    }
     let successor = |other: &&Arc<Task>| other.slot == task.slot && other.id != task.id && other.is_wanted();
     let found = store.tasks_of_service(service.id.as_str()).find(successor);
     found.is_some_and(|other| other.status.state < TaskState::Assigned)

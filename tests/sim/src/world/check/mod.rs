@@ -18,6 +18,7 @@ mod relief;
 mod secrets;
 mod size;
 mod slots;
+mod volumes;
 
 use crate::world::World;
 use skep_cluster::Write;
@@ -47,6 +48,7 @@ pub trait Check {
 
 pub fn all() -> Vec<Box<dyn Check>> {
     vec![
+        Box::new(volumes::Volumes),
         Box::new(acceptable::Acceptable),
         Box::new(forward::Forward::default()),
         Box::new(slots::Slots),

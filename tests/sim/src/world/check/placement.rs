@@ -25,7 +25,11 @@ impl Check for Placement {
             }
             let node = snapshot.node(task.node_id.as_str());
             let Some(node) = node else { return Err(format!("task {} is assigned to no node", task.id)) };
-            if node.status.state != NodeState::Ready || node.spec.availability != Availability::Active {
+            // A task stays with its data, also on a drained node.
+            let has_data = task.volumes.keys().any(|name| node.volumes.contains(name));
+            let is_open = node.spec.availability == Availability::Active
+                || (has_data && node.spec.availability == Availability::Drain);
+            if node.status.state != NodeState::Ready || !is_open {
                 return Err(format!("task {} is assigned to a node that takes none", task.id));
             }
         }

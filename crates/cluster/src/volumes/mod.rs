@@ -1,34 +1,39 @@
 //! Relates services to the named volumes on nodes' own disks. Volumes of other drivers, or with options such as
 //! NFS, are in no node's report, and bind no task.
+//!
+//! Nodes report their copies of volumes. The swarm keeps a record ([`Volume`]) of each volume that a service has
+//! used, which says which copy is current. The planners in `plan::homes` place tasks by these records.
+
+mod advice;
+mod listing;
+mod records;
+mod writers;
+
+pub(crate) use advice::advice;
+pub use listing::{BackupUnit, CopyStatus, ListedCopy, StaleMark, backup_units, list, stale_marks};
+pub(crate) use records::{
+    Presence, choose_copy, is_current, is_stale, is_used_by, live_users, note_report, presence, record_on, unit,
+};
+pub(crate) use writers::{has_single_writer, is_shared, stopping_writer, stops_first};
+pub use writers::{overlap_risk, writer_warnings};
 
 use crate::labels;
 use crate::store::Store;
-use skep_model::container::MountKind;
 use skep_model::node::Node;
-use skep_model::service::{Service, ServiceSpec, TaskSpec};
+use skep_model::service::{Service, ServiceSpec};
 use skep_model::task::Task;
+#[cfg(doc)]
+use skep_model::volume::Volume;
 use skep_model::volume::{MovePhase, VolumeMove};
+use skep_model::volume_mounts::{SlotMounts, has_named_volume};
 use std::collections::BTreeSet;
-
-/// Lists the named volumes of a slot. Of templates only slot and service name are filled in: with others, each
-/// task or node has a volume of its own anyway.
-pub(crate) fn of_slot(spec: &TaskSpec, service: &str, slot: u64) -> BTreeSet<String> {
-    let mounts = spec.container.mounts.iter().filter(|mount| mount.kind == MountKind::Volume);
-    let fill = |source: &str| match source.contains("{{") {
-        true => {
-            source.replace(' ', "").replace("{{.Task.Slot}}", &slot.to_string()).replace("{{.Service.Name}}", service)
-        }
-        false => source.to_owned(),
-    };
-    mounts.filter(|mount| !mount.source.is_empty()).map(|mount| fill(&mount.source)).collect()
-}
 
 /// Lists the volumes of a task that `node` has.
 pub fn of_task_on(task: &Task, node: &Node) -> BTreeSet<String> {
     if node.volumes.is_empty() {
         return BTreeSet::new();
     }
-    let mut names = of_slot(&task.spec, &task.service_name, task.public_slot());
+    let mut names = SlotMounts::of_task(task).names();
     names.retain(|name| holds(node, name));
     names
 }
@@ -45,10 +50,9 @@ pub(crate) fn binds(service: &Service) -> bool {
 }
 
 pub(crate) fn spec_binds(spec: &ServiceSpec) -> bool {
-    let mut mounts = spec.task.container.mounts.iter();
     !spec.mode.is_per_node()
-        && mounts.any(|mount| mount.kind == MountKind::Volume && !mount.source.is_empty())
-        && labels::stays_with_volumes(&spec.labels).unwrap_or(true)
+        && has_named_volume(&spec.task)
+        && !labels::volume_policy(&spec.labels).is_ok_and(|policy| policy.runs_anywhere)
 }
 
 /// Lists the volumes that bind a task to its node.
@@ -57,13 +61,24 @@ pub(crate) fn binding(store: &Store, task: &Task) -> BTreeSet<String> {
     store.node(task.node_id.as_str()).filter(|_| is_bound).map(|node| of_task_on(task, node)).unwrap_or_default()
 }
 
-/// Finds the move away from `node` that concerns one of `volumes`.
+/// Finds the move away from `node` that concerns one of `volumes`: the one in progress, else the last that failed.
 pub(crate) fn move_of<'a>(node: &'a Node, volumes: &BTreeSet<String>) -> Option<&'a VolumeMove> {
-    node.moves.iter().find(|moving| !moving.volumes.is_disjoint(volumes))
+    let moves = node.moves.iter().filter(|moving| !moving.volumes.is_disjoint(volumes));
+    moves.min_by_key(|moving| moving.phase == MovePhase::Failed)
 }
 
 /// Whether a task must not run on `node`, because the rest of its volumes is being copied away from there.
 pub fn is_leaving(task: &Task, node: &Node) -> bool {
     !node.moves.is_empty()
         && move_of(node, &of_task_on(task, node)).is_some_and(|moving| moving.phase == MovePhase::Stopping)
+}
+
+/// Whether a move in progress is bringing one of `volumes` to `node`. Its copy there may not be complete yet.
+pub(crate) fn is_arriving(store: &Store, node: &Node, volumes: &BTreeSet<String>) -> bool {
+    let mut moves = store.nodes().flat_map(|source| &source.moves);
+    moves.any(|moving| {
+        moving.to == node.id
+            && matches!(moving.phase, MovePhase::Copying | MovePhase::Stopping)
+            && !moving.volumes.is_disjoint(volumes)
+    })
 }

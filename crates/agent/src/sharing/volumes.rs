@@ -1,0 +1,158 @@
+//! Describes this node's volumes to the leader, and checks that a task gets the copies that the leader chose.
+
+use skep_engine::Engine;
+use skep_model::task::Task;
+use skep_model::volume::{VolumeCopy, VolumeInfo};
+use skep_model::{Error, Result, Timestamp};
+use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+use tokio::sync::Notify;
+
+/// Least time between two measurements of a volume.
+const MEASURE_PERIOD: Duration = Duration::from_secs(10);
+/// A volume with many files is measured so seldom that it takes at most one part in so many of the time.
+const MEASURE_COST_SHARE: u32 = 200;
+/// Each new figure is a write to the swarm's store, so it must differ from the last by one part in so many.
+const CHANGE_SHARE: u64 = 10;
+
+/// The last figures that were worth a report.
+#[derive(Default)]
+struct Figures {
+    /// By name and time of creation.
+    sizes: BTreeMap<(String, Timestamp), Size>,
+    free_bytes: Option<u64>,
+}
+
+struct Size {
+    bytes: u64,
+    due: Instant,
+}
+
+#[derive(Default)]
+pub(super) struct VolumeMeter {
+    figures: Mutex<Figures>,
+    /// Notified when a figure has changed.
+    pub(super) changed: Notify,
+}
+
+impl VolumeMeter {
+    /// Describes the named volumes in the data root, and the free space there.
+    pub(super) fn describe(&self, engine: &Engine) -> (BTreeMap<String, VolumeCopy>, Option<u64>) {
+        let figures = self.figures();
+        let describe = |volume: VolumeInfo| {
+            let is_empty = std::fs::read_dir(&volume.mountpoint).is_ok_and(|mut entries| entries.next().is_none());
+            let copy = VolumeCopy {
+                created: volume.created,
+                size_bytes: figures.sizes.get(&(volume.name.clone(), volume.created)).map(|size| size.bytes),
+                has_content: !is_empty,
+                stale_since: volume.stale_since,
+                ..VolumeCopy::default()
+            };
+            (volume.name, copy)
+        };
+        (named_volumes(engine).map(describe).collect(), figures.free_bytes)
+    }
+
+    /// Measures the volumes and the free space, until it is dropped.
+    pub(super) async fn keep_measuring(&self, engine: &Engine) {
+        loop {
+            if self.measure(engine).await {
+                self.changed.notify_one();
+            }
+            tokio::time::sleep(MEASURE_PERIOD).await;
+        }
+    }
+
+    /// Returns whether a figure has changed enough for a report.
+    async fn measure(&self, engine: &Engine) -> bool {
+        let mut has_changed = false;
+        let volumes: Vec<VolumeInfo> = named_volumes(engine).collect();
+        self.figures()
+            .sizes
+            .retain(|(name, created), _| engine.volume_find(name).is_some_and(|volume| volume.created == *created));
+        for volume in volumes {
+            let key = (volume.name.clone(), volume.created);
+            let began = Instant::now();
+            if self.figures().sizes.get(&key).is_some_and(|size| size.due > began) {
+                continue;
+            }
+            let measured = match engine.volume_disk_usage(&volume).await {
+                Ok(bytes) => bytes,
+                Err(error) => {
+                    tracing::debug!(volume = volume.name, %error, "cannot measure a volume");
+                    continue;
+                }
+            };
+            let mut figures = self.figures();
+            let before = figures.sizes.get(&key).map(|size| size.bytes);
+            let bytes = smoothed(before, measured);
+            has_changed |= before != Some(bytes);
+            figures.sizes.insert(key, Size { bytes, due: began + began.elapsed() * MEASURE_COST_SHARE });
+        }
+        let mut figures = self.figures();
+        // A node that cannot tell is tried like one of an earlier version.
+        let free_bytes = engine.volume_free_space().ok().map(|measured| smoothed(figures.free_bytes, measured));
+        has_changed |= figures.free_bytes != free_bytes;
+        figures.free_bytes = free_bytes;
+        has_changed
+    }
+
+    fn figures(&self) -> MutexGuard<'_, Figures> {
+        self.figures.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn named_volumes(engine: &Engine) -> impl Iterator<Item = VolumeInfo> + use<> {
+    engine.volume_list().into_iter().filter(|volume| !volume.anonymous && volume.is_on_this_disk())
+}
+
+/// Keeps the previous figure unless the new one differs enough.
+fn smoothed(before: Option<u64>, measured: u64) -> u64 {
+    before.filter(|before| before.abs_diff(measured) <= before / CHANGE_SHARE).unwrap_or(measured)
+}
+
+/// Refuses a task whose volume is not the copy that the leader chose. The leader goes by this node's last report, and
+/// the volume may have been removed or replaced since.
+pub(crate) fn check_copies(task: &Task, find: impl Fn(&str) -> Option<VolumeInfo>) -> Result<()> {
+    for (name, chosen) in &task.volumes {
+        let problem = match find(name) {
+            Some(volume) if volume.stale_since.is_set() => "is stale",
+            _ if !chosen.is_set() => continue,
+            Some(volume) if volume.created == *chosen => continue,
+            Some(_) => "is not the one that has the service's data",
+            None => "is gone",
+        };
+        let service = &task.service_name;
+        return Err(Error::conflict(format!("volume {name} on this node {problem}: see skep service why {service}")));
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_task_gets_only_the_copy_that_was_chosen_for_it() {
+        let check = |chosen: i64, found: Option<(i64, i64)>| {
+            let task = Task { volumes: [("data".into(), Timestamp(chosen))].into(), ..Task::default() };
+            let volume = found.map(|(created, stale_since)| VolumeInfo {
+                created: Timestamp(created),
+                stale_since: Timestamp(stale_since),
+                ..VolumeInfo::default()
+            });
+            check_copies(&task, |_| volume.clone()).err().map(|error| error.message).unwrap_or_default()
+        };
+        assert_eq!([check(7, Some((7, 0))), check(0, None), check(0, Some((8, 0)))], ["", "", ""]);
+        assert!(check(7, None).contains("is gone"));
+        assert!(check(7, Some((8, 0))).contains("is not the one"));
+        assert!(check(7, Some((7, 9))).contains("is stale") && check(0, Some((7, 9))).contains("is stale"));
+    }
+
+    #[test]
+    fn a_small_change_is_not_reported() {
+        assert_eq!([smoothed(None, 5), smoothed(Some(100), 109), smoothed(Some(100), 80)], [5, 100, 80]);
+        assert_eq!(smoothed(Some(0), 1), 1);
+    }
+}

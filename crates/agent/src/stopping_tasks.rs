@@ -1,0 +1,41 @@
+//! Keeps a task from starting while one that is being stopped still writes to its volume.
+//!
+//! The leader does the same for the tasks that it knows. A node can also have tasks that the leader has forgotten,
+//! after a long absence or a restore of the swarm.
+
+use skep_model::task::{Task, TaskStatus};
+use skep_model::volume_mounts::SlotMounts;
+use std::collections::BTreeSet;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use tokio::sync::watch;
+
+/// A task that was told to stop, or is not assigned any more.
+pub(crate) struct StoppingTask {
+    /// See [`SlotMounts::written_names`].
+    pub(crate) written: BTreeSet<String>,
+    pub(crate) status: watch::Receiver<TaskStatus>,
+}
+
+#[derive(Default)]
+pub(crate) struct StoppingTasks(Mutex<Vec<StoppingTask>>);
+
+impl StoppingTasks {
+    /// The worker holds the lock while it spawns the loops of new tasks, so none of them sees an outdated list.
+    pub(crate) fn lock(&self) -> MutexGuard<'_, Vec<StoppingTask>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns once no stopping task writes to a volume of `task`.
+    pub(crate) async fn wait_for_writers(&self, task: &Task) {
+        if task.shares_volumes {
+            return;
+        }
+        let names = SlotMounts::of_task(task).names();
+        let is_in_the_way = |old: &&StoppingTask| !old.written.is_disjoint(&names);
+        let writers: Vec<_> = self.lock().iter().filter(is_in_the_way).map(|old| old.status.clone()).collect();
+        for mut status in writers {
+            // A loop that has ended has removed its container.
+            let _loop_ended = status.wait_for(|status| status.state.is_terminal()).await.is_err();
+        }
+    }
+}

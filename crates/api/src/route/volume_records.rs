@@ -1,0 +1,81 @@
+//! The swarm's records of volumes, on a manager: the list of all copies, moves, and the choice of the current copy.
+
+use super::swarm_wide::hostname;
+use crate::backend::Backend;
+use crate::error::{Reply, no_content, ok};
+use crate::request::{Name, Query};
+use axum::Router;
+use axum::extract::State;
+use axum::routing::{get, post};
+use serde_json::Value;
+use skep_json::json;
+use skep_manager::Control;
+use skep_manager::volumes::{CopyStatus, ListedCopy};
+use skep_model::Timestamp;
+
+pub(crate) fn paths() -> Router<Backend> {
+    Router::new()
+        .route("/skep/volumes", get(list))
+        .route("/skep/volumes/{name}/move", post(move_volume))
+        .route("/skep/volumes/{name}/use", post(use_copy))
+        .route("/skep/volumes/{name}/abandon", post(abandon))
+        .route("/skep/volumes/{name}/backed-up", post(backed_up))
+}
+
+/// Lists the named volumes on the nodes' disks, also of nodes that are down. With `all`, it adds the volumes whose
+/// current copy is missing or not created yet.
+async fn list(State(backend): State<Backend>, query: Query) -> Reply {
+    let control = backend.swarm.control()?;
+    let mut copies = control.volume_copies();
+    copies.retain(|copy| query.flag("all") || !matches!(copy.status, CopyStatus::Missing | CopyStatus::New));
+    ok(&copies.iter().map(|copy| entry(&control, copy)).collect::<Vec<_>>())
+}
+
+fn entry(control: &Control, copy: &ListedCopy) -> Value {
+    let moving = copy.moving.as_ref().map(|moving| {
+        json!({"ID": moving.id, "To": hostname(control, &moving.to), "Phase": moving.phase, "Error": moving.error})
+    });
+    let record = copy.record.as_ref();
+    let time = |at: Timestamp| at.is_set().then(|| at.to_rfc3339());
+    json!({
+        "Name": copy.name,
+        "ID": record.map(|record| &record.id),
+        "Copy": copy.status.as_str(),
+        "NodeID": copy.node_id,
+        "Node": copy.hostname,
+        "NodeState": copy.node_state,
+        "Services": copy.services,
+        "LastUser": record.map(|record| &record.last_user),
+        "IdleSince": record.and_then(|record| time(record.idle_since)),
+        "Size": copy.size_bytes,
+        "BackedUpAt": record.and_then(|record| time(record.backed_up_at)),
+        "Move": moving,
+        "DrainObstacle": copy.drain_obstacle,
+    })
+}
+
+async fn move_volume(State(backend): State<Backend>, Name(name): Name, query: Query) -> Reply {
+    let control = backend.swarm.control()?;
+    let from = control.node(query.get("from"))?;
+    let to = control.node(query.get("to"))?;
+    let moving = control.move_volume(&name, &from.id, &to.id).await?;
+    ok(&json!({"ID": moving.id, "Volumes": moving.volumes, "ToNodeID": to.id}))
+}
+
+async fn use_copy(State(backend): State<Backend>, Name(name): Name, query: Query) -> Reply {
+    let control = backend.swarm.control()?;
+    let node = control.node(query.get("node"))?;
+    control.use_copy(&name, query.nonempty("from"), &node.id).await?;
+    no_content()
+}
+
+async fn abandon(State(backend): State<Backend>, Name(name): Name, query: Query) -> Reply {
+    backend.swarm.control()?.abandon_volume(&name, query.nonempty("from")).await?;
+    no_content()
+}
+
+/// Notes that a client has stored a backup of the volume that has the record `id`. Only the client knows that.
+async fn backed_up(State(backend): State<Backend>, query: Query) -> Reply {
+    backend.swarm.control()?.note_backup(&[query.get("id").into()], skep_os::now()).await?;
+    no_content()
+}

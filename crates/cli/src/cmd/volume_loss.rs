@@ -1,0 +1,101 @@
+//! Names the data of services that `volume rm`, `volume prune` and `node rm` would lose, and asks a user at a terminal.
+
+use super::confirm;
+use super::volume_swarm::{Copy, copies_if_manager};
+use crate::cell::text;
+use crate::client::{filters, query, segment};
+use crate::flags::{PruneFlags, RemoveFlags};
+use crate::{Client, Outcome, terminal};
+use anyhow::anyhow;
+use serde_json::Value;
+
+/// A script never gets a question, even if it was started from a terminal and only its output is captured.
+fn may_ask(force: bool) -> bool {
+    !force && terminal::input_is_terminal() && terminal::output_is_terminal()
+}
+
+pub(super) async fn confirm_volume_removal(client: &Client, flags: &RemoveFlags) -> Outcome {
+    if !may_ask(flags.force) {
+        return Ok(());
+    }
+    let mut lost = removable_service_data(client, &[]).await?;
+    lost.retain(|(name, _)| flags.names.contains(name));
+    if lost.is_empty() || confirm(false, &describe_removal(&lost)) {
+        return Ok(());
+    }
+    Err(anyhow!("nothing was removed").into())
+}
+
+/// Returns the text of the question that `volume prune` asks anyway.
+pub(super) async fn prune_warning(client: &Client, flags: &PruneFlags) -> Outcome<String> {
+    if !flags.all {
+        return Ok("This will remove anonymous local volumes not used by at least one container.".to_owned());
+    }
+    let warning = "This will remove all local volumes not used by at least one container.".to_owned();
+    if !may_ask(flags.force) {
+        return Ok(warning);
+    }
+    let labels: Vec<String> = flags.filter.iter().filter(|filter| filter.starts_with("label=")).cloned().collect();
+    let lost = removable_service_data(client, &labels).await?;
+    Ok(if lost.is_empty() { warning } else { format!("{warning}\n{}", describe_removal(&lost)) })
+}
+
+fn describe_removal(lost: &[(String, String)]) -> String {
+    let lines: String = lost.iter().map(|(name, facts)| format!("\n  - {name} ({facts})")).collect();
+    format!(
+        "This deletes the data of services:{lines}\nA service that names one of these volumes waits until you restore or \
+         abandon it."
+    )
+}
+
+/// Lists this node's volumes that no container keeps and that have a service's current data, each with its facts.
+async fn removable_service_data(client: &Client, labels: &[String]) -> Outcome<Vec<(String, String)>> {
+    let given = [labels, &["dangling=true".to_owned()]].concat();
+    let unused = client.get(&format!("/volumes{}", query(&[("filters", &filters(&given)?)]))).await?;
+    let own_id = text(&client.get("/info").await?["Swarm"]["NodeID"]);
+    let swarm = copies_if_manager(client).await?;
+    let facts = |volume: &Value| match &swarm {
+        Some(all) => {
+            let is_it = |copy: &&Copy| copy.is_current() && copy.node_id() == own_id && volume["Name"] == copy.name();
+            all.iter().find(is_it).map(facts_of)
+        }
+        // A worker has only what its own tasks and the leader have noted with the volume.
+        None => {
+            let used_by = volume["Status"]["UsedBy"].as_str().filter(|_| volume["Status"]["StaleSince"].is_null());
+            used_by.map(|slot| format!("last used by {slot}"))
+        }
+    };
+    let volumes = unused["Volumes"].as_array().into_iter().flatten();
+    Ok(volumes.filter_map(|volume| Some((text(&volume["Name"]), facts(volume)?))).collect())
+}
+
+fn facts_of(copy: &Copy) -> String {
+    let facts = [copy.owner().replace(['(', ')'], ""), copy.size(), format!("last backup: {}", copy.last_backup())];
+    facts.into_iter().filter(|fact| !fact.is_empty()).collect::<Vec<_>>().join(", ")
+}
+
+/// Asks at a terminal, and warns elsewhere, if the nodes have the current copy of a volume.
+pub(super) async fn confirm_node_removal(client: &Client, nodes: &[String], force: bool) -> Outcome {
+    let mut current = copies_if_manager(client).await?.unwrap_or_default();
+    current.retain(Copy::is_current);
+    let mut lines = String::new();
+    for name in nodes.iter().filter(|_| !current.is_empty()) {
+        // The removal itself reports a node that is not found.
+        let Ok(node) = client.get(&format!("/nodes/{}", segment(name))).await else { continue };
+        for copy in current.iter().filter(|copy| node["ID"] == copy.node_id()) {
+            lines.push_str(&format!("\n  - {} on {} ({})", copy.name(), copy.node(), facts_of(copy)));
+        }
+    }
+    if lines.is_empty() {
+        return Ok(());
+    }
+    let warning = format!(
+        "The only current copy of these volumes leaves the swarm with its node:{lines}\nA service that stays with one \
+         of them waits until that machine joins again, or you restore or abandon the volume."
+    );
+    if !may_ask(force) {
+        eprintln!("WARNING: {warning}");
+        return Ok(());
+    }
+    if confirm(false, &warning) { Ok(()) } else { Err(anyhow!("nothing was removed").into()) }
+}

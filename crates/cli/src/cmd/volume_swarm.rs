@@ -1,0 +1,261 @@
+//! `volume ls --swarm`, `move`, `use` and `abandon`: the verbs on the swarm's records of volumes.
+
+use super::for_each;
+use crate::cell::text;
+use crate::client::{query, segment};
+use crate::flags::ListFlags;
+use crate::flags::network::{VolumeAbandon, VolumeMove, VolumeUse};
+use crate::format::Listing;
+use crate::{Client, Failure, Outcome, human, raw};
+use anyhow::anyhow;
+use serde_json::Value;
+use skep_json::json;
+use skep_units::size;
+use std::time::Duration;
+
+const POLL: Duration = Duration::from_millis(200);
+
+/// One row of the swarm's list of volumes.
+#[derive(Debug, Clone)]
+pub(super) struct Copy(Value);
+
+impl Copy {
+    pub(super) fn name(&self) -> String {
+        text(&self.0["Name"])
+    }
+
+    pub(super) fn node(&self) -> String {
+        text(&self.0["Node"])
+    }
+
+    pub(super) fn node_id(&self) -> String {
+        text(&self.0["NodeID"])
+    }
+
+    /// The id of the swarm's record, if this copy has one.
+    pub(super) fn record_id(&self) -> Option<&str> {
+        self.0["ID"].as_str()
+    }
+
+    /// Whether services use this copy. It may be on a node that is down.
+    pub(super) fn is_current(&self) -> bool {
+        self.0["Copy"] == "current"
+    }
+
+    pub(super) fn is_stale(&self) -> bool {
+        self.0["Copy"] == "stale"
+    }
+
+    /// Whether the row stands for a current copy that is gone.
+    pub(super) fn is_missing(&self) -> bool {
+        self.0["Copy"] == "missing"
+    }
+
+    /// Whether the row stands for a volume that was abandoned, and that no task has created again.
+    pub(super) fn is_abandoned(&self) -> bool {
+        self.0["Copy"] == "new" && self.node_id().is_empty()
+    }
+
+    /// Whether a node has it in full.
+    pub(super) fn exists(&self) -> bool {
+        !matches!(self.0["Copy"].as_str(), Some("missing" | "new" | "arriving"))
+            && self.0["Move"]["Phase"] != "removing"
+    }
+
+    pub(super) fn is_reachable(&self) -> bool {
+        self.0["NodeState"].as_str().is_some_and(|state| state != "down")
+    }
+
+    pub(super) fn services(&self) -> Vec<String> {
+        self.0["Services"].as_array().into_iter().flatten().map(text).collect()
+    }
+
+    /// Names the services that use it, else the slot that did so last.
+    pub(super) fn owner(&self) -> String {
+        let last_user = text(&self.0["LastUser"]);
+        match self.services().join(", ") {
+            services if services.is_empty() && !last_user.is_empty() => format!("(was {last_user})"),
+            services => services,
+        }
+    }
+
+    pub(super) fn size(&self) -> String {
+        self.0["Size"].as_f64().map(size::decimal).unwrap_or_default()
+    }
+
+    pub(super) fn last_backup(&self) -> String {
+        match self.0["BackedUpAt"].as_str() {
+            Some(at) => human::ago(at, chrono::Utc::now()),
+            None if self.record_id().is_some() => "never".to_owned(),
+            None => String::new(),
+        }
+    }
+
+    fn status(&self) -> String {
+        match (&self.0["NodeState"], self.0["DrainObstacle"].as_str(), &self.0["Move"]) {
+            _ if self.is_abandoned() => "abandoned; the next task starts empty".to_owned(),
+            (Value::Null, ..) => "its node is not in the swarm".to_owned(),
+            (state, ..) if state == "down" => "its node is down".to_owned(),
+            _ if self.is_missing() => "gone from its node".to_owned(),
+            (_, Some(obstacle), _) => format!("stays on its drained node: {obstacle}"),
+            (_, None, Value::Null) => String::new(),
+            (_, None, moving) => move_state(moving),
+        }
+    }
+}
+
+pub(super) async fn copies(client: &Client) -> Outcome<Vec<Copy>> {
+    let listed = client.get("/skep/volumes?all=1").await?;
+    Ok(listed.as_array().into_iter().flatten().cloned().map(Copy).collect())
+}
+
+/// The same, or `None` on a node that is no manager.
+pub(super) async fn copies_if_manager(client: &Client) -> Outcome<Option<Vec<Copy>>> {
+    match copies(client).await {
+        Err(Failure::Api(error)) if matches!(error.status, 404 | 503) => Ok(None),
+        listed => listed.map(Some),
+    }
+}
+
+pub(super) async fn list(client: &Client, flags: &ListFlags) -> Outcome {
+    let row = |copy: &Copy| {
+        json!({
+            "Name": copy.name(), "ID": text(&copy.0["ID"]), "Node": copy.node(), "Owner": copy.owner(),
+            "Services": copy.services().join(", "), "Copy": text(&copy.0["Copy"]), "Size": copy.size(),
+            "LastBackup": copy.last_backup(), "Status": copy.status(),
+        })
+    };
+    let mut rows: Vec<Value> = copies(client).await?.iter().map(row).collect();
+    rows.sort_by_key(|row| (text(&row["Name"]), text(&row["Node"])));
+    let columns = [
+        ("Name", "VOLUME NAME"),
+        ("Node", "NODE"),
+        ("Owner", "OWNER"),
+        ("Copy", "COPY"),
+        ("Size", "SIZE"),
+        ("LastBackup", "LAST BACKUP"),
+        ("Status", "STATUS"),
+    ];
+    Listing { columns: &columns, rows, id: "Name", formats: raw::NONE }.print(&flags.format, flags.quiet)
+}
+
+pub(super) async fn use_copy(client: &Client, flags: &VolumeUse) -> Outcome {
+    choose(client, &flags.volume, &flags.node, flags.from.as_deref()).await?;
+    println!("{}", flags.volume);
+    Ok(())
+}
+
+/// Makes the copy on `node` the current one.
+pub(super) async fn choose(client: &Client, volume: &str, node: &str, from: Option<&str>) -> Outcome {
+    let options = query(&[("node", node), ("from", from.unwrap_or_default())]);
+    client.post(&format!("/skep/volumes/{}/use{options}", segment(volume)), Value::Null).await?;
+    Ok(())
+}
+
+pub(super) async fn abandon(client: &Client, flags: &VolumeAbandon) -> Outcome {
+    let options = &query(&[("from", flags.from.as_deref().unwrap_or_default())]);
+    for_each(&flags.volumes, |volume| async move {
+        client.post(&format!("/skep/volumes/{}/abandon{options}", segment(volume)), Value::Null).await?;
+        Ok(Some(volume.to_owned()))
+    })
+    .await
+}
+
+/// Picks the copy that a user means by a volume's name: the current one, else the only one. `flag` names a node.
+pub(super) fn meant<'a>(all: &'a [Copy], volume: &str, flag: &str) -> Outcome<Option<&'a Copy>> {
+    let named = || all.iter().filter(|copy| copy.name() == volume);
+    let mut found: Vec<&Copy> = named().filter(|copy| copy.is_current() || copy.is_missing()).collect();
+    if found.is_empty() {
+        found = named().filter(|copy| copy.exists()).collect();
+    }
+    if found.len() > 1 {
+        let nodes: Vec<String> = found.iter().map(|copy| copy.node()).collect();
+        return Err(anyhow!("volume {volume} is on the nodes {}: name one with {flag}", nodes.join(", ")).into());
+    }
+    Ok(found.pop())
+}
+
+pub(super) fn missing(copy: &Copy) -> Failure {
+    let (volume, node) = (copy.name(), copy.node());
+    anyhow!("the current copy of volume {volume}, last seen on node {node}, is missing: see skep volume ls --swarm")
+        .into()
+}
+
+pub(super) async fn move_to(client: &Client, flags: &VolumeMove) -> Outcome {
+    let volume = &flags.volume;
+    let from = match &flags.from {
+        Some(from) => from.clone(),
+        None => match meant(&copies(client).await?, volume, "--from")? {
+            None => return Err(anyhow!("no node has a volume {volume} on its disk").into()),
+            Some(copy) if copy.is_missing() => return Err(missing(copy)),
+            Some(copy) => copy.node_id(),
+        },
+    };
+    let path = format!("/skep/volumes/{}/move{}", segment(volume), query(&[("from", &from), ("to", &flags.node)]));
+    let begun = client.post(&path, Value::Null).await?;
+    if !flags.detach {
+        follow_move(client, volume, &begun).await?;
+    }
+    begun["Volumes"].as_array().into_iter().flatten().for_each(|volume| println!("{}", text(volume)));
+    Ok(())
+}
+
+/// Tells of each phase of a move until it is over.
+async fn follow_move(client: &Client, volume: &str, begun: &Value) -> Outcome {
+    let mut told = String::new();
+    loop {
+        let all = copies(client).await?;
+        let Some(moving) = all.iter().map(|copy| &copy.0["Move"]).find(|moving| moving["ID"] == begun["ID"]) else {
+            return check_arrival(&all, volume, begun);
+        };
+        if moving["Phase"] == "failed" {
+            return Err(anyhow!("volume {volume} stays where it is: {}", text(&moving["Error"])).into());
+        }
+        let state = move_state(moving);
+        if state != told {
+            eprintln!("{state}");
+        }
+        told = state;
+        tokio::time::sleep(POLL).await;
+    }
+}
+
+/// A move also leaves the list when its node is removed, or when a drain begins another after its failure.
+fn check_arrival(all: &[Copy], volume: &str, begun: &Value) -> Outcome {
+    // A manager of version 0.3 does not name the target.
+    let Some(target) = begun["ToNodeID"].as_str() else { return Ok(()) };
+    if all.iter().any(|copy| copy.name() == volume && copy.node_id() == target && copy.exists()) {
+        return Ok(());
+    }
+    Err(anyhow!("the move of volume {volume} ended before it had arrived: see skep volume ls --swarm").into())
+}
+
+fn move_state(moving: &Value) -> String {
+    let to = text(&moving["To"]);
+    match moving["Phase"].as_str().unwrap_or_default() {
+        "copying" => format!("copying to {to} while its tasks run"),
+        "stopping" => format!("stopping its tasks and copying the rest to {to}"),
+        "removing" => format!("moved to {to}; removing the old copy"),
+        _ => format!("its move to {to} failed: {}", text(&moving["Error"])),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn node_meant(rows: &[(&str, &str)]) -> Result<Option<String>, String> {
+        let copy = |(node, role): &(&str, &str)| Copy(json!({"Name": "pg", "Node": node, "Copy": role}));
+        let all: Vec<Copy> = rows.iter().map(copy).collect();
+        meant(&all, "pg", "--node").map(|found| found.map(Copy::node)).map_err(|failure| failure.to_string())
+    }
+
+    #[test]
+    fn a_name_means_the_current_copy_even_if_that_is_gone() {
+        assert_eq!(node_meant(&[("one", "stale"), ("two", "current")]), Ok(Some("two".into())));
+        assert_eq!(node_meant(&[("one", "stale"), ("two", "missing")]), Ok(Some("two".into())));
+        assert_eq!(node_meant(&[("one", "unused"), ("two", "arriving")]), Ok(Some("one".into())));
+        assert_eq!(node_meant(&[]), Ok(None));
+        assert!(node_meant(&[("one", "current"), ("two", "current")]).unwrap_err().contains("name one with --node"));
+    }
+}

@@ -1,0 +1,63 @@
+//! Checks of the services' volumes, from a manager's view. Pure.
+
+use super::verdict::{Finding, Level};
+use crate::cell::text;
+use serde_json::Value;
+
+pub(super) fn judge(services: &Value, volumes: &Value) -> Vec<Finding> {
+    let risks = services.as_array().into_iter().flatten().filter_map(overlapping_writers);
+    risks.chain(volumes.as_array().into_iter().flatten().filter_map(trouble)).collect()
+}
+
+fn overlapping_writers(service: &Value) -> Option<Finding> {
+    service["Skep"].get("VolumeRisk")?;
+    let name = text(&service["Spec"]["Name"]);
+    Some(Finding::bad(
+        Level::Warning,
+        &format!("service {name}"),
+        "is updated start-first, so two tasks write to its volume at once",
+        "an update can corrupt a database",
+        &format!("skep service update --volumes exclusive {name}; if several writers are fine, --volumes shared"),
+    ))
+}
+
+fn trouble(copy: &Value) -> Option<Finding> {
+    let service = text(copy["Services"].get(0)?);
+    let subject = format!("volume {}", text(&copy["Name"]));
+    let node = text(&copy["Node"]);
+    let remedy = format!("skep service why {service}");
+    let waits = format!("service {service} has no access to its data");
+    if copy["Copy"] == "missing" {
+        return Some(Finding::bad(
+            Level::Problem,
+            &subject,
+            format!("missing, last seen on node {node}"),
+            &waits,
+            &remedy,
+        ));
+    }
+    if copy["NodeState"] == "down" {
+        return Some(Finding::bad(Level::Warning, &subject, format!("on node {node}, which is down"), &waits, &remedy));
+    }
+    let found = format!("stays on drained node {node}: {}", copy["DrainObstacle"].as_str()?);
+    let remedy = format!("let another node take it, or skep service stop {service} before the node goes down");
+    Some(Finding::bad(Level::Warning, &subject, found, "its tasks keep running there", &remedy))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use skep_json::json;
+
+    #[test]
+    fn only_volumes_that_a_service_needs_are_reported() {
+        let services = json!([{"Spec": {"Name": "old"}, "Skep": {"VolumeRisk": "text"}}, {"Spec": {"Name": "new"}}]);
+        let volumes = json!([
+            {"Name": "lost", "Node": "two", "Copy": "missing", "Services": ["db"]},
+            {"Name": "forgotten", "Node": "two", "Copy": "missing", "Services": []},
+            {"Name": "fine", "Node": "one", "Copy": "current", "NodeState": "ready", "Services": ["web"]},
+        ]);
+        let subjects: Vec<String> = judge(&services, &volumes).into_iter().map(|finding| finding.subject).collect();
+        assert_eq!(subjects, ["service old", "volume lost"]);
+    }
+}

@@ -1,0 +1,232 @@
+//! The swarm knows which copy of a volume is current, and no task starts on another or on none.
+
+use crate::command::{Key, Kind, Object, Write};
+use crate::edit;
+use crate::testing::World;
+use crate::testing_volumes::{database, with_volumes};
+use crate::volumes::CopyStatus::{Current, Missing, Stale};
+use crate::volumes::backup_units;
+use skep_model::id::ServiceId;
+use skep_model::node::{Node, NodeState};
+use skep_model::service::{Service, ServiceMode, ServiceSpec};
+use skep_model::task::Task;
+use std::sync::Arc;
+
+/// n2 dies, and the database goes on from a restore on n3.
+fn fail_over(world: &mut World, id: &ServiceId) {
+    world.lose("n2");
+    world.create_volumes("n3", &["data", "wal"]);
+    world.use_copy("data", "n3").unwrap();
+    assert!(world.waits_with(id).contains("volume wal is on node n2"));
+    world.use_copy("wal", "n3").unwrap();
+    assert_eq!(world.places(id), ["n3"]);
+}
+
+fn remove_node(world: &mut World, node: &str) -> Arc<Node> {
+    let removed = Arc::clone(world.store.node(node).unwrap());
+    world.apply(edit::remove_node(&world.store, &node.into(), true).unwrap()).unwrap();
+    removed
+}
+
+/// Lets the machine of a removed node join under a new id.
+fn join_again(world: &mut World, old: &Node) {
+    let id = format!("{}-again", old.id);
+    world.apply(edit::join_node(&world.store, Node { id: id.as_str().into(), ..Node::default() }).unwrap()).unwrap();
+    world.describe(&id, |description| *description = old.description.clone());
+    world.change_disk(&id, |disk| disk.copies = old.copies.clone());
+}
+
+/// Takes from the store all that version 0.3 does not know.
+fn as_of_version_0_3(world: &mut World) {
+    let records = world
+        .store
+        .volumes()
+        .map(|record| Write::Remove { key: Key::new(Kind::Volume, record.id.as_str()), expected: record.meta.version });
+    let nodes =
+        world.store.nodes().map(|node| Object::Node(Node { copies: Default::default(), ..Node::clone(node) }.into()));
+    let services = world
+        .store
+        .services()
+        .map(|service| Object::Service(Service { has_single_writer: false, ..Service::clone(service) }.into()));
+    let tasks =
+        world.store.tasks().map(|task| Object::Task(Task { volumes: Default::default(), ..Task::clone(task) }.into()));
+    let writes = records.chain(nodes.chain(services).chain(tasks).map(Write::put)).collect();
+    world.apply(writes).unwrap();
+}
+
+#[test]
+fn a_service_that_is_created_again_gets_the_copy_that_was_used_last() {
+    let (mut world, id) = database();
+    fail_over(&mut world, &id);
+    world.node_state("n2", NodeState::Ready);
+    world.remove(&id);
+    world.work_with_volumes();
+    assert_eq!(world.copies("data"), [("n2".into(), Stale), ("n3".into(), Current)]);
+    let again = world.create(with_volumes("postgres", 1, &["data", "wal"]));
+    assert_eq!(world.places(&again), ["n3"]);
+    assert_eq!(world.scale(&again, 2), ["n3", "n1"], "a further replica avoids the stale copy");
+}
+
+#[test]
+fn a_volume_that_was_removed_or_replaced_makes_its_task_wait() {
+    let (mut world, id) = database();
+    world.scale(&id, 0);
+    world.remove_volumes("n2", &["data"]);
+    world.create_volumes("n2", &["data"]);
+    world.scale(&id, 1);
+    assert!(world.waits_with(&id).contains("volume data is gone from node n2"));
+    assert_eq!(world.copies("data"), [("n2".into(), Stale), ("n2".into(), Missing)]);
+    let why = world.why(&id);
+    for command in ["skep volume use data n2", "skep volume restore --node NODE data FILE", "skep volume abandon data"]
+    {
+        assert!(why.contains(command), "{why}");
+    }
+    world.remove(&id);
+    world.work_with_volumes();
+    let again = world.create(with_volumes("db", 1, &["data", "wal"]));
+    assert!(world.waits_with(&again).contains("is gone"), "a new deploy is no word to start empty");
+    world.use_copy("data", "n2").unwrap();
+    assert_eq!(world.places(&again), ["n2"]);
+}
+
+#[test]
+fn a_global_service_does_not_end_the_wait_for_a_volume_of_its_name() {
+    let (mut world, id) = database();
+    world.scale(&id, 0);
+    world.remove_volumes("n2", &["data"]);
+    let global = world.create(ServiceSpec { mode: ServiceMode::Global, ..with_volumes("agent", 1, &["data"]) });
+    assert_eq!(world.places(&global).len(), 3);
+    world.scale(&id, 1);
+    assert!(world.waits_with(&id).contains("is gone"));
+}
+
+#[test]
+fn removing_a_volume_that_no_service_names_forgets_it() {
+    let (mut world, id) = database();
+    world.remove(&id);
+    world.work_with_volumes();
+    assert_eq!(world.store.volumes().count(), 2);
+    world.remove_volumes("n2", &["data", "wal"]);
+    let again = world.create(with_volumes("db", 1, &["data", "wal"]));
+    assert_eq!(world.places(&again).len(), 1);
+}
+
+#[test]
+fn an_abandoned_volume_starts_empty_with_a_new_identity_and_series_of_backups() {
+    let (mut world, id) = database();
+    assert!(world.abandon("data").unwrap_err().message.contains("skep service stop db"));
+    let before = Arc::clone(world.store.volumes_named("data").next().unwrap());
+    world.create_volumes("n3", &["data"]);
+    world.lose("n2");
+    world.abandon("data").unwrap();
+    world.abandon("wal").unwrap();
+    assert_eq!(world.places(&id), ["n1"], "n3 has an old copy");
+    let after = world.store.volumes_named("data").next().unwrap();
+    assert!(after.id != before.id && after.backups_since > before.backups_since);
+}
+
+#[test]
+fn a_machine_that_joins_again_brings_its_volumes_back() {
+    let (mut world, id) = database();
+    let removed = remove_node(&mut world, "n2");
+    assert!(world.waits_with(&id).contains("which is not in the swarm"));
+    world.describe("n3", |description| description.hostname = "n2".into());
+    world.create_volumes("n3", &["data", "wal"]);
+    assert_eq!(world.places(&id), [""; 0], "a host name is no proof");
+    join_again(&mut world, &removed);
+    assert_eq!(world.places(&id), ["n2-again"]);
+}
+
+#[test]
+fn a_swarm_from_an_older_backup_does_not_use_a_copy_that_was_replaced_since() {
+    let (mut world, id) = database();
+    let backup = world.store.clone();
+    fail_over(&mut world, &id);
+    world.node_state("n2", NodeState::Ready);
+    world.work_with_volumes();
+    let (stale, newer) = (Arc::clone(world.store.node("n2").unwrap()), Arc::clone(world.store.node("n3").unwrap()));
+
+    world.store = backup;
+    remove_node(&mut world, "n2");
+    join_again(&mut world, &stale);
+    assert!(world.waits_with(&id).contains("is stale"));
+    world.change_disk("n3", |disk| disk.copies = newer.copies.clone());
+    assert!(world.why(&id).contains("skep volume use data n3"));
+    world.use_copy("data", "n3").unwrap();
+    world.use_copy("wal", "n3").unwrap();
+    assert_eq!(world.places(&id), ["n3"]);
+}
+
+#[test]
+fn a_stale_copy_can_be_chosen_again() {
+    let (mut world, id) = database();
+    fail_over(&mut world, &id);
+    world.node_state("n2", NodeState::Ready);
+    world.scale(&id, 0);
+    world.use_copy("data", "n2").unwrap();
+    world.use_copy("wal", "n2").unwrap();
+    assert_eq!(world.scale(&id, 1), ["n2"]);
+    assert_eq!(world.copies("data"), [("n2".into(), Current), ("n3".into(), Stale)]);
+}
+
+#[test]
+fn of_several_unknown_copies_with_data_the_user_chooses() {
+    let mut world = World::current(3);
+    for node in ["n1", "n2", "n3"] {
+        world.create_volumes(node, &["data", "seeded"]);
+        world.change_disk(node, |disk| disk.copies.get_mut("seeded").unwrap().has_content = node == "n2");
+    }
+    let seeded = world.create(with_volumes("web", 1, &["seeded"]));
+    assert_eq!(world.places(&seeded), ["n2"]);
+    let id = world.create(with_volumes("db", 1, &["data"]));
+    assert!(world.waits_with(&id).contains("has data on the nodes n1, n2, n3"));
+    world.use_copy("data", "n1").unwrap();
+    assert_eq!(world.places(&id), ["n1"]);
+}
+
+#[test]
+fn volumes_of_version_0_3_get_their_records_whether_the_service_runs_or_not() {
+    for replicas in [1, 0] {
+        let (mut world, id) = database();
+        world.create_volumes("n3", &["data", "wal"]);
+        world.scale(&id, replicas);
+        as_of_version_0_3(&mut world);
+        let adopted = super::adopt_volumes(&world.store, world.now, &mut world.ids);
+        world.apply(adopted).unwrap();
+        assert_eq!(world.copies("data"), [("n2".into(), Current), ("n3".into(), Stale)]);
+        assert!(world.store.volumes().all(|record| !record.backups_since.is_set()), "its old backups are rotated");
+        let mut removed = Node::clone(&remove_node(&mut world, "n2"));
+        world.scale(&id, 1);
+        assert!(world.waits_with(&id).contains("not in the swarm"));
+        removed.copies = ["data", "wal"].map(|name| (name.to_owned(), Default::default())).into();
+        join_again(&mut world, &removed);
+        assert_eq!(world.places(&id), ["n2-again"]);
+    }
+}
+
+#[test]
+fn a_backup_takes_the_current_copies_of_a_slot_also_while_it_is_stopped() {
+    let (mut world, id) = database();
+    world.create_volumes("n1", &["data"]);
+    world.scale(&id, 0);
+    let units = |world: &World| backup_units(&world.store, world.store.service(id.as_str()).unwrap());
+    let unit = units(&world).remove(0);
+    assert_eq!(
+        (unit.slot_name.as_str(), unit.node.as_str(), unit.volumes.len(), unit.problem),
+        ("db.1", "n2", 2, None)
+    );
+    world.remove_volumes("n2", &["wal"]);
+    assert!(units(&world)[0].problem.as_ref().unwrap().contains("volume wal"));
+}
+
+#[test]
+fn a_volume_that_is_not_on_the_nodes_disk_binds_no_task() {
+    let mut world = World::current(2);
+    let id = world.create(with_volumes("web", 1, &["on-nfs"]));
+    world.work();
+    assert_eq!(world.store.volumes().count(), 0);
+    let node = world.running(&id)[0].node_id.clone();
+    world.node_state(node.as_str(), NodeState::Down);
+    world.work();
+    assert_eq!(world.running(&id).len(), 1);
+}

@@ -1,0 +1,207 @@
+//! Views of the volumes for the API and for the leader's upkeep.
+
+use super::{Presence, binds, holds, is_arriving, is_current, is_stale, live_users, move_of, presence, record_on};
+use crate::plan::drain_obstacle;
+use crate::store::Store;
+use skep_model::Timestamp;
+use skep_model::id::NodeId;
+use skep_model::node::{Node, NodeState};
+use skep_model::service::Service;
+use skep_model::volume::{Volume, VolumeMove};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+/// The role of a copy of a volume.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum CopyStatus {
+    /// Services use this copy.
+    Current,
+    /// Services use another copy of that name, or none.
+    Stale,
+    /// No service has used a volume of that name.
+    Unused,
+    /// A move is creating it.
+    Arriving,
+    /// The current copy is gone from its node, or that node from the swarm.
+    Missing,
+    /// The next task creates it.
+    New,
+}
+
+impl CopyStatus {
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Current => "current",
+            Self::Stale => "stale",
+            Self::Unused => "unused",
+            Self::Arriving => "arriving",
+            Self::Missing => "missing",
+            Self::New => "new",
+        }
+    }
+}
+
+/// A copy that a node has, or that a record expects in vain.
+#[derive(Debug, Clone)]
+pub struct ListedCopy {
+    pub name: String,
+    pub status: CopyStatus,
+    pub node_id: NodeId,
+    pub hostname: String,
+    /// `None` if the node is not in the swarm.
+    pub node_state: Option<NodeState>,
+    /// The record that names this copy.
+    pub record: Option<Arc<Volume>>,
+    /// Names of the existing services that use it.
+    pub services: BTreeSet<String>,
+    pub size_bytes: Option<u64>,
+    pub moving: Option<VolumeMove>,
+    /// Why it stays on its drained node.
+    pub drain_obstacle: Option<String>,
+}
+
+/// Lists the copies on all nodes, also those that are down, and the records whose copy is not there.
+pub fn list(store: &Store) -> Vec<ListedCopy> {
+    let mut listed = Vec::new();
+    for node in store.nodes() {
+        listed.extend(node.volumes.iter().map(|name| listed_copy(store, node, name)));
+    }
+    for record in store.volumes() {
+        let node = store.node(record.node.as_str());
+        let status = match presence(store, record) {
+            Presence::NotCreated if node.is_some_and(|node| is_current(record, node)) => continue,
+            Presence::NotCreated if live_users(store, record).next().is_none() => continue,
+            Presence::NotCreated => CopyStatus::New,
+            Presence::NodeRemoved | Presence::Missing | Presence::Superseded => CopyStatus::Missing,
+            Presence::Present | Presence::NodeDown | Presence::Unmarking => continue,
+        };
+        listed.push(ListedCopy {
+            name: record.name.clone(),
+            status,
+            node_id: record.node.clone(),
+            hostname: record.hostname.clone(),
+            node_state: node.map(|node| node.status.state),
+            record: Some(Arc::clone(record)),
+            services: service_names(store, record),
+            size_bytes: record.size_bytes,
+            moving: None,
+            drain_obstacle: None,
+        });
+    }
+    listed
+}
+
+fn listed_copy(store: &Store, node: &Node, name: &str) -> ListedCopy {
+    let names = BTreeSet::from([name.to_owned()]);
+    let record = record_on(store, node, name)
+        .filter(|record| is_current(record, node) && presence(store, record) != Presence::Superseded);
+    let has_records = || store.volumes_named(name).any(|other| other.is_binding);
+    let status = match record {
+        Some(_) => CopyStatus::Current,
+        None if is_arriving(store, node, &names) => CopyStatus::Arriving,
+        None if is_stale(store, node, name) || has_records() => CopyStatus::Stale,
+        None => CopyStatus::Unused,
+    };
+    ListedCopy {
+        name: name.to_owned(),
+        status,
+        node_id: node.id.clone(),
+        hostname: node.description.hostname.clone(),
+        node_state: Some(node.status.state),
+        record: record.cloned(),
+        services: record.map(|record| service_names(store, record)).unwrap_or_default(),
+        size_bytes: node.copies.get(name).and_then(|copy| copy.size_bytes),
+        moving: move_of(node, &names).cloned(),
+        drain_obstacle: record.and_then(|record| drain_obstacle(store, node, record)),
+    }
+}
+
+fn service_names(store: &Store, record: &Volume) -> BTreeSet<String> {
+    live_users(store, record).map(|(service, _)| service.spec.name.clone()).collect()
+}
+
+/// The volumes of one slot, which are backed up at one instant.
+#[derive(Debug, Clone)]
+pub struct BackupUnit {
+    /// `db.1`, or `agent.<node id>` for a slot that has no number.
+    pub slot_name: String,
+    pub node: NodeId,
+    pub volumes: Vec<Arc<Volume>>,
+    /// Why the current copies cannot be read now.
+    pub problem: Option<String>,
+}
+
+/// Lists the current copies of a service's volumes by slot, whether the slot has a task or not.
+pub fn backup_units(store: &Store, service: &Service) -> Vec<BackupUnit> {
+    let mut by_slot = BTreeMap::<(u64, Option<&NodeId>), Vec<Arc<Volume>>>::new();
+    for record in store.volumes().filter(|record| record.users.contains_key(&service.spec.name)) {
+        for (_, slot) in live_users(store, record).filter(|(user, _)| user.id == service.id) {
+            let node = service.spec.mode.is_per_node().then_some(&record.node);
+            by_slot.entry((slot, node)).or_default().push(Arc::clone(record));
+        }
+    }
+    // A slot that was scaled away has not changed since its last backup, and its node may be gone for good.
+    let is_in_service =
+        |slot: u64| !binds(service) || service.homes.is_empty() || service.homes.contains_key(&slot.to_string());
+    let slots = by_slot.into_iter().filter(|((slot, _), _)| is_in_service(*slot));
+    slots.filter_map(|((slot, _), records)| backup_unit(store, service, slot, records)).collect()
+}
+
+fn backup_unit(store: &Store, service: &Service, slot: u64, mut volumes: Vec<Arc<Volume>>) -> Option<BackupUnit> {
+    volumes.retain(|record| presence(store, record) != Presence::NotCreated);
+    volumes.sort_by(|a, b| a.name.cmp(&b.name));
+    let node = volumes.first()?.node.clone();
+    let problem_of = |record: &Arc<Volume>| {
+        let (name, host) = (&record.name, &record.hostname);
+        match presence(store, record) {
+            Presence::Present | Presence::Unmarking if record.node == node => None,
+            Presence::Present | Presence::Unmarking => {
+                Some(format!("volume {name} is not on the node of the other volumes"))
+            }
+            Presence::NodeDown => Some(format!("volume {name} is on node {host}, which is down")),
+            _ => Some(format!("the current copy of volume {name}, last seen on node {host}, is missing")),
+        }
+    };
+    let problem = volumes.iter().find_map(problem_of);
+    let slot_name = match slot.saturating_sub(u64::from(service.spec.mode.is_job())) {
+        0 => format!("{}.{node}", service.spec.name),
+        number => format!("{}.{number}", service.spec.name),
+    };
+    Some(BackupUnit { slot_name, node, volumes, problem })
+}
+
+/// A mark that a node must set on one of its copies.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct StaleMark {
+    pub node: NodeId,
+    pub volume: String,
+    /// Identifies the copy.
+    pub created: Timestamp,
+    /// Unset removes the mark.
+    pub stale_since: Timestamp,
+}
+
+/// Lists the copies on reachable nodes whose mark does not agree with the records.
+pub fn stale_marks(store: &Store) -> Vec<StaleMark> {
+    let mut marks = Vec::new();
+    for node in store.nodes().filter(|node| node.status.state == NodeState::Ready) {
+        for (name, copy) in node.copies.iter().filter(|(name, _)| holds(node, name)) {
+            let wanted = match record_on(store, node, name).filter(|record| is_current(record, node)) {
+                Some(record) => (presence(store, record) == Presence::Unmarking).then_some(Timestamp::NEVER),
+                None if copy.stale_since.is_set() => None,
+                None => {
+                    let replacement =
+                        store.volumes_named(name).find(|record| record.superseded.contains(&copy.created));
+                    replacement.map(|record| record.chosen_at)
+                }
+            };
+            marks.extend(wanted.map(|stale_since| StaleMark {
+                node: node.id.clone(),
+                volume: name.clone(),
+                created: copy.created,
+                stale_since,
+            }));
+        }
+    }
+    marks
+}

@@ -1,0 +1,150 @@
+//! Questions about the swarm's records of volumes, and the changes that edits and planners share.
+
+use super::{binds, holds, of_task_on};
+use crate::store::Store;
+use skep_model::Timestamp;
+use skep_model::node::{Node, NodeState};
+use skep_model::service::Service;
+use skep_model::volume::{Volume, VolumeState};
+use skep_model::volume_mounts::SlotMounts;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+/// Earlier copies that a record remembers. A copy is marked on its own node as soon as that node is up.
+const SUPERSEDED_MAX: usize = 16;
+
+/// The state of a volume's current copy.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Presence {
+    /// The next task creates it empty.
+    NotCreated,
+    Present,
+    /// The node last reported it, and is down.
+    NodeDown,
+    NodeRemoved,
+    /// Its node does not have it any more, or has another volume of that name.
+    Missing,
+    /// It was stale and has been chosen again, but its node has not removed the mark yet.
+    Unmarking,
+    /// Its node says that another copy was chosen later than the record knows: the swarm was restored from a backup.
+    Superseded,
+}
+
+pub(crate) fn presence(store: &Store, record: &Volume) -> Presence {
+    if record.state == VolumeState::Reserved {
+        return Presence::NotCreated;
+    }
+    let Some(node) = store.node(record.node.as_str()) else { return Presence::NodeRemoved };
+    if !is_current(record, node) {
+        return Presence::Missing;
+    }
+    match stale_since(node, &record.name) {
+        marked if marked > record.chosen_at => Presence::Superseded,
+        _ if node.status.state == NodeState::Down => Presence::NodeDown,
+        marked if marked.is_set() => Presence::Unmarking,
+        _ => Presence::Present,
+    }
+}
+
+/// Whether `node` has the copy that a record names. A node before level 0.4 is believed by the name alone.
+pub(crate) fn is_current(record: &Volume, node: &Node) -> bool {
+    let reported = node.copies.get(&record.name);
+    record.node == node.id
+        && holds(node, &record.name)
+        && (!record.copy.is_set() || reported.is_none_or(|copy| copy.created == record.copy))
+}
+
+/// Whether the copy on `node` is known to have been replaced by another.
+pub(crate) fn is_stale(store: &Store, node: &Node, name: &str) -> bool {
+    if !node.volumes.contains(name) || record_on(store, node, name).is_some_and(|record| is_current(record, node)) {
+        return false;
+    }
+    let Some(copy) = node.copies.get(name) else { return !holds(node, name) };
+    copy.stale_since.is_set() || store.volumes_named(name).any(|record| record.superseded.contains(&copy.created))
+}
+
+fn stale_since(node: &Node, name: &str) -> Timestamp {
+    node.copies.get(name).map_or(Timestamp::NEVER, |copy| copy.stale_since)
+}
+
+/// Finds the record that has its current copy on `node`, or expects it there.
+pub(crate) fn record_on<'a>(store: &'a Store, node: &Node, name: &str) -> Option<&'a Arc<Volume>> {
+    store.volumes_at(node.id.as_str(), name).min_by_key(|record| !is_current(record, node))
+}
+
+/// Whether a slot of a service of that name uses the volume, or has used it.
+pub(crate) fn is_used_by(record: &Volume, service: &str, slot: u64) -> bool {
+    record.users.get(service).is_some_and(|slots| slots.contains(&slot))
+}
+
+/// Lists the slots of existing services whose next task would mount the volume. A slot need not have a task now.
+pub(crate) fn live_users<'a>(store: &'a Store, record: &'a Volume) -> impl Iterator<Item = (&'a Arc<Service>, u64)> {
+    let services = record.users.iter().filter_map(|(name, slots)| Some((store.service_by_name(name)?, slots)));
+    let slots = services.flat_map(|(service, slots)| slots.iter().map(move |slot| (service, *slot)));
+    slots.filter(|(service, slot)| SlotMounts::of_service(service, *slot).names().contains(&record.name))
+}
+
+/// Adds the volumes on `node` that form one unit with these, because a slot uses them together. The records say so
+/// also while the service is stopped, between the runs of a job, and after it was removed.
+pub(crate) fn unit(store: &Store, node: &Node, mut volumes: BTreeSet<String>) -> BTreeSet<String> {
+    let mut uses = uses_on(store, node);
+    while let Some(at) = uses.iter().position(|used| !used.is_disjoint(&volumes)) {
+        volumes.append(&mut uses.swap_remove(at));
+    }
+    volumes
+}
+
+/// Lists the sets of volumes that one slot or task uses on `node`.
+fn uses_on(store: &Store, node: &Node) -> Vec<BTreeSet<String>> {
+    let mut by_slot = BTreeMap::<(&str, u64), BTreeSet<String>>::new();
+    for record in store.volumes_of_node(node.id.as_str()).filter(|record| is_current(record, node)) {
+        for (name, slots) in &record.users {
+            let service = store.service_by_name(name);
+            let counts = |slot: u64| match service {
+                Some(service) => binds(service) && SlotMounts::of_service(service, slot).names().contains(&record.name),
+                None => slot > 0,
+            };
+            for slot in slots.iter().copied().filter(|slot| counts(*slot)) {
+                by_slot.entry((name, slot)).or_default().insert(record.name.clone());
+            }
+        }
+    }
+    let tasks = store.tasks_of_node(node.id.as_str()).filter(|task| task.is_wanted());
+    by_slot.into_values().chain(tasks.map(|task| of_task_on(task, node))).collect()
+}
+
+/// Makes the copy on `node` the current one, and remembers the previous one as superseded.
+pub(crate) fn choose_copy(record: &mut Volume, node: &Node, now: Timestamp) {
+    let created = node.copies.get(&record.name).map_or(Timestamp::NEVER, |copy| copy.created);
+    if record.state == VolumeState::Created && record.copy.is_set() {
+        record.superseded.push(record.copy);
+    }
+    record.superseded.retain(|copy| *copy != created);
+    let excess = record.superseded.len().saturating_sub(SUPERSEDED_MAX);
+    record.superseded.drain(..excess);
+    // Choices must be ordered even if this leader's clock is behind that of the previous one.
+    record.chosen_at = now.max(Timestamp(record.chosen_at.0 + 1)).max(stale_since(node, &record.name));
+    record.state = VolumeState::Created;
+    record.node.clone_from(&node.id);
+    record.copy = created;
+    record.size_bytes = None;
+    note_report(record, node);
+}
+
+/// Takes over what the record's node has reported of the current copy.
+pub(crate) fn note_report(record: &mut Volume, node: &Node) {
+    record.hostname.clone_from(&node.description.hostname);
+    if !is_current(record, node) {
+        return;
+    }
+    let copy = node.copies.get(&record.name);
+    // A reservation is for a new volume. The node may have had a stale one that the planner did not know of.
+    if record.state == VolumeState::Reserved && copy.is_some_and(|copy| copy.stale_since.is_set()) {
+        return;
+    }
+    record.state = VolumeState::Created;
+    if let Some(copy) = copy {
+        record.copy = copy.created;
+        record.size_bytes = copy.size_bytes.or(record.size_bytes);
+    }
+}

@@ -1,0 +1,105 @@
+//! Keeps a task from starting on a volume while the task that it replaces still writes to it.
+
+use crate::store::Store;
+use crate::{labels, levels};
+use skep_model::level::Level;
+use skep_model::service::{Service, ServiceSpec, UpdateOrder};
+use skep_model::task::{Task, TaskState};
+use skep_model::volume_mounts::{SlotMounts, has_named_volume};
+use std::sync::Arc;
+
+/// Finds a task on `node` that is being stopped or removed and may still write to a volume of `task`. Returns it
+/// with that volume.
+pub(crate) fn stopping_writer<'a>(store: &'a Store, task: &Task, node: &str) -> Option<(&'a Arc<Task>, String)> {
+    if task.shares_volumes || node.is_empty() || !has_named_volume(&task.spec) {
+        return None;
+    }
+    let is_stopping = |other: &&Arc<Task>| {
+        let is_removed = || store.service(other.service_id.as_str()).is_none_or(|service| service.pending_delete);
+        other.id != task.id
+            && !other.status.state.is_terminal()
+            && (other.desired_state > TaskState::Complete || is_removed())
+    };
+    let mut stopping = store.tasks_of_node(node).filter(is_stopping);
+    stopping.find_map(|other| Some((other, SlotMounts::of_task(other).written_under(SlotMounts::of_task(task))?)))
+}
+
+/// Whether an update must stop `old` before its replacement starts, whatever order the service asks for.
+pub(crate) fn stops_first(service: &Service, old: &Task) -> bool {
+    is_exclusive(&service.spec, service.has_single_writer)
+        && SlotMounts::of_task(old).written_under(SlotMounts::of_service(service, old.slot)).is_some()
+}
+
+/// Whether the user has said that several tasks may write to the service's volumes at once.
+pub(crate) fn is_shared(spec: &ServiceSpec) -> bool {
+    labels::volume_policy(&spec.labels).is_ok_and(|policy| policy.is_shared == Some(true))
+}
+
+fn is_exclusive(spec: &ServiceSpec, has_single_writer: bool) -> bool {
+    let is_shared = labels::volume_policy(&spec.labels).ok().and_then(|policy| policy.is_shared);
+    is_shared.map_or(has_single_writer, |is_shared| !is_shared)
+}
+
+/// Returns [`Service::has_single_writer`] for `spec` in the place of `before`. Only a service from before level 0.4
+/// that already lets its tasks overlap goes without it.
+pub(crate) fn has_single_writer(store: &Store, spec: &ServiceSpec, before: Option<&Service>) -> bool {
+    match before {
+        Some(before) if before.has_single_writer => true,
+        Some(before) if overlapped_volume(&before.spec).is_some() => false,
+        // A manager of version 0.1 would drop the field.
+        _ => written_volume(spec).is_some() && levels::of_swarm(store) >= Level::INVENTORIES,
+    }
+}
+
+fn written_volume(spec: &ServiceSpec) -> Option<String> {
+    let mounts = SlotMounts { spec: &spec.task, service_id: "ID", service_name: &spec.name, public_slot: 1 };
+    mounts.written_names().pop_first()
+}
+
+/// Finds a volume that two tasks would write to at once if updates took the order that `spec` asks for.
+fn overlapped_volume(spec: &ServiceSpec) -> Option<String> {
+    let mut configs = spec.update.iter().chain(&spec.rollback);
+    let starts_first = !spec.mode.is_job() && configs.any(|config| config.order == UpdateOrder::StartFirst);
+    written_volume(spec).filter(|_| starts_first)
+}
+
+/// Tells the user how updates treat the volumes of `spec`, where that is not what the order alone says.
+pub fn writer_warnings(store: &Store, spec: &ServiceSpec, before: Option<&Service>) -> Vec<String> {
+    let Some(volume) = overlapped_volume(spec) else { return Vec::new() };
+    let has_single_writer = has_single_writer(store, spec, before);
+    if !is_exclusive(spec, has_single_writer) {
+        return risk(spec, &volume).into_iter().collect();
+    }
+    // Scaling replaces no task, so it needs no reminder.
+    let is_same = |before: &Service| {
+        before.spec.task == spec.task
+            && before.spec.labels == spec.labels
+            && (&before.spec.update, &before.spec.rollback) == (&spec.update, &spec.rollback)
+    };
+    if before.is_some_and(is_same) {
+        return Vec::new();
+    }
+    vec![format!(
+        "service {} is updated stop-first instead of start-first, because two of its tasks must not write to volume \
+         {volume} at once. If they may, as for uploads, set the label skep.volumes=shared.",
+        spec.name
+    )]
+}
+
+/// Describes the risk of a service from before level 0.4 whose updates let two tasks write to one volume.
+pub fn overlap_risk(service: &Service) -> Option<String> {
+    let volume = overlapped_volume(&service.spec).filter(|_| !service.has_single_writer)?;
+    risk(&service.spec, &volume)
+}
+
+fn risk(spec: &ServiceSpec, volume: &str) -> Option<String> {
+    let is_undecided = labels::volume_policy(&spec.labels).is_ok_and(|policy| policy.is_shared.is_none());
+    is_undecided.then(|| {
+        format!(
+            "service {} is updated start-first, so two tasks write to volume {volume} at once, which corrupts a \
+             database. Set the label skep.volumes=exclusive to stop the old task first, or skep.volumes=shared to keep \
+             the overlap.",
+            spec.name
+        )
+    })
+}

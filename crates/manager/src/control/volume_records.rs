@@ -1,0 +1,61 @@
+//! Requests about the volumes of the swarm.
+
+use super::Control;
+use skep_cluster::volumes::{self, BackupUnit, ListedCopy, StaleMark};
+use skep_cluster::{edit as decide, plan};
+use skep_model::id::{NodeId, VolumeId};
+use skep_model::service::{Service, ServiceSpec};
+use skep_model::volume::{MovePhase, VolumeMove};
+use skep_model::{Result, Timestamp};
+
+impl Control {
+    /// Lists all copies of volumes, with their records.
+    pub fn volume_copies(&self) -> Vec<ListedCopy> {
+        volumes::list(&self.store())
+    }
+
+    /// Returns the warnings about the volumes of a service that is created, or takes the place of one of that name.
+    pub fn volume_warnings(&self, spec: &ServiceSpec) -> Vec<String> {
+        let store = self.store();
+        let before = store.service_by_name(&spec.name).map(|service| &**service);
+        [volumes::writer_warnings(&store, spec, before), plan::takeover_warnings(&store, spec, before)].concat()
+    }
+
+    pub fn backup_units(&self, service: &Service) -> Vec<BackupUnit> {
+        volumes::backup_units(&self.store(), service)
+    }
+
+    pub fn stale_marks(&self) -> Vec<StaleMark> {
+        volumes::stale_marks(&self.store())
+    }
+
+    /// Begins a move, which the leader carries out.
+    pub async fn move_volume(&self, volume: &str, from: &NodeId, to: &NodeId) -> Result<VolumeMove> {
+        self.edit(|store, _, ids| decide::move_volume(store, volume, from, to, ids)).await
+    }
+
+    /// Takes a move to its next phase; `None` forgets it.
+    pub async fn advance_move(
+        &self,
+        from: &NodeId,
+        seen: &VolumeMove,
+        next: Option<MovePhase>,
+        error: &str,
+    ) -> Result<()> {
+        self.edit(|store, now, _| Ok(((), decide::advance_move(store, from, seen, (next, error), now)?))).await
+    }
+
+    /// See [`decide::use_copy`].
+    pub async fn use_copy(&self, volume: &str, from: Option<&str>, node: &NodeId) -> Result<()> {
+        self.edit(|store, now, ids| Ok(((), decide::use_copy(store, (volume, from), node, now, ids)?))).await
+    }
+
+    /// See [`decide::abandon_volume`].
+    pub async fn abandon_volume(&self, volume: &str, from: Option<&str>) -> Result<()> {
+        self.edit(|store, now, ids| Ok(((), decide::abandon_volume(store, (volume, from), now, ids)?))).await
+    }
+
+    pub async fn note_backup(&self, volumes: &[VolumeId], at: Timestamp) -> Result<()> {
+        self.edit(|store, _, _| Ok(((), decide::note_backup(store, volumes, at)))).await
+    }
+}

@@ -1,0 +1,144 @@
+//! The named volumes that a task mounts, and whether two tasks can get in each other's way on them.
+
+use crate::container::{Mount, MountKind};
+use crate::service::{Service, TaskSpec};
+use crate::task::Task;
+use std::collections::BTreeSet;
+
+/// The mounts of one slot of a service.
+#[derive(Debug, Clone, Copy)]
+pub struct SlotMounts<'a> {
+    pub spec: &'a TaskSpec,
+    pub service_id: &'a str,
+    pub service_name: &'a str,
+    /// See [`Task::public_slot`].
+    pub public_slot: u64,
+}
+
+impl<'a> SlotMounts<'a> {
+    pub fn of_task(task: &'a Task) -> Self {
+        Self {
+            spec: &task.spec,
+            service_id: task.service_id.as_str(),
+            service_name: &task.service_name,
+            public_slot: task.public_slot(),
+        }
+    }
+
+    /// The mounts that the next task of `slot` gets.
+    pub fn of_service(service: &'a Service, slot: u64) -> Self {
+        Self {
+            spec: &service.spec.task,
+            service_id: service.id.as_str(),
+            service_name: &service.spec.name,
+            public_slot: slot.saturating_sub(u64::from(service.spec.mode.is_job())),
+        }
+    }
+
+    /// Lists all named volumes. Templates for the slot and the service are expanded; others stay in the name,
+    /// because they give each task or node a volume of its own.
+    pub fn names(self) -> BTreeSet<String> {
+        self.names_where(|_| true)
+    }
+
+    /// Lists the volumes that a node creates in its own data root if it does not have them.
+    pub fn plain_names(self) -> BTreeSet<String> {
+        let mut names = self.names_where(|mount| has_local_driver(mount) && mount.volume_options.is_empty());
+        names.retain(|name| !name.contains("{{"));
+        names
+    }
+
+    /// Lists the node-local volumes that are mounted read-write, and that another task can mount too.
+    pub fn written_names(self) -> BTreeSet<String> {
+        let mut names = self.names_where(|mount| !mount.readonly && is_node_local(mount));
+        names.retain(|name| !name.contains(".Task.ID") && !name.contains(".Task.Name"));
+        names
+    }
+
+    /// Finds a node-local volume that these mounts write to and `other` mounts.
+    pub fn written_under(self, other: SlotMounts<'_>) -> Option<String> {
+        let written = self.written_names();
+        if written.is_empty() {
+            return None;
+        }
+        other.names().into_iter().find(|name| written.contains(name))
+    }
+
+    fn names_where(self, is_chosen: impl Fn(&Mount) -> bool) -> BTreeSet<String> {
+        let mounts = self.spec.container.mounts.iter();
+        mounts.filter(|mount| is_named_volume(mount) && is_chosen(mount)).map(|mount| self.expand(mount)).collect()
+    }
+
+    fn expand(self, mount: &Mount) -> String {
+        if !mount.source.contains("{{") {
+            return mount.source.clone();
+        }
+        mount
+            .source
+            .replace(' ', "")
+            .replace("{{.Task.Slot}}", &self.public_slot.to_string())
+            .replace("{{.Service.Name}}", self.service_name)
+            .replace("{{.Service.ID}}", self.service_id)
+    }
+}
+
+/// Whether a task spec mounts a volume that has a name.
+pub fn has_named_volume(spec: &TaskSpec) -> bool {
+    spec.container.mounts.iter().any(is_named_volume)
+}
+
+fn is_named_volume(mount: &Mount) -> bool {
+    mount.kind == MountKind::Volume && !mount.source.is_empty()
+}
+
+fn has_local_driver(mount: &Mount) -> bool {
+    matches!(mount.volume_driver.as_str(), "" | "local")
+}
+
+/// A `device` that is a path is a directory or a disk of the node. NFS has `:/path`, and CIFS `//host/share`.
+fn is_node_local(mount: &Mount) -> bool {
+    let is_path = |device: &String| device.starts_with('/') && !device.starts_with("//");
+    has_local_driver(mount) && mount.volume_options.get("device").is_none_or(is_path)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn spec(source: &str, change: impl FnOnce(&mut Mount)) -> TaskSpec {
+        let mut mount = Mount { kind: MountKind::Volume, source: source.into(), ..Mount::default() };
+        change(&mut mount);
+        let mut spec = TaskSpec::default();
+        spec.container.mounts.push(mount);
+        spec
+    }
+
+    fn conflict(spec: &TaskSpec, slots: [u64; 2]) -> Option<String> {
+        let [old, new] =
+            slots.map(|public_slot| SlotMounts { spec, service_id: "id", service_name: "db", public_slot });
+        old.written_under(new)
+    }
+
+    fn on_device(device: &str) -> TaskSpec {
+        spec("data", |mount| mount.volume_options = [("device".into(), device.into())].into())
+    }
+
+    #[test]
+    fn only_a_writable_volume_of_the_node_can_have_two_writers() {
+        assert_eq!(conflict(&spec("data", |_| {}), [1, 2]).as_deref(), Some("data"));
+        assert_eq!(conflict(&on_device("/srv/data"), [1, 1]).as_deref(), Some("data"));
+        assert_eq!(conflict(&spec("data", |mount| mount.readonly = true), [1, 1]), None);
+        assert_eq!(conflict(&spec("data", |mount| mount.volume_driver = "sshfs".into()), [1, 1]), None);
+        assert_eq!(conflict(&on_device(":/export"), [1, 1]), None);
+        assert_eq!(conflict(&on_device("//server/share"), [1, 1]), None);
+    }
+
+    #[test]
+    fn templates_decide_whether_two_tasks_have_the_same_volume() {
+        let by_slot = spec("{{.Service.ID}}-{{ .Task.Slot }}", |_| {});
+        assert_eq!(conflict(&by_slot, [2, 2]).as_deref(), Some("id-2"));
+        assert_eq!(conflict(&by_slot, [1, 2]), None);
+        assert!(conflict(&spec("data-{{.Node.Hostname}}", |_| {}), [1, 2]).is_some());
+        assert_eq!(conflict(&spec("data-{{.Task.ID}}", |_| {}), [1, 1]), None);
+    }
+}

@@ -1,0 +1,23 @@
+//! Marks stale copies of volumes on their own nodes, so that a swarm that is restored from an older backup does not
+//! take them for current.
+
+use crate::context::{Context, path};
+use axum::body::Body;
+use http::Method;
+use skep_api::ask_node;
+use skep_manager::volumes::StaleMark;
+use std::time::Duration;
+
+/// Delay before a mark that is still wanted is set again.
+const RETRY_DELAY: Duration = Duration::from_secs(2);
+
+/// The node's next report shows the mark, which ends this chore.
+pub(crate) async fn mark(context: &Context, mark: &StaleMark) {
+    let created = mark.created.0.to_string();
+    let since = mark.stale_since.0.to_string();
+    let path = path(&format!("/skep/volumes/{}/stale", mark.volume), &[("created", &created), ("since", &since)]);
+    if let Err(error) = ask_node(&context.control, &mark.node, Method::POST, &path, Body::empty()).await {
+        tracing::debug!(volume = mark.volume, node = %mark.node, %error, "cannot mark a copy of a volume yet");
+    }
+    tokio::time::sleep(RETRY_DELAY).await;
+}

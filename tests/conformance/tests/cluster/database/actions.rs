@@ -1,0 +1,359 @@
+//! The things that the operator does, and the faults that strike meanwhile.
+
+use super::Dice;
+use super::ledger::{Database, noted_on};
+use super::shop::Shop;
+use crate::everyday::common::{becomes, own, run};
+use crate::swarm::{all_ready, nodes, running, settled};
+use anyhow::{Context, Result, ensure};
+use skep_conformance::{Cli, Lab, Node, wait};
+use std::time::Duration;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Action {
+    UpdateStopFirst,
+    UpdateStartFirst,
+    Rename,
+    StopAndStart,
+    ScaleUpAndDown,
+    Redeploy,
+    Constrain,
+    Drain,
+    Move,
+    MoveStopped,
+    Backup,
+    Restore,
+    Prune,
+    PruneStopped,
+    LoseNode,
+    FailOver,
+    RestoreSwarm,
+}
+
+impl Action {
+    pub(super) const ALL: &[Self] = &[
+        Self::UpdateStopFirst,
+        Self::UpdateStartFirst,
+        Self::Rename,
+        Self::StopAndStart,
+        Self::ScaleUpAndDown,
+        Self::Redeploy,
+        Self::Constrain,
+        Self::Drain,
+        Self::Move,
+        Self::MoveStopped,
+        Self::Backup,
+        Self::Restore,
+        Self::Prune,
+        Self::PruneStopped,
+        Self::LoseNode,
+        Self::FailOver,
+        Self::RestoreSwarm,
+    ];
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Fault {
+    None,
+    KillDaemon,
+    /// The cable stays out until the others have declared the node down.
+    CutLink,
+}
+
+impl Fault {
+    pub(super) const ALL: &[Self] = &[Self::None, Self::None, Self::KillDaemon, Self::KillDaemon, Self::CutLink];
+}
+
+/// One step. Actions that only begin something meet their fault while the swarm carries them out.
+struct Step<'s, 'a> {
+    shop: &'s mut Shop<'a>,
+    lab: &'a Lab,
+    dice: &'s mut Dice,
+    database: Database,
+    /// The node that the database ran on when the step began.
+    home: &'a Node,
+    /// skep's client or Docker's, on some manager.
+    client: Cli,
+    skep: Cli,
+    fault: Fault,
+}
+
+pub(super) fn perform(shop: &mut Shop<'_>, dice: &mut Dice, action: Action, fault: Fault) -> Result<()> {
+    let lab = shop.lab;
+    let database = dice.pick(&[Database::Postgres, Database::Postgres, Database::Sqlite]);
+    let manager = lab.node(dice.below(3) + 1);
+    let client = if dice.below(2) == 0 { own(manager) } else { Cli::clone(manager) };
+    let home = shop.node_of(database)?;
+    let mut step = Step { shop, lab, dice, database, home, client, skep: own(manager), fault };
+    step.run(action).with_context(|| format!("{database:?} on {}", home.name()))?;
+    step.strike()
+}
+
+impl<'a> Step<'_, 'a> {
+    fn run(&mut self, action: Action) -> Result<()> {
+        match action {
+            Action::UpdateStopFirst => self.update("stop-first"),
+            Action::UpdateStartFirst => self.update("start-first"),
+            Action::Rename => {
+                self.shop.suffix += 1;
+                self.shop.deploy(&self.client)
+            }
+            Action::StopAndStart => self.scale(0).and_then(|()| self.scale(1)),
+            Action::ScaleUpAndDown => self.scale_up_and_down(),
+            Action::Redeploy => {
+                self.shop.remove(&self.client)?;
+                self.shop.deploy(&self.client)
+            }
+            Action::Constrain => {
+                let target = self.free_node()?;
+                self.shop.constraints.insert(self.database, target.name().to_owned());
+                self.shop.deploy(&self.client)
+            }
+            Action::Drain => self.drain(),
+            Action::Move => self.begin_move(),
+            Action::MoveStopped => {
+                self.release_constraints()?;
+                self.stop()?;
+                self.begin_move()?;
+                self.scale(1)
+            }
+            Action::Backup => self.back_up(),
+            Action::Restore => {
+                self.ensure_backup()?;
+                self.stop()?;
+                self.restore(self.home)?;
+                self.scale(1)
+            }
+            Action::Prune => self.prune(),
+            Action::PruneStopped => self.prune_stopped(),
+            Action::LoseNode => self.lose_node(false),
+            Action::FailOver => self.lose_node(true),
+            Action::RestoreSwarm => self.restore_swarm(),
+        }
+    }
+
+    /// Lets the step's fault happen, once, and mends it.
+    fn strike(&mut self) -> Result<()> {
+        let victim = if self.dice.below(2) == 0 { self.home } else { self.lab.node(self.dice.below(3) + 1) };
+        match std::mem::replace(&mut self.fault, Fault::None) {
+            Fault::None => return Ok(()),
+            Fault::KillDaemon => {
+                victim.kill_daemon()?;
+                victim.start_daemon()?;
+            }
+            Fault::CutLink => {
+                self.lab.cut(&[victim.number()])?;
+                self.await_down(victim)?;
+                self.lab.mend(&[victim.number()])?;
+            }
+        }
+        all_ready(self.lab, 3)
+    }
+
+    fn await_down(&self, lost: &Node) -> Result<()> {
+        let other = self.lab.node(lost.number() % 3 + 1);
+        wait::within(Duration::from_secs(120), "the node to be down", || {
+            let rows = nodes(other)?;
+            ensure!(rows.iter().any(|row| row.starts_with(&format!("{} Down", lost.name()))), "{rows:?}");
+            Ok(())
+        })
+    }
+
+    /// Repeats a command until it is accepted: the swarm may be electing a leader after the last fault.
+    fn command(client: &Cli, line: &str) -> Result<String> {
+        wait::until(line, || run(client, line))
+    }
+
+    fn update(&mut self, order: &'static str) -> Result<()> {
+        self.shop.order = order;
+        self.shop.release += 1;
+        self.shop.deploy(&self.client)
+    }
+
+    fn scale(&self, replicas: u32) -> Result<()> {
+        let service = self.shop.service(self.database);
+        Self::command(&self.client, &format!("service scale --detach {service}={replicas}")).map(drop)
+    }
+
+    /// Stops the service, and waits until its container is gone.
+    fn stop(&self) -> Result<()> {
+        self.scale(0)?;
+        let service = self.shop.service(self.database);
+        wait::until("its containers to be gone", || {
+            let left = run(self.home, &format!("ps --all --quiet --filter name={service}."))?;
+            ensure!(left.is_empty(), "{left}");
+            Ok(())
+        })
+    }
+
+    /// The second replica gets a database of its own, which the operator removes afterwards.
+    fn scale_up_and_down(&mut self) -> Result<()> {
+        self.release_constraints()?;
+        self.remove_stale_copies()?;
+        self.scale(2)?;
+        let tasks = settled(self.lab.node(1), &self.shop.service(self.database), 2)?;
+        let second =
+            tasks.iter().find(|task| task.node != self.home.name()).context("both replicas are on one node")?;
+        self.scale(1)?;
+        let volumes = self.shop.volumes(self.database).join(" ");
+        ensure!(self.shop.node_of(self.database)?.name() == self.home.name(), "the first replica was removed");
+        Self::command(&self.skep, &format!("volume abandon --from {} {volumes}", second.node)).map(drop)
+    }
+
+    fn release_constraints(&mut self) -> Result<()> {
+        self.shop.constraints.clear();
+        self.shop.deploy(&self.client)
+    }
+
+    /// Removes the stale copies of both databases, which keep their volumes off those nodes.
+    fn remove_stale_copies(&self) -> Result<()> {
+        wait::until("no stale copy to be left", || {
+            for database in Database::BOTH {
+                for copy in self.shop.copies(self.lab.node(1), database)?.iter().filter(|copy| copy["Copy"] == "stale")
+                {
+                    let node = self.lab.by_name(copy["Node"].as_str().unwrap())?;
+                    run(node, "container prune --force")?;
+                    run(node, &format!("volume rm --force {}", copy["Name"].as_str().unwrap()))?;
+                }
+            }
+            Ok(())
+        })
+    }
+
+    fn other_node(&mut self) -> &'a Node {
+        self.lab.node((self.home.number() + self.dice.below(2)) % 3 + 1)
+    }
+
+    /// Returns another node that can take the database's volumes.
+    fn free_node(&mut self) -> Result<&'a Node> {
+        self.remove_stale_copies()?;
+        Ok(self.other_node())
+    }
+
+    fn drain(&mut self) -> Result<()> {
+        self.release_constraints()?;
+        self.remove_stale_copies()?;
+        let name = self.home.name();
+        Self::command(&self.client, &format!("node update --availability drain {name}"))?;
+        self.strike()?;
+        for database in Database::BOTH {
+            wait::within(Duration::from_secs(180), "the drain to end", || {
+                ensure!(self.shop.node_of(database)?.name() != name, "{}", run(&self.skep, "volume ls --swarm")?);
+                Ok(())
+            })?;
+        }
+        Self::command(&self.client, &format!("node update --availability active {name}")).map(drop)
+    }
+
+    /// The move names one volume, and must take the others along. A fault may make it fail.
+    fn begin_move(&mut self) -> Result<()> {
+        if self.shop.constraints.contains_key(&self.database) {
+            self.release_constraints()?;
+        }
+        let target = self.free_node()?.name();
+        let volume = self.shop.volumes(self.database).remove(0);
+        Self::command(&self.skep, &format!("volume move --detach {volume} {target}")).map(drop)
+    }
+
+    /// A fault may make the backup fail. If it reports success all the same, it must be good.
+    fn back_up(&mut self) -> Result<()> {
+        let owed = self.shop.ledger.owed(self.lab, self.database)?;
+        let line = format!("service backup {}", self.shop.service(self.database));
+        let skep = self.skep.clone();
+        let outcome = std::thread::scope(|scope| {
+            let backup = scope.spawn(|| run(&skep, &line));
+            self.strike().map(|()| backup.join().unwrap())
+        })?;
+        if outcome.is_err() {
+            Self::command(&self.skep, &line)?;
+        }
+        let node = self.shop.node_of(self.database)?;
+        self.shop.verify_backup(self.database, node, &owed)
+    }
+
+    fn ensure_backup(&mut self) -> Result<()> {
+        if self.shop.backups.contains_key(&self.database) { Ok(()) } else { self.back_up() }
+    }
+
+    /// Restores the last backup on `node`, which gives up the rows that it does not have. No task may be writing.
+    fn restore(&mut self, node: &Node) -> Result<()> {
+        let owed = self.shop.ledger.owed(self.lab, self.database)?;
+        self.restore_files(node)?;
+        let lost = owed.difference(&self.shop.backups[&self.database].rows).cloned().collect();
+        self.shop.ledger.give_up(lost);
+        Ok(())
+    }
+
+    fn restore_files(&self, node: &Node) -> Result<()> {
+        for (volume, file) in self.shop.volumes(self.database).iter().zip(&self.shop.backups[&self.database].files) {
+            Self::command(&own(node), &format!("volume restore --force --node {} {volume} {file}", node.name()))?;
+        }
+        Ok(())
+    }
+
+    fn prune(&self) -> Result<()> {
+        Self::command(&self.skep, "system prune --force --volumes --all-nodes")?;
+        self.lab.nodes().iter().try_for_each(|node| run(node, "volume prune --force --filter all=true").map(drop))
+    }
+
+    /// A prune removes the volumes of the stopped service, which must then wait instead of starting empty.
+    fn prune_stopped(&mut self) -> Result<()> {
+        self.ensure_backup()?;
+        self.stop()?;
+        run(self.home, "container prune --force")?;
+        run(self.home, "volume prune --force --filter all=true")?;
+        self.scale(1)?;
+        let service = self.shop.service(self.database);
+        becomes("skep volume abandon", || run(&self.skep, &format!("service why {service}")))?;
+        self.strike()?;
+        ensure!(running(self.lab.node(1), &service)?.is_empty(), "it has started without its data");
+        self.restore(self.home)
+    }
+
+    /// The node of the database loses power. With `fails_over`, the operator restores a backup elsewhere before it
+    /// returns with its old copy.
+    fn lose_node(&mut self, fails_over: bool) -> Result<()> {
+        if fails_over {
+            self.ensure_backup()?;
+            self.release_constraints()?;
+            self.remove_stale_copies()?;
+        }
+        let other = self.other_node();
+        let service = self.shop.service(self.database);
+        let owed_before = self.shop.ledger.owed(self.lab, self.database)?;
+        self.home.power_off()?;
+        self.await_down(self.home)?;
+        becomes("which is down", || run(&own(other), &format!("service why {service}")))?;
+        if fails_over {
+            self.restore_files(other)?;
+            settled(other, &service, 1)?;
+        }
+        self.home.power_on()?;
+        if fails_over {
+            // The rows that the lost node has acknowledged can be read only now, and those of the new task must stay.
+            let mut lost = noted_on(self.home, self.database)?;
+            lost.extend(owed_before);
+            self.shop.ledger.give_up(lost.difference(&self.shop.backups[&self.database].rows).cloned().collect());
+        }
+        self.home.start_daemon()?;
+        all_ready(self.lab, 3)
+    }
+
+    /// All managers are lost as such, and the swarm is restored on one of them. The others join again.
+    fn restore_swarm(&mut self) -> Result<()> {
+        let first = self.lab.node(self.dice.below(3) + 1);
+        let key = first.scratch().join("backup.key").display().to_string();
+        let file = first.scratch().join("swarm.backup").display().to_string();
+        std::fs::write(&key, "a passphrase that is long enough")?;
+        Self::command(&own(first), &format!("swarm backup --passphrase-file {key} {file}"))?;
+        self.lab.nodes().iter().try_for_each(|node| run(node, "swarm leave --force").map(drop))?;
+        let address = first.address();
+        run(&own(first), &format!("swarm restore --passphrase-file {key} --advertise-addr {address} {file}"))?;
+        std::fs::remove_file(&file)?;
+        let token = run(first, "swarm join-token --quiet manager")?;
+        for node in self.lab.nodes().iter().filter(|node| node.number() != first.number()) {
+            run(node, &format!("swarm join --token {token} {address}:2377"))?;
+        }
+        all_ready(self.lab, 3)
+    }
+}

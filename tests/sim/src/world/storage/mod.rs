@@ -1,0 +1,280 @@
+//! Databases on the nodes' disks: the volumes, the rows that tasks write to them, and the parts of agent and leader
+//! that report, move and mark volumes. A world has either this with its [`operator`], or the general load.
+//!
+//! The simulated agent does not wait for stopping tasks as the real one does, so the planner alone must keep writers
+//! apart.
+
+pub mod operator;
+
+use crate::dice::Dice;
+use crate::net::Host;
+use crate::raft::Origin;
+use crate::sabotage::Sabotage;
+use crate::world::World;
+use skep_cluster::store::Store;
+use skep_cluster::{edit, volumes};
+use skep_model::Timestamp;
+use skep_model::inventory::Inventory;
+use skep_model::node::Node;
+use skep_model::task::Task;
+use skep_model::volume::{MovePhase, VolumeCopy, VolumeMove};
+use skep_model::volume_mounts::SlotMounts;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+pub const VOLUME_BYTES: u64 = 1 << 30;
+/// Chances per tick.
+const REPORT_PER_MILLE: u32 = 400;
+const MOVE_STEP_PER_MILLE: u32 = 200;
+/// Chance that a step of a move fails.
+const MOVE_FAILS_PER_MILLE: u32 = 150;
+
+/// A volume on a node.
+#[derive(Debug, Clone, Default)]
+pub struct Copy {
+    pub created: Timestamp,
+    /// The number of the last row that was written to it; 0 if it is empty.
+    pub last_row: u64,
+    stale_since: Timestamp,
+    /// Id of the move that brought it.
+    moved_by: String,
+}
+
+pub struct Storage {
+    /// By the number of the node.
+    pub disks: Vec<BTreeMap<String, Copy>>,
+    /// The last row that was acknowledged, by the volume's name.
+    pub acknowledged: BTreeMap<String, u64>,
+    /// Volumes whose rows the operator has given up.
+    pub given_up: BTreeSet<String>,
+    /// A task has written to a volume that lacked acknowledged rows.
+    pub loss: Option<String>,
+    /// A node that has no room for a volume that is moved.
+    pub full_node: Option<usize>,
+    counter: u64,
+    dice: Dice,
+}
+
+impl Storage {
+    pub fn new(seed: u64, nodes: usize) -> Self {
+        let mut dice = Dice::new(seed, "storage");
+        Self {
+            disks: vec![BTreeMap::new(); nodes],
+            acknowledged: BTreeMap::new(),
+            given_up: BTreeSet::new(),
+            loss: None,
+            full_node: dice.chance(400).then(|| dice.below(nodes)),
+            counter: 0,
+            dice,
+        }
+    }
+
+    /// Returns the copy of a volume on a node, creating an empty one if there is none.
+    pub fn ensure(&mut self, node: usize, name: &str) -> &mut Copy {
+        self.counter += 1;
+        let created = Timestamp(self.counter as i64);
+        self.disks[node].entry(name.to_owned()).or_insert_with(|| Copy { created, ..Copy::default() })
+    }
+
+    pub fn tick(&mut self, world: &mut World) {
+        for node in 0..world.nodes.len() {
+            self.run_containers(world, node);
+            self.check_copies(world, node);
+        }
+        let Some(leader) = world.raft.leader.filter(|leader| world.managers[*leader].leading) else { return };
+        let store = world.managers[leader].store.clone();
+        for node in 0..world.nodes.len() {
+            if is_reachable(world, leader, node) && (world.healed || self.dice.chance(REPORT_PER_MILLE)) {
+                self.report(world, leader, &store, node);
+            }
+        }
+        for from in store.nodes() {
+            for moving in &from.moves {
+                if self.dice.chance(MOVE_STEP_PER_MILLE) {
+                    self.advance(world, leader, &store, from, moving);
+                }
+            }
+        }
+        for mark in volumes::stale_marks(&store) {
+            let node = number_of(world, mark.node.as_str());
+            let copy = self.disks[node].get_mut(&mark.volume).filter(|copy| copy.created == mark.created);
+            if let Some(copy) = copy.filter(|_| is_reachable(world, leader, node)) {
+                copy.stale_since = mark.stale_since;
+            }
+        }
+    }
+
+    /// Containers create their volumes, and those that run write a row to each.
+    fn run_containers(&mut self, world: &World, node: usize) {
+        let own = &world.nodes[node];
+        for container in own.agent.containers() {
+            let task = &container.task;
+            if own.conditions.refused_tasks.contains(task.id.as_str()) && !container.running {
+                continue;
+            }
+            for name in SlotMounts::of_task(task).names() {
+                let last_row = self.ensure(node, &name).last_row;
+                if container.running {
+                    self.write_row(world, task, (node, &name), last_row);
+                }
+            }
+        }
+    }
+
+    fn write_row(&mut self, world: &World, task: &Task, (node, name): (usize, &str), last_row: u64) {
+        let acknowledged = self.acknowledged.get(name).copied().unwrap_or(0);
+        if last_row != acknowledged {
+            // A task that has not heard yet that it is replaced gets no requests any more.
+            if !world.raft.truth.task(task.id.as_str()).is_some_and(|task| task.is_wanted()) {
+                return;
+            }
+            if !self.given_up.remove(name) {
+                let task = task.container_name();
+                let text =
+                    format!("task {task} runs on a copy of {name} that ends at row {last_row}, not {acknowledged}");
+                self.loss.get_or_insert(text);
+            }
+        }
+        self.counter += 1;
+        let row = self.counter;
+        self.ensure(node, name).last_row = row;
+        self.acknowledged.insert(name.to_owned(), row);
+    }
+
+    /// Does the agent's checks before a start: the copy is the chosen one, and a new one has been reported.
+    fn check_copies(&self, world: &mut World, node: usize) {
+        let (mut refused, mut delayed) = (BTreeSet::new(), BTreeSet::new());
+        let stored = world.raft.truth.node(world.nodes[node].id.as_str());
+        for task in world.nodes[node].agent.tasks() {
+            for (name, chosen) in &task.volumes {
+                let copy = self.disks[node].get(name);
+                let is_other = chosen.is_set() && copy.is_none_or(|copy| copy.created != *chosen);
+                if is_other || copy.is_some_and(|copy| copy.stale_since.is_set()) {
+                    refused.insert(task.id.0.clone());
+                } else if !chosen.is_set() && !stored.is_some_and(|stored| stored.volumes.contains(name)) {
+                    delayed.insert(task.id.0.clone());
+                }
+            }
+        }
+        let conditions = &mut world.nodes[node].conditions;
+        (conditions.refused_tasks, conditions.delayed_tasks) = (refused, delayed);
+    }
+
+    fn report(&self, world: &mut World, leader: usize, store: &Store, node: usize) {
+        let describe = |(name, copy): (&String, &Copy)| {
+            let copy = VolumeCopy {
+                created: copy.created,
+                size_bytes: Some(VOLUME_BYTES),
+                has_content: copy.last_row > 0,
+                stale_since: copy.stale_since,
+                ..VolumeCopy::default()
+            };
+            (name.clone(), copy)
+        };
+        let has_details = world.sabotage != Some(Sabotage::TrustTheName);
+        let report = Inventory {
+            volumes: self.disks[node].keys().cloned().collect(),
+            copies: self.disks[node].iter().filter(|_| has_details).map(describe).collect(),
+            volume_space_bytes: Some(if self.full_node == Some(node) { VOLUME_BYTES / 2 } else { 100 * VOLUME_BYTES }),
+            ..Inventory::default()
+        };
+        let writes = edit::node_volumes(store, &world.nodes[node].id, &report).unwrap_or_default();
+        if !writes.is_empty() {
+            world.propose(leader, writes, false, Origin::Fact);
+        }
+    }
+
+    /// Does the leader's work for the present phase of a move.
+    fn advance(&mut self, world: &mut World, leader: usize, store: &Store, from: &Arc<Node>, moving: &VolumeMove) {
+        let source = number_of(world, from.id.as_str());
+        let target = number_of(world, moving.to.as_str());
+        let are_reachable = is_reachable(world, leader, source) && is_reachable(world, leader, target);
+        let fails = !are_reachable || (!world.healed && self.dice.chance(MOVE_FAILS_PER_MILLE));
+        let next = match moving.phase {
+            MovePhase::Copying | MovePhase::Stopping if fails => MovePhase::Failed,
+            MovePhase::Copying => {
+                if world.sabotage == Some(Sabotage::NoLastPass) {
+                    self.copy(moving, source, target);
+                }
+                MovePhase::Stopping
+            }
+            MovePhase::Stopping => {
+                let is_running = |task: &Arc<Task>| !task.status.state.is_terminal() && volumes::is_leaving(task, from);
+                if store.tasks_of_node(from.id.as_str()).any(is_running) {
+                    return;
+                }
+                if world.sabotage != Some(Sabotage::NoLastPass) && !self.copy(moving, source, target) {
+                    MovePhase::Failed
+                } else if self.is_reported(store, moving, target) {
+                    MovePhase::Removing
+                } else {
+                    return;
+                }
+            }
+            MovePhase::Removing => {
+                return self.remove_unused(world, leader, source, &|name, _| moving.volumes.contains(name));
+            }
+            MovePhase::Failed => {
+                return self.remove_unused(world, leader, target, &|_, copy| copy.moved_by == moving.id);
+            }
+        };
+        let now = world.clock(leader);
+        if let Ok(writes) = edit::advance_move(store, &from.id, moving, (Some(next), "it failed"), now) {
+            world.propose(leader, writes, false, Origin::Fact);
+        }
+    }
+
+    /// Returns whether the source has all volumes, and the target no others of their names.
+    fn copy(&mut self, moving: &VolumeMove, source: usize, target: usize) -> bool {
+        for name in &moving.volumes {
+            let is_in_the_way = self.disks[target].get(name).is_some_and(|copy| copy.moved_by != moving.id);
+            let Some(last_row) = self.disks[source].get(name).map(|copy| copy.last_row).filter(|_| !is_in_the_way)
+            else {
+                return false;
+            };
+            let copy = self.ensure(target, name);
+            copy.last_row = last_row;
+            copy.moved_by.clone_from(&moving.id);
+        }
+        true
+    }
+
+    fn is_reported(&self, store: &Store, moving: &VolumeMove, target: usize) -> bool {
+        let Some(node) = store.node(moving.to.as_str()) else { return false };
+        moving.volumes.iter().all(|name| {
+            let created = self.disks[target].get(name).map(|copy| copy.created);
+            node.volumes.contains(name) && node.copies.get(name).is_none_or(|copy| Some(copy.created) == created)
+        })
+    }
+
+    /// Removes the chosen volumes of a node, but those that a container has.
+    pub fn remove_unused(
+        &mut self,
+        world: &World,
+        leader: usize,
+        node: usize,
+        is_chosen: &dyn Fn(&str, &Copy) -> bool,
+    ) {
+        if is_reachable(world, leader, node) {
+            self.disks[node].retain(|name, copy| !is_chosen(name, copy) || is_mounted(world, node, name));
+        }
+    }
+}
+
+fn number_of(world: &World, id: &str) -> usize {
+    world.nodes.iter().position(|node| node.id.as_str() == id).expect("no node leaves this world")
+}
+
+fn is_reachable(world: &World, leader: usize, node: usize) -> bool {
+    world.nodes[node].up
+        && world.managers[leader].sessions.contains_key(&node)
+        && world.net.connected(Host::Manager(leader), Host::Node(node))
+}
+
+fn is_mounted(world: &World, node: usize, name: &str) -> bool {
+    world.nodes[node]
+        .agent
+        .containers()
+        .iter()
+        .any(|container| SlotMounts::of_task(&container.task).names().contains(name))
+}

@@ -1,0 +1,214 @@
+//! The operator of the databases: updates, renames, scales, constrains, drains and moves, makes mistakes with volumes,
+//! and gives up data only when a service waits for it.
+
+use super::{Storage, is_mounted, number_of};
+use crate::dice::Dice;
+use crate::raft::Origin;
+use crate::sabotage::Sabotage;
+use crate::world::World;
+use skep_cluster::store::Store;
+use skep_cluster::volumes::{self, CopyStatus};
+use skep_cluster::{Object, Write, edit};
+use skep_model::Result;
+use skep_model::container::{Mount, MountKind};
+use skep_model::node::{Availability, NodeSpec, NodeState};
+use skep_model::service::{FailureAction, Service, ServiceMode, ServiceSpec, UpdateConfig, UpdateOrder};
+use std::sync::Arc;
+use std::time::Duration;
+
+const REQUEST_PER_MILLE: u32 = 70;
+/// The kinds of services, with their volumes. At most one service of a kind exists, under changing names.
+const KINDS: [(&str, &[&str]); 2] = [("db", &["data", "wal"]), ("parts", &["part-{{.Task.Slot}}"])];
+
+pub struct Operator {
+    dice: Dice,
+    /// A service was removed, and no other was created since. A volume that is removed meanwhile is given up.
+    may_lack_service: bool,
+    /// A volume was removed by mistake. Its service stays, so that the swarm must remember it.
+    has_destroyed: bool,
+}
+
+impl Operator {
+    pub fn new(seed: u64) -> Self {
+        Self { dice: Dice::new(seed, "operator"), may_lack_service: true, has_destroyed: false }
+    }
+
+    pub fn tick(&mut self, world: &mut World, storage: &mut Storage) {
+        let Some(leader) = world.raft.leader.filter(|leader| world.managers[*leader].leading) else { return };
+        if !self.dice.chance(REQUEST_PER_MILLE) {
+            return;
+        }
+        let store = world.managers[leader].store.clone();
+        let writes = match world.healed {
+            true => repair(world, storage, leader, &store),
+            false => self.act(world, storage, leader, &store),
+        };
+        match writes {
+            Some(Ok(writes)) if !writes.is_empty() => world.propose(leader, writes, false, Origin::Fact),
+            Some(Err(error)) => world.note(format_args!("operator: refused: {error}")),
+            Some(Ok(_)) | None => {}
+        }
+    }
+
+    fn act(
+        &mut self,
+        world: &mut World,
+        storage: &mut Storage,
+        leader: usize,
+        store: &Store,
+    ) -> Option<Result<Vec<Write>>> {
+        let kind = self.dice.below(3) / 2;
+        let Some(service) = service_of(store, kind) else { return Some(self.create(world, leader, store, kind)) };
+        let now = world.clock(leader);
+        let node = self.dice.below(world.nodes.len());
+        let mut spec = service.spec.clone();
+        let choice = self.dice.below(14);
+        world.note(format_args!("operator: action {choice} on {} and node {node}", service.spec.name));
+        match choice {
+            0..=2 => {
+                spec.task.force_update += 1;
+                spec.update = Some(self.update_config());
+            }
+            3 | 4 if !self.has_destroyed => {
+                self.may_lack_service = true;
+                return Some(edit::remove_service(store, &service.id, now));
+            }
+            5 => spec.mode = ServiceMode::Replicated { replicas: self.dice.between(0, 1 + 2 * kind as u64) },
+            6 => spec.task.placement.constraints = vec![format!("node.hostname==host{node}")],
+            7 => spec.task.placement.constraints.clear(),
+            8 | 9 => {
+                let availability = if self.dice.chance(500) { Availability::Drain } else { Availability::Active };
+                let node = store.node(world.nodes[node].id.as_str())?;
+                let spec = NodeSpec { availability, ..node.spec.clone() };
+                return Some(edit::update_node(store, &node.id, node.meta.version, spec));
+            }
+            10 => {
+                let records: Vec<_> = store.volumes().collect();
+                let record = self.dice.pick(&records)?;
+                let to = world.nodes[node].id.clone();
+                return Some(
+                    edit::move_volume(store, &record.name, &record.node, &to, &mut world.ids).map(|(_, writes)| writes),
+                );
+            }
+            // A look at the volume on the wrong node.
+            11 if storage.acknowledged.contains_key("data") => {
+                storage.ensure(node, "data");
+                return None;
+            }
+            12 => return self.destroy(world, storage, leader, store),
+            _ => return give_up(world, storage, leader, store, &mut self.dice),
+        }
+        Some(edit::update_service(store, &service.id, service.meta.version, spec, false, now))
+    }
+
+    fn update_config(&mut self) -> UpdateConfig {
+        let order = if self.dice.chance(500) { UpdateOrder::StartFirst } else { UpdateOrder::StopFirst };
+        UpdateConfig { order, failure_action: FailureAction::Continue, ..UpdateConfig::default() }
+    }
+
+    fn create(&mut self, world: &mut World, leader: usize, store: &Store, kind: usize) -> Result<Vec<Write>> {
+        let (prefix, volumes) = KINDS[kind];
+        let mut spec = ServiceSpec { name: format!("{prefix}{}", self.dice.below(3)), ..ServiceSpec::default() };
+        spec.task.container.image = "good".into();
+        spec.task.restart.delay = Duration::from_secs(1);
+        spec.update = Some(self.update_config());
+        let mount = |name: &&str| Mount {
+            kind: MountKind::Volume,
+            source: (*name).into(),
+            target: format!("/{}", &name[..3]),
+            ..Mount::default()
+        };
+        spec.task.container.mounts = volumes.iter().map(mount).collect();
+        if world.sabotage == Some(Sabotage::OverlapWriters) {
+            spec.labels.insert("skep.volumes".into(), "shared".into());
+        }
+        let now = world.clock(leader);
+        let (_, mut writes) = edit::create_service(store, spec, now, &mut world.ids)?;
+        // Of two requests that are under way at once, only one can take effect.
+        writes.extend(store.cluster().map(|cluster| Write::put(Object::Cluster(Arc::clone(cluster)))));
+        self.may_lack_service &= kind != 0;
+        Ok(writes)
+    }
+
+    /// Removes the current copy of a stopped database's volume, and perhaps creates an empty one in its place.
+    fn destroy(
+        &mut self,
+        world: &World,
+        storage: &mut Storage,
+        leader: usize,
+        store: &Store,
+    ) -> Option<Result<Vec<Write>>> {
+        let record = store.volumes_named("data").find(|record| !record.node.is_empty())?;
+        let node = number_of(world, record.node.as_str());
+        if self.may_lack_service || is_mounted(world, node, "data") {
+            return None;
+        }
+        self.has_destroyed = true;
+        storage.remove_unused(world, leader, node, &|name, _| name == "data");
+        if self.dice.chance(500) {
+            storage.ensure(node, "data");
+        }
+        None
+    }
+}
+
+fn service_of(store: &Store, kind: usize) -> Option<&Arc<Service>> {
+    store.services().find(|service| !service.pending_delete && service.spec.name.starts_with(KINDS[kind].0))
+}
+
+/// Ends the wait for a volume that is missing or whose node is down, with another copy or with none.
+fn give_up(
+    world: &mut World,
+    storage: &mut Storage,
+    leader: usize,
+    store: &Store,
+    dice: &mut Dice,
+) -> Option<Result<Vec<Write>>> {
+    let copies = volumes::list(store);
+    let is_lost = |copy: &&volumes::ListedCopy| {
+        copy.status == CopyStatus::Missing
+            || (copy.status == CopyStatus::Current && copy.node_state == Some(NodeState::Down))
+    };
+    let name = &copies.iter().find(is_lost)?.name;
+    let other = copies.iter().find(|copy| copy.name == *name && copy.status == CopyStatus::Stale);
+    let now = world.clock(leader);
+    let writes = match other.filter(|_| dice.chance(500)) {
+        Some(other) => edit::use_copy(store, (name, None), &other.node_id, now, &mut world.ids),
+        None => edit::abandon_volume(store, (name, None), now, &mut world.ids),
+    };
+    if writes.is_ok() {
+        world.note(format_args!("operator: gives up {name}"));
+        storage.given_up.insert(name.clone());
+    }
+    Some(writes)
+}
+
+/// Takes away all that a service may rightly wait for. Drained nodes stay so, unless no other is left.
+fn repair(world: &mut World, storage: &mut Storage, leader: usize, store: &Store) -> Option<Result<Vec<Write>>> {
+    let now = world.clock(leader);
+    if let Some(service) =
+        store.services().find(|service| !service.pending_delete && !service.spec.task.placement.constraints.is_empty())
+    {
+        let mut spec = service.spec.clone();
+        spec.task.placement.constraints.clear();
+        return Some(edit::update_service(store, &service.id, service.meta.version, spec, false, now));
+    }
+    let copies = volumes::list(store);
+    for stale in copies.iter().filter(|copy| copy.status == CopyStatus::Stale && copy.moving.is_none()) {
+        let node = number_of(world, stale.node_id.as_str());
+        storage.remove_unused(world, leader, node, &|name, _| name == stale.name);
+    }
+    let is_split = |node: &str| store.volumes_named("wal").any(|wal| !wal.node.is_empty() && wal.node.as_str() != node);
+    let needs_any_node = store.volumes_named("data").any(|data| is_split(data.node.as_str()))
+        || store.nodes().all(|node| node.spec.availability == Availability::Drain);
+    if let Some(node) = store.nodes().find(|node| needs_any_node && node.spec.availability == Availability::Drain) {
+        let spec = NodeSpec { availability: Availability::Active, ..node.spec.clone() };
+        return Some(edit::update_node(store, &node.id, node.meta.version, spec));
+    }
+    if needs_any_node {
+        storage.full_node = None;
+    }
+    let missing = copies.iter().find(|copy| copy.status == CopyStatus::Missing)?;
+    storage.given_up.insert(missing.name.clone());
+    Some(edit::abandon_volume(store, (&missing.name, None), now, &mut world.ids))
+}
