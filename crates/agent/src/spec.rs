@@ -11,7 +11,7 @@ use skep_model::network::{PortBinding, PortKey};
 use skep_model::service::{PublishMode, TaskContainer, TaskResources};
 use skep_model::stored::Stored;
 use skep_model::stored::Unknown;
-use skep_model::task::{AssignedResource, SERVICE_ID_LABEL, Task};
+use skep_model::task::{AssignedResource, JOB_RUN_LABEL, SERVICE_ID_LABEL, Task};
 use skep_model::{Error, Result};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -150,6 +150,7 @@ fn labels(task: &Task, node: &NodeFacts) -> BTreeMap<String, String> {
         ("com.docker.swarm.service.name", task.service_name.clone()),
     ];
     labels.extend(own.map(|(key, value)| (key.to_owned(), value)));
+    labels.extend(task.job_iteration.map(|run| (JOB_RUN_LABEL.to_owned(), run.to_string())));
     labels
 }
 

@@ -3,6 +3,8 @@
 //! A worker must not choose what other nodes run. Its build counts only for a user's request, whose response names
 //! the worker, or where the service follows that worker by name; and never for a name with a registry host.
 
+mod age;
+
 use skep_engine::Engine;
 use skep_engine::image::RegistryAuth;
 use skep_manager::Control;
@@ -10,7 +12,7 @@ use skep_model::id::NodeId;
 use skep_model::inventory::{HeldImage, Holdings, ImagePin, has_registry_host, newest_named};
 use skep_model::level::Level;
 use skep_model::node::{Node, NodeState, Role};
-use skep_model::service::{PullAuth, ServiceSpec};
+use skep_model::service::{PullAuth, Service, ServiceSpec};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -30,7 +32,7 @@ pub enum Occasion {
 pub enum Pinned {
     /// `worker` is the host name of the node that built it, unless that is a manager.
     To { pin: ImagePin, worker: Option<String> },
-    /// The only build of that name must not be used.
+    /// The best build of that name must not be used.
     Refused { pin: ImagePin, reason: String },
     /// A registry has it, or it is named by a digest.
     Needless,
@@ -38,8 +40,15 @@ pub enum Pinned {
     Nowhere,
 }
 
-/// Looks for the image of `spec` among the nodes' own builds.
-pub async fn pin_image(engine: &Engine, control: &Control, spec: &ServiceSpec, occasion: Occasion) -> Pinned {
+/// Looks for the image of `spec` among the nodes' own builds. `present` is the service that `spec` is for, if it
+/// exists: a build that is older than the one it runs is refused.
+pub async fn pin_image(
+    engine: &Engine,
+    control: &Control,
+    spec: &ServiceSpec,
+    present: Option<&Service>,
+    occasion: Occasion,
+) -> Pinned {
     let container = &spec.task.container;
     let image = container.image.as_str();
     // An older node would run whatever it has under the name.
@@ -65,11 +74,23 @@ pub async fn pin_image(engine: &Engine, control: &Control, spec: &ServiceSpec, o
             return Pinned::Needless;
         }
     }
-    let (pin, worker) = (held.pin(), (node.role == Role::Worker).then(|| node.description.hostname.clone()));
-    match refusal {
-        Some(reason) => Pinned::Refused { pin, reason },
-        None => Pinned::To { pin, worker },
+    // A node whose clock is ahead must not keep later builds from being rolled out.
+    let pin = ImagePin { named_at: held.named_as(image).min(skep_os::now()), ..held.pin() };
+    if let Some(reason) = refusal {
+        return Pinned::Refused { pin, reason };
     }
+    let hostname = &node.description.hostname;
+    if let Some(service) = present
+        && Box::pin(age::is_downgrade(control, service, image, &pin, &holdings)).await
+    {
+        let reason = format!(
+            "service {} keeps its build of {image}, because the one on node {hostname} is older. To run the older \
+             one, tag it again on that node: skep tag {image} {image}",
+            service.spec.name
+        );
+        return Pinned::Refused { pin, reason };
+    }
+    Pinned::To { pin, worker: (node.role == Role::Worker).then(|| hostname.clone()) }
 }
 
 /// Finds the last build on a manager or followed node, else on another worker.

@@ -15,7 +15,7 @@ use std::time::Duration;
 type Labels = BTreeMap<String, String>;
 
 pub(crate) const SCHEDULE: &str = "skep.schedule";
-const ZONE: &str = "skep.schedule-zone";
+pub(crate) const ZONE: &str = "skep.schedule-zone";
 const MISSED: &str = "skep.schedule-missed";
 const OVERLAP: &str = "skep.schedule-overlap";
 const BODY_MAX: &str = "skep.https-max-body";
@@ -30,13 +30,13 @@ const SECURITY_OPT: &str = "skep.security-opt";
 const FOLLOW_TAG: &str = "skep.follow-tag";
 const FOLLOW_TAG_NODES: &str = "skep.follow-tag-nodes";
 const VOLUMES: &str = "skep.volumes";
-const BACKUP: &str = "skep.backup";
+pub(crate) const BACKUP: &str = "skep.backup";
 const BACKUP_TO: &str = "skep.backup-to";
 const BACKUP_KEEP: &str = "skep.backup-keep";
 const BACKUP_COMMAND: &str = "skep.backup-command";
 const BACKUP_SECRET: &str = "skep.backup-secret";
 /// swarm-cronjob's labels begin so.
-const CRONJOB: &str = "swarm.cronjob.";
+pub(crate) const CRONJOB: &str = "swarm.cronjob.";
 
 /// Labels that need level 0.3, each with those that only qualify it.
 const GROUPS: [(&str, &[&str]); 11] = [

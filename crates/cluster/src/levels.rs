@@ -3,6 +3,7 @@
 use crate::command::{Object, Write};
 use crate::labels;
 use crate::store::Store;
+use crate::timetable::Timetable;
 use skep_model::cluster::Cluster;
 use skep_model::container::MountKind;
 use skep_model::level::Level;
@@ -16,6 +17,11 @@ const NODES_NAMED_MAX: usize = 10;
 
 /// Returns the newest setting of a service that older versions cannot read or would ignore, with its level.
 fn newest_feature(service: &Service) -> Option<(String, Level)> {
+    let schedule = service.schedule.as_ref().map(|schedule| schedule.pattern.as_str());
+    let mut patterns = schedule.into_iter().chain(labels::get(&service.spec.labels, labels::BACKUP));
+    if let Some(pattern) = patterns.find(|pattern| Timetable::level(pattern) > Level::INVENTORIES) {
+        return Some((format!("the notation of the schedule {pattern:?}"), Timetable::level(pattern)));
+    }
     if let Some(label) = labels::first_used(&service.spec.labels) {
         return Some((format!("the label {label}"), Level(0, 3)));
     }

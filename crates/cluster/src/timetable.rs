@@ -1,13 +1,19 @@
 //! Times in cron's notation, in a time zone.
 
+mod notation;
+
 use croner::Cron;
 use jiff::tz::{TimeZone, TimeZoneDatabase};
 use skep_model::Timestamp;
+use skep_model::level::Level;
 use std::sync::LazyLock;
 use std::time::Duration;
 
 /// Longer than any pattern that lists each minute of the hour.
 const PATTERN_LENGTH_MAX: usize = 1024;
+
+/// The first level that reads the spellings that [`notation::rewrite`] removes.
+const REWRITING: Level = Level(0, 4);
 
 static ZONES: LazyLock<TimeZoneDatabase> = LazyLock::new(TimeZoneDatabase::bundled);
 
@@ -26,8 +32,9 @@ enum Times {
 }
 
 impl Timetable {
-    /// Reads five fields, six with seconds first, `@daily` and its kin, or `@every 90m`. A prefix `CRON_TZ=ZONE`
-    /// outweighs `zone`; without both it is UTC.
+    /// Reads five fields, six with seconds first, a descriptor such as `@daily`, or `@every 90m`. A prefix
+    /// `CRON_TZ=ZONE` overrides `zone`; without both it is UTC. A pattern that a user gives must also pass
+    /// [`Timetable::check`].
     ///
     /// # Errors
     /// The reason, for the user.
@@ -35,6 +42,31 @@ impl Timetable {
         if pattern.len() > PATTERN_LENGTH_MAX {
             return Err(format!("a schedule has at most {PATTERN_LENGTH_MAX} characters"));
         }
+        // Stored patterns keep their meaning, because only those that were not readable are rewritten.
+        Self::parse_plain(pattern, zone).or_else(|_| Self::parse_plain(&notation::rewrite(pattern), zone))
+    }
+
+    /// Checks a new pattern. Stored ones may break these rules, and keep running.
+    ///
+    /// # Errors
+    /// It cannot be read, or would not do what it says.
+    pub(crate) fn check(pattern: &str, zone: &str) -> Result<(), String> {
+        let timetable = Self::parse(pattern, zone)?;
+        notation::check_meaning(pattern)?;
+        match timetable.after(Timestamp(0)) {
+            Some(_) => Ok(()),
+            None => Err(format!("{pattern:?} names no time that will come: check its day and month")),
+        }
+    }
+
+    /// Returns the lowest level whose managers read a pattern.
+    pub(crate) fn level(pattern: &str) -> Level {
+        let is_rewritten = Self::parse_plain(pattern, "").is_err() && Self::parse(pattern, "").is_ok();
+        if is_rewritten { REWRITING } else { Level::INVENTORIES }
+    }
+
+    /// Reads exactly the notation of level 0.3.
+    fn parse_plain(pattern: &str, zone: &str) -> Result<Self, String> {
         let pattern = pattern.trim().trim_matches(['"', '\'']);
         let prefixed = ["CRON_TZ=", "TZ="].iter().find_map(|prefix| pattern.strip_prefix(prefix)?.split_once(' '));
         let (zone, pattern) = prefixed.unwrap_or((zone, pattern));
@@ -45,9 +77,9 @@ impl Timetable {
         if let Some(span) = pattern.strip_prefix("@every ") {
             let seconds = skep_units::duration::parse(span.trim()).and_then(|span| i64::try_from(span.as_secs()).ok());
             let seconds = seconds.filter(|seconds| *seconds > 0);
-            return seconds
-                .map(|seconds| Self(Times::Every(seconds)))
-                .ok_or_else(|| format!("{span:?} is not 1s or more"));
+            return seconds.map(|seconds| Self(Times::Every(seconds))).ok_or_else(|| {
+                format!("{span:?} is not a duration of 1s or more: write one such as 90s, 1h30m or 1d")
+            });
         }
         let advice = "write minute, hour, day, month and weekday, as in \"0 3 * * *\"";
         let cron = pattern.parse::<Cron>().map_err(|error| format!("{pattern:?}: {error}; {advice}"))?;
@@ -121,5 +153,49 @@ mod tests {
         assert!(Timetable::parse("daily", "").unwrap_err().contains("0 3 * * *"));
         assert!(Timetable::parse("@daily", "Berlin").unwrap_err().contains("Europe/Berlin"));
         assert!(Timetable::parse("@every 1ms", "").is_err());
+    }
+
+    #[test]
+    fn the_spellings_of_robfig_cron_are_read() {
+        // The first of January 2027 is a Friday.
+        for (pattern, first, second) in [
+            ("0/30 * * * * *", "01T10:00:30", "01T10:01:00"),
+            ("5/20,7 * * * *", "01T10:05:00", "01T10:07:00"),
+            ("? 0/30 ? ? ? ?", "01T10:00:01", "01T10:00:02"),
+            ("0 0 12 ? JAN Mon-Fri", "01T12:00:00", "04T12:00:00"),
+            ("0 0 * * mon/2", "04T00:00:00", "06T00:00:00"),
+            ("0 0 1/10 jan/6 *", "11T00:00:00", "21T00:00:00"),
+            ("@every 1d", "02T00:00:00", "03T00:00:00"),
+            ("'@every 1h30m'", "01T10:30:00", "01T12:00:00"),
+            ("@midnight", "02T00:00:00", "03T00:00:00"),
+            ("\" TZ=Asia/Tokyo\t@daily \"", "01T15:00:00", "02T15:00:00"),
+            ("CRON_TZ=\"Asia/Tokyo\"  '0 0/12 * * *'", "01T15:00:00", "02T03:00:00"),
+            ("\\\"0 3 * * *\\\"", "02T03:00:00", "03T03:00:00"),
+        ] {
+            let expected = [first, second].map(|time| format!("2027-01-{time}Z"));
+            assert_eq!(times(pattern, "", "2027-01-01T10:00:00.5Z", 2), expected, "{pattern}");
+            assert_eq!(Timetable::check(pattern, ""), Ok(()), "{pattern}");
+        }
+        assert_eq!(["*/30 * * * *", "0/30 * * * *"].map(Timetable::level), [Level(0, 3), Level(0, 4)]);
+    }
+
+    #[test]
+    fn a_pattern_that_would_not_do_what_it_says_is_refused_but_still_read() {
+        for (pattern, advice) in [
+            ("*/90 * * * *", "@every 90m"),
+            ("0/120 * * * * *", "@every 120s"),
+            ("TZ=UTC 0 0-23/36 * * *", "@every 36h"),
+            ("0 0 */45 * *", "@every 45d"),
+            ("0 0 1 */18 *", "12"),
+            ("0 0 * * */14", "@every 14d"),
+            ("@every 1500ms", "whole seconds"),
+            ("0 0 31 2 *", "no time that will come"),
+        ] {
+            assert!(Timetable::check(pattern, "").unwrap_err().contains(advice), "{pattern}");
+            assert!(Timetable::parse(pattern, "").is_ok(), "{pattern}");
+        }
+        for pattern in ["*/60 * * * *", "0 */24 * * *", "*/45 * * * *"] {
+            assert_eq!(Timetable::check(pattern, ""), Ok(()), "{pattern}");
+        }
     }
 }

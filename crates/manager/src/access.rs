@@ -48,6 +48,7 @@ pub(crate) const METHODS: &[(&str, Allowed)] = &[
     ("/skep.dispatcher.v1.Dispatcher/AttachContainers", Allowed::Node),
     ("/skep.dispatcher.v1.Inventories/Report", Allowed::Node),
     ("/skep.dispatcher.v1.Inventories/Release", Allowed::Node),
+    ("/skep.dispatcher.v1.Inventories/ReleaseCopy", Allowed::Node),
     ("/skep.dispatcher.v1.Inventories/Fetch", Allowed::Node),
     ("/skep.dispatcher.v1.Inventories/List", Allowed::PresentManager),
     ("/skep.raft.v1.Raft/AppendEntries", Allowed::Manager),

@@ -39,7 +39,13 @@ pub struct HeldImage {
     pub names: Vec<String>,
     /// Time of its last build, load, pull or tag; never for a copy that another node sent.
     pub named_at: Timestamp,
+    /// The tags that it got at another time than `named_at`. A node before level 0.4 sends none.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub tagged_at: BTreeMap<String, Timestamp>,
     pub size: u64,
+    /// The paths of its `VOLUME` instructions. A node before level 0.4 sends `None`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub volumes: Option<BTreeSet<String>>,
 }
 
 /// Images by the node that has them.
@@ -51,6 +57,9 @@ pub struct ImagePin {
     pub id: String,
     /// Digest of its layers and settings. Equal builds on two nodes differ in their ids, but not in this.
     pub content: String,
+    /// When the image got the service's tag. A pin from before level 0.4 has no time.
+    #[stored(sparse)]
+    pub named_at: Timestamp,
     pub unknown: Unknown,
 }
 
@@ -69,8 +78,14 @@ impl HeldImage {
         prefix.is_ok_and(|prefix| self.names.iter().any(|name| name.starts_with(&prefix)))
     }
 
+    /// Returns when it got the name `image`; never if it lacks that name, or has it only as a copy.
+    pub fn named_as(&self, image: &str) -> Timestamp {
+        let name = held_name(image).filter(|name| self.names.contains(name));
+        name.map_or(Timestamp::NEVER, |name| self.tagged_at.get(&name).copied().unwrap_or(self.named_at))
+    }
+
     pub fn pin(&self) -> ImagePin {
-        ImagePin { id: self.id.clone(), content: self.content.clone(), unknown: Unknown::NONE }
+        ImagePin { id: self.id.clone(), content: self.content.clone(), ..ImagePin::default() }
     }
 }
 
@@ -96,8 +111,8 @@ pub fn newest_named<'a, R: Ord>(
 ) -> Option<(&'a NodeId, &'a HeldImage)> {
     let name = held_name(image)?;
     let all = holdings.iter().flat_map(|(node, images)| images.iter().map(move |held| (node, held)));
-    let named = all.filter(|(_, held)| held.named_at.is_set() && held.names.contains(&name));
-    named.max_by_key(|(node, held)| (rank(node), held.named_at))
+    let named = all.filter(|(_, held)| held.names.contains(&name) && held.named_as(image).is_set());
+    named.max_by_key(|(node, held)| (rank(node), held.named_as(image)))
 }
 
 /// A node's request for the image of one of its tasks.
@@ -135,7 +150,13 @@ mod tests {
 
     fn held(id: &str, names: &[&str], named_at: i64) -> HeldImage {
         let names = names.iter().map(|name| (*name).to_owned()).collect();
-        HeldImage { id: id.into(), content: format!("of {id}"), names, named_at: Timestamp(named_at), size: 1 }
+        HeldImage {
+            id: id.into(),
+            content: format!("of {id}"),
+            names,
+            named_at: Timestamp(named_at),
+            ..HeldImage::default()
+        }
     }
 
     #[test]
@@ -173,5 +194,13 @@ mod tests {
             assert!(has_registry_host(image), "{image}");
         }
         assert!(!["web", "web:1.2", "team/web.site:1", "a.b:1"].into_iter().any(has_registry_host));
+    }
+
+    #[test]
+    fn a_second_tag_does_not_make_an_old_build_the_newest() {
+        let mut old = held("old", &["web:latest", "web:backup"], 3);
+        old.tagged_at.insert("web:latest".into(), Timestamp(1));
+        let holdings = Holdings::from([("m1".into(), vec![old]), ("m2".into(), vec![held("new", &["web:latest"], 2)])]);
+        assert_eq!(newest_named(&holdings, "web", |_| ()).unwrap().1.id, "new");
     }
 }

@@ -237,7 +237,8 @@ pub struct Service {
     /// Image last rolled out because its tag moved; one that failed is not tried again.
     #[stored(sparse)]
     pub followed: String,
-    /// When the newest local build that the service has run got its tag. An older build is not followed.
+    /// When the build that the service runs got its tag, if that is later than its pin says. An older build is not
+    /// rolled out.
     #[stored(sparse)]
     pub followed_build_at: Timestamp,
     /// Present failures of the leader's upkeep, by topic: `backup`, `certificate of HOST`.

@@ -106,6 +106,8 @@ pub struct TaskContainerStatus {
 
 /// On a task's container: its service.
 pub const SERVICE_ID_LABEL: &str = "com.docker.swarm.service.id";
+/// Label of the container of a job's task, with the number of its run. No prune removes such a container.
+pub const JOB_RUN_LABEL: &str = "skep.job-run";
 
 /// A leg that the allocator gave the task.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]

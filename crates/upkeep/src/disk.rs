@@ -20,25 +20,69 @@ pub async fn keep_room(engine: Engine, data_root: &Path, percent: u8, may: impl 
     let is_full = || {
         rustix::fs::statvfs(data_root).is_ok_and(|disk| is_over(disk.f_blocks - disk.f_bfree, disk.f_bavail, percent))
     };
+    let mut logged = Vec::new();
     loop {
-        let (mut has_tried, mut has_removed) = (false, false);
-        for image in if may() && is_full() { unused(&engine) } else { Vec::new() } {
-            let names = if image.repo_tags.is_empty() { vec![image.id] } else { image.repo_tags };
-            has_tried = true;
-            match engine.image_prune(names.clone()).await {
-                Ok(removed) if removed.iter().any(|one| matches!(one, Removed::Deleted(_))) => {
-                    tracing::info!(?names, "removed an unused image, because the disk is {percent} % full");
-                    has_removed = true;
-                }
-                Ok(_) => {}
-                Err(error) => tracing::warn!(?names, %error, "cannot remove an unused image"),
-            }
-            if !(may() && is_full()) {
-                break;
-            }
+        let round = prune_while(&engine, percent, || may() && is_full()).await;
+        let spared = if is_full() { round.spared } else { Vec::new() };
+        if !spared.is_empty() && spared != logged {
+            tracing::warn!(
+                images = spared.join(", "),
+                "the disk stays at least {percent} % full: these unused images are kept, because no registry has \
+                 them and no other node is known to. Push them, or remove them with skep rmi"
+            );
         }
-        tokio::time::sleep(if has_tried && !has_removed { REST } else { LOOK_PERIOD }).await;
+        logged = spared;
+        tokio::time::sleep(if round.has_tried && !round.has_removed { REST } else { LOOK_PERIOD }).await;
     }
+}
+
+/// The result of one pass over the unused images.
+#[derive(Default)]
+struct Round {
+    has_tried: bool,
+    has_removed: bool,
+    /// Tags of the images that were kept as the only copy.
+    spared: Vec<String>,
+}
+
+async fn prune_while(engine: &Engine, percent: u8, is_due: impl Fn() -> bool) -> Round {
+    let mut round = Round::default();
+    for image in if is_due() { unused(engine) } else { Vec::new() } {
+        round.has_tried = true;
+        if is_irreplaceable(&image) && !engine.image_is_kept_elsewhere(&image.id).await {
+            round.spared.extend(image.repo_tags);
+            continue;
+        }
+        // A pass takes a while, and a build or pull may have moved a tag to another image since it began.
+        if !engine.images().resolve(&image.id).is_ok_and(|present| present == image) {
+            continue;
+        }
+        let names = if image.repo_tags.is_empty() { vec![image.id] } else { image.repo_tags };
+        match engine.image_prune(names.clone()).await {
+            Ok(removed) if removed.iter().any(|one| matches!(one, Removed::Deleted(_))) => {
+                tracing::info!(?names, "removed an unused image, because the disk is {percent} % full");
+                round.has_removed = true;
+            }
+            Ok(_) => {}
+            Err(error) => tracing::warn!(?names, %error, "cannot remove an unused image"),
+        }
+        if !is_due() {
+            break;
+        }
+    }
+    round
+}
+
+/// Whether somebody has tagged an image that cannot be pulled again.
+fn is_irreplaceable(image: &ImageInfo) -> bool {
+    !image.repo_tags.is_empty() && image.repo_digests.is_empty()
+}
+
+/// Returns when an image was last built, tagged or added here.
+fn last_touched(image: &ImageInfo, added_at: Timestamp) -> Timestamp {
+    // A step of a running build has no name yet.
+    let built_at = if image.repo_tags.is_empty() { image.created } else { Timestamp::NEVER };
+    image.last_tag_time.max(added_at).max(built_at)
 }
 
 /// Counts as `df` does: blocks reserved for root are not there.
@@ -49,10 +93,7 @@ fn is_over(used: u64, available: u64, percent: u8) -> bool {
 /// Lists the images that no container and no other image needs, oldest first.
 fn unused(engine: &Engine) -> Vec<ImageInfo> {
     let (all, containers, now) = (engine.images().list(), engine.list(), skep_os::now());
-    // A step of a build that goes on has no name yet.
-    let touched = |image: &ImageInfo| {
-        image.last_tag_time.max(if image.repo_tags.is_empty() { image.created } else { Timestamp::NEVER })
-    };
+    let touched = |image: &ImageInfo| last_touched(image, engine.images().added_at(&image.id));
     let is_needed = |image: &ImageInfo| {
         let mounted =
             containers.iter().flat_map(|info| &info.mounts).filter_map(|mount| Some(&mount.image.as_ref()?.id));
@@ -62,6 +103,25 @@ fn unused(engine: &Engine) -> Vec<ImageInfo> {
     };
     let mut unused: Vec<ImageInfo> =
         all.iter().filter(|image| now.since(touched(image)) >= YOUNG_FOR && !is_needed(image)).cloned().collect();
-    unused.sort_by_key(|image| image.last_tag_time.max(image.created));
+    unused.sort_by_cached_key(|image| touched(image).max(image.created));
     unused
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_old_image_without_a_tag_is_as_young_as_its_pull() {
+        let image = ImageInfo { created: Timestamp(1), ..ImageInfo::default() };
+        assert_eq!(last_touched(&image, Timestamp(9)), Timestamp(9));
+        assert_eq!(last_touched(&image, Timestamp::NEVER), Timestamp(1));
+    }
+
+    #[test]
+    fn only_a_tagged_image_that_no_registry_has_is_irreplaceable() {
+        let built = ImageInfo { repo_tags: vec!["web:1".into()], ..ImageInfo::default() };
+        let pushed = ImageInfo { repo_digests: vec!["web@sha256:1".into()], ..built.clone() };
+        assert_eq!([built, pushed, ImageInfo::default()].each_ref().map(is_irreplaceable), [true, false, false]);
+    }
 }

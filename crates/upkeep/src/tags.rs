@@ -49,11 +49,20 @@ async fn look(context: &Context, service: &Service) -> Result<()> {
     let is_in_registry = reference.digest.is_some();
     let tag = Reference { digest: None, ..reference }.with_default_tag().familiar();
     let mut next = TaskContainer { image_pin: None, ..present.clone() };
+    let looked_at = skep_os::now();
     let built = match is_in_registry {
         true => Pinned::Needless,
-        false => pin_image(&context.engine, &context.control, &service.spec, Occasion::Following).await,
+        false => pin_image(&context.engine, &context.control, &service.spec, Some(service), Occasion::Following).await,
     };
     match (built, &present.image_pin) {
+        (Pinned::To { pin, .. }, Some(own)) if pin.content == own.content => {
+            // A pin cannot get a later time without restarting the tasks, so the service keeps it.
+            if own.named_at.max(service.followed_build_at) < pin.named_at && pin.named_at < looked_at {
+                let note = |service: &mut Service| service.followed_build_at = pin.named_at;
+                context.control.note_service(&service.id, &note).await?;
+            }
+            return Ok(());
+        }
         (Pinned::To { pin, .. }, _) => next.image_pin = Some(pin),
         (Pinned::Refused { pin, .. }, Some(own)) if pin.content == own.content => return Ok(()),
         (Pinned::Refused { reason, .. }, Some(_)) => return Err(Error::forbidden(reason)),

@@ -188,4 +188,17 @@ impl ImageGuard for Sharing {
             }
         }
     }
+
+    async fn is_kept_elsewhere(&self, id: &str) -> bool {
+        let asked = async {
+            self.report().await?;
+            let answer = self.connect(&self.session()?.1).await?.release_copy(Encoded { value: encode(&id) }).await?;
+            Ok(decode(&answer.into_inner().value)?)
+        };
+        // A leader before 0.4 does not know the call.
+        in_time(asked).await.unwrap_or_else(|status| {
+            tracing::debug!(%status, image = id, "the leader does not say whether another node keeps an image");
+            false
+        })
+    }
 }

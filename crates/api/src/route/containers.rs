@@ -181,7 +181,12 @@ pub(crate) async fn prune(State(backend): State<Backend>, query: Query) -> Reply
 
 fn may_prune(info: &ContainerInfo, until: Option<Timestamp>, filters: &Filters) -> bool {
     let ended = matches!(info.state.status, ContainerStatus::Created | ContainerStatus::Exited | ContainerStatus::Dead);
-    ended && until.is_none_or(|until| info.created < until) && filters.labels_and_not(&info.config.labels)
+    // It holds the run's output, and the agent removes it with its task.
+    let is_job_run = crate::reach::is_task(info) && info.config.labels.contains_key(skep_model::task::JOB_RUN_LABEL);
+    ended
+        && !is_job_run
+        && until.is_none_or(|until| info.created < until)
+        && filters.labels_and_not(&info.config.labels)
 }
 
 /// `until` of the prune calls: a time, or a duration before now.
@@ -222,5 +227,15 @@ mod tests {
         assert!(!may_prune(&info, Some(Timestamp(5)), &none));
         info.state.status = ContainerStatus::Running;
         assert!(!may_prune(&info, None, &none));
+    }
+
+    #[test]
+    fn prune_keeps_the_runs_of_jobs_and_no_other_tasks() {
+        let mut info = ContainerInfo::default();
+        let task = [(crate::reach::TASK_LABEL, ""), (crate::reach::TASK_ID_LABEL, "t")];
+        info.config.labels.extend(task.map(|(key, value)| (key.to_owned(), value.to_owned())));
+        assert!(may_prune(&info, None, &Filters::default()));
+        info.config.labels.insert(skep_model::task::JOB_RUN_LABEL.into(), "1".into());
+        assert!(!may_prune(&info, None, &Filters::default()));
     }
 }

@@ -17,6 +17,7 @@ pub(crate) mod nodes_health;
 pub(crate) mod orchestrate;
 pub(crate) mod plugins;
 pub(crate) mod secrets;
+mod service_data;
 pub(crate) mod service_logs;
 pub(crate) mod services;
 pub(crate) mod streams;

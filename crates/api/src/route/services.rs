@@ -1,5 +1,6 @@
 //! `/services` and `/tasks`.
 
+use super::service_data::data_warnings;
 use crate::backend::Backend;
 use crate::error::{Reply, json_reply, ok};
 use crate::filters::Filters;
@@ -82,41 +83,44 @@ pub(crate) async fn create(State(backend): State<Backend>, headers: HeaderMap, J
     Ok(json_reply(StatusCode::CREATED, &answer))
 }
 
-/// Pins the image of a spec that takes the place of `before`, and returns the warnings of the response.
+/// Pins the image of a spec that takes the place of that of `present`, and returns the warnings of the response.
 async fn complete(
     backend: &Backend,
     control: &Control,
     spec: &mut ModelSpec,
-    before: Option<&ModelSpec>,
+    present: Option<&Model>,
     is_anew: bool,
 ) -> Result<Vec<String>> {
+    let before = present.map(|present| &present.spec);
     spec.followed_nodes = control.followed_nodes(spec, before)?;
     let container = &spec.task.container;
-    let same = before.filter(|before| held_name(&before.task.container.image) == held_name(&container.image));
+    let same = present.filter(|present| held_name(&present.spec.task.container.image) == held_name(&container.image));
     let pinned = look_up_image(backend, control, spec, same, is_anew).await;
     let mut all = warnings(spec, &control.networks());
     all.extend(pinned.warning(&container.image));
     all.extend(mount_warnings(backend, control, spec, before).await);
     all.extend(control.takeover_warnings(spec, before));
-    spec.task.container.image_pin = pinned.after(same.and_then(|same| same.task.container.image_pin.as_ref()));
+    all.extend(control.cronjob_warnings(spec, present));
+    spec.task.container.image_pin = pinned.after(same.and_then(|same| same.spec.task.container.image_pin.as_ref()));
+    all.extend(Box::pin(data_warnings(backend, control, spec, before)).await);
     Ok(all)
 }
 
 /// Looks for the image when its name is new, when the tasks are replaced by force, and when the service is deployed
-/// anew. Scaling and other edits of a spec that was read never roll out another image. `same` is the spec before, if
-/// it names the same image.
+/// anew. Scaling and other edits of a spec that was read never roll out another image. `same` is the present service,
+/// if it names the same image.
 async fn look_up_image(
     backend: &Backend,
     control: &Control,
     spec: &ModelSpec,
-    same: Option<&ModelSpec>,
+    same: Option<&Model>,
     is_anew: bool,
 ) -> Pinned {
-    let unforced = same.filter(|same| same.task.force_update == spec.task.force_update);
+    let unforced = same.map(|same| &same.spec).filter(|same| same.task.force_update == spec.task.force_update);
     if unforced.is_some() && !is_anew {
         return Pinned::Nowhere;
     }
-    match pin_image(&backend.engine, control, spec, Occasion::Request).await {
+    match pin_image(&backend.engine, control, spec, same, Occasion::Request).await {
         // Tasks without a pin find a manager's build by themselves, and a pin would only restart them.
         Pinned::To { worker: None, .. } if unforced.is_some_and(|same| same.task.container.image_pin.is_none()) => {
             Pinned::Nowhere
@@ -140,7 +144,7 @@ async fn mount_warnings(
         }
         let (mut mounted, image) = (ModelSpec::default(), &mount.source);
         mounted.task.container.image.clone_from(image);
-        let pinned = pin_image(&backend.engine, control, &mounted, Occasion::Request).await;
+        let pinned = pin_image(&backend.engine, control, &mounted, None, Occasion::Request).await;
         let of_worker = |worker| {
             format!(
                 "image {image} was built on worker {worker}, and other nodes cannot mount it: build it on a manager, or push it."
@@ -195,7 +199,7 @@ pub(crate) async fn update(
         None => known_pull_auth(&*control.service(&name)?, query.get("registryAuthFrom"))?,
     };
     let warnings = match control.service(&name) {
-        Ok(present) if !rollback => complete(&backend, &control, &mut spec, Some(&present.spec), is_anew).await?,
+        Ok(present) if !rollback => complete(&backend, &control, &mut spec, Some(&*present), is_anew).await?,
         // A rollback takes the previous spec with its pin, and the update itself reports a missing service.
         _ => Vec::new(),
     };

@@ -47,8 +47,8 @@ pub(crate) async fn pin(State(backend): State<Backend>, query: Query) -> Reply {
     let followed_nodes = before.as_ref().map(|service| service.spec.followed_nodes.clone()).unwrap_or_default();
     let mut spec = ServiceSpec { followed_nodes, ..ServiceSpec::default() };
     query.get("image").clone_into(&mut spec.task.container.image);
+    let pinned = pin_image(&backend.engine, &control, &spec, before.as_deref(), Occasion::Request).await;
     let before = before.as_ref().and_then(|service| service.spec.task.container.image_pin.as_ref());
-    let pinned = pin_image(&backend.engine, &control, &spec, Occasion::Request).await;
     let worker = pinned.worker().map(str::to_owned);
     ok(&json!({"ImageID": pinned.after(before).map(|pin| pin.id), "Worker": worker}))
 }

@@ -12,6 +12,7 @@ mod secret;
 mod service;
 mod service_check;
 mod service_labels;
+mod service_schedules;
 mod upkeep;
 mod volumes;
 
@@ -24,6 +25,7 @@ pub use node::{admit_manager, demote_others, has_quorum, remove_node, update_nod
 pub use renew::{update_config, update_secret};
 pub use secret::{create_config, create_secret, remove_config, remove_secret};
 pub use service::{create_service, remove_service, run_job, update_service};
+pub use service_schedules::cronjob_warnings;
 pub use upkeep::{note_service, put_own_secret, renew_login};
 pub use volumes::{advance_move, move_volume, node_volumes};
 

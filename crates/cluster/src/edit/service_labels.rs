@@ -1,12 +1,12 @@
 //! Checks a service's `skep.*` labels against the swarm, and derives the fields that they stand for.
 
 use super::invalid;
+use super::service_schedules::{check_patterns, is_cronjob};
 use crate::store::Store;
 use crate::timetable::Timetable;
-use crate::{https, labels, levels};
+use crate::{https, labels};
 use skep_model::host_access::GPU_RESOURCE;
 use skep_model::https::{HTTP_PORT, HTTPS_PORT, Route, SECRET_LABEL};
-use skep_model::level::Level;
 use skep_model::network::Protocol;
 use skep_model::schedule::{SENT_AS_SERVICE, Schedule};
 use skep_model::service::{RestartCondition, Service, ServiceMode, ServiceSpec};
@@ -23,6 +23,7 @@ pub(super) fn derive(store: &Store, mut spec: ServiceSpec, present: Option<&Serv
     spec.task.container.host_access = access;
     let before = present.map(|present| &present.spec);
     spec.followed_nodes = labels::followed_nodes(store, &spec.labels, before).map_err(invalid)?;
+    check_patterns(&spec, before).map_err(invalid)?;
 
     let is_scheduled = labels::get(&spec.labels, labels::SCHEDULE).is_some();
     if is_cronjob(store, &spec, present) {
@@ -45,18 +46,6 @@ pub(super) fn derive(store: &Store, mut spec: ServiceSpec, present: Option<&Serv
         spec.task.restart.condition = RestartCondition::None;
     }
     Ok(spec)
-}
-
-/// Whether a service runs by swarm-cronjob's labels. That is decided once, when it is created: an older service is
-/// left to that helper, which may still run, and whose updates start nothing in a newer one.
-fn is_cronjob(store: &Store, spec: &ServiceSpec, present: Option<&Service>) -> bool {
-    if let Some(present) = present {
-        return present.spec.left_out.contains(SENT_AS_SERVICE);
-    }
-    let (schedule, _) = labels::cronjob(&spec.labels);
-    spec.mode == ServiceMode::Replicated { replicas: 0 }
-        && Timetable::parse(&schedule.pattern, &schedule.zone).is_ok()
-        && levels::of_swarm(store) >= Level::INVENTORIES
 }
 
 /// Makes a service's schedule what its labels say, keeping its runs.

@@ -29,6 +29,11 @@ pub(crate) fn matches(placement: &Placement, node: &Node) -> bool {
     parse(&placement.constraints).is_ok_and(|constraints| all_match(&constraints, node))
 }
 
+/// Whether a placement has constraints, and they leave at most one of the swarm's nodes.
+pub fn is_constrained_to_one_node(store: &crate::Store, placement: &Placement) -> bool {
+    !placement.constraints.is_empty() && store.nodes().filter(|node| matches(placement, node)).count() <= 1
+}
+
 pub(crate) fn all_match(constraints: &[Constraint], node: &Node) -> bool {
     constraints.iter().all(|constraint| constraint.matches(node))
 }

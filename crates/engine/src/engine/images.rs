@@ -17,6 +17,9 @@ use std::sync::Weak;
 pub trait ImageGuard: Send + Sync {
     /// Returns the ids of those of `images` that a prune must leave.
     async fn needed(&self, images: &[ImageInfo]) -> BTreeSet<String>;
+
+    /// Whether another machine is known to keep an image with its tags. If so, this copy stops counting as one.
+    async fn is_kept_elsewhere(&self, id: &str) -> bool;
 }
 
 impl Engine {
@@ -54,6 +57,15 @@ impl Engine {
         match guard {
             Some(guard) if !images.is_empty() => guard.needed(images).await,
             _ => BTreeSet::new(),
+        }
+    }
+
+    /// See [`ImageGuard::is_kept_elsewhere`]; never outside of a swarm.
+    pub async fn image_is_kept_elsewhere(&self, id: &str) -> bool {
+        let guard = lock(&self.guard).as_ref().and_then(Weak::upgrade);
+        match guard {
+            Some(guard) => guard.is_kept_elsewhere(id).await,
+            None => false,
         }
     }
 

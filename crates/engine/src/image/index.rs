@@ -44,6 +44,11 @@ pub(crate) struct ImageRecord {
     /// The image a build step or commit started from.
     pub(crate) parent: Option<Digest>,
     pub(crate) last_tag_time: Timestamp,
+    /// The tags, in familiar form, that it got before `last_tag_time`.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) tagged_at: BTreeMap<String, Timestamp>,
+    /// Time of its last pull, load, import or commit, with or without a tag.
+    pub(crate) added_at: Timestamp,
     /// Blobs that prove to another node that a registry's digest means this image.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) manifests: BTreeSet<Digest>,
@@ -232,6 +237,14 @@ impl Index {
         self.images.insert(id.clone(), Arc::new(image));
     }
 
+    /// Records that an image was pulled, loaded, imported or committed.
+    pub(crate) fn note_added(&mut self, id: &Digest, now: Timestamp) {
+        if let Some(image) = self.images.get_mut(id) {
+            let record = &mut Arc::make_mut(image).record;
+            record.added_at = record.added_at.max(now);
+        }
+    }
+
     pub(crate) fn add_manifests(&mut self, id: &Digest, digests: Vec<Digest>) {
         if let Some(image) = self.images.get_mut(id) {
             Arc::make_mut(image).record.manifests.extend(digests);
@@ -300,7 +313,16 @@ impl Index {
         if reference.digest.is_none()
             && let Some(image) = self.images.get_mut(id)
         {
-            Arc::make_mut(image).record.last_tag_time = now;
+            let image = Arc::make_mut(image);
+            // The other tags keep their times, or one more tag would make an old build the newest under all of them.
+            let record = &mut image.record;
+            let others = image.names.iter().filter(|name| name.digest.is_none() && **name != reference);
+            let with_time = |name: String| {
+                let at = record.tagged_at.get(&name).copied().unwrap_or(record.last_tag_time);
+                (name, at)
+            };
+            record.tagged_at = others.map(Reference::familiar).map(with_time).filter(|(_, at)| *at != now).collect();
+            record.last_tag_time = now;
         }
         self.references.insert(reference, id.clone());
         self.refresh_names();
@@ -449,5 +471,16 @@ mod tests {
         again.add_references(&file);
         assert_eq!(again.find("two").unwrap().id, ids[1]);
         assert!(IndexFile::parse(br#"{"version":2,"images":{},"references":{}}"#).is_err());
+    }
+
+    #[test]
+    fn each_tag_keeps_its_own_time() {
+        let (mut index, ids) = index();
+        let mut tag = |name: &str, at| {
+            index.set_reference(Reference::parse(name).unwrap(), &ids[0], Timestamp(at));
+            index.image(&ids[0]).unwrap().record.tagged_at.clone()
+        };
+        assert_eq!(tag("one:backup", 5), [("one:latest".to_owned(), Timestamp(1))].into());
+        assert_eq!(tag("one:latest", 7), [("one:backup".to_owned(), Timestamp(5))].into());
     }
 }

@@ -90,6 +90,11 @@ impl ImageStore {
         held(&index, index.images())
     }
 
+    /// Returns when an image was last pulled, loaded, imported or committed here; never for another node's copy.
+    pub fn added_at(&self, id: &str) -> Timestamp {
+        self.store.index().find_any(id).map_or(Timestamp::NEVER, |image| image.record.added_at)
+    }
+
     /// Returns the part of the [inventory](Self::inventory) that `name` means.
     pub fn inventory_of(&self, name: &str) -> Vec<HeldImage> {
         let index = self.store.index();
@@ -145,6 +150,8 @@ fn held<'a>(index: &Index, images: impl Iterator<Item = &'a Arc<Image>>) -> Vec<
             content: content.map_or_else(|_| image.id.clone(), |content| Digest::of(&content)).to_string(),
             names: image.names.iter().map(Reference::familiar).collect(),
             named_at: image.record.last_tag_time,
+            tagged_at: image.record.tagged_at.clone(),
+            volumes: Some(config.config.to_model().volumes),
             size: image.chain.iter().filter_map(|id| index.layer(id)).map(|layer| layer.size).sum(),
         }
     });

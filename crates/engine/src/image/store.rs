@@ -178,6 +178,7 @@ impl Store {
         self.change(|index| {
             check_layers(index, Some(&*config))?;
             index.add_image(&id, config, ImageRecord { parent, ..ImageRecord::default() });
+            index.note_added(&id, now);
             for name in names {
                 index.set_reference(name, &id, now);
             }

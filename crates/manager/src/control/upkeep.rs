@@ -5,7 +5,7 @@ use skep_cluster::{edit as decide, labels, plan};
 use skep_model::id::{NodeId, ServiceId};
 use skep_model::inventory::{Holdings, ImagePin};
 use skep_model::secret::{Secret, SecretSpec};
-use skep_model::service::{PullAuth, Service, ServiceSpec};
+use skep_model::service::{Placement, PullAuth, Service, ServiceSpec};
 use skep_model::task::Task;
 use skep_model::volume::{MovePhase, VolumeMove};
 use skep_model::{Error, Result};
@@ -31,6 +31,16 @@ impl Control {
     /// See [`plan::takeover_warnings`].
     pub fn takeover_warnings(&self, spec: &ServiceSpec, before: Option<&ServiceSpec>) -> Vec<String> {
         plan::takeover_warnings(&self.store(), spec, before)
+    }
+
+    /// See [`decide::cronjob_warnings`].
+    pub fn cronjob_warnings(&self, spec: &ServiceSpec, present: Option<&Service>) -> Vec<String> {
+        decide::cronjob_warnings(&self.store(), spec, present)
+    }
+
+    /// See [`plan::is_constrained_to_one_node`].
+    pub fn is_constrained_to_one_node(&self, placement: &Placement) -> bool {
+        plan::is_constrained_to_one_node(&self.store(), placement)
     }
 
     /// Runs a job now.

@@ -20,6 +20,8 @@ use tokio::time::Instant;
 const SENDS_MAX: usize = 2;
 /// A copy that a node was allowed to prune does not count for so long, though its reports may still list it.
 const RELEASED_FOR: Duration = Duration::from_secs(600);
+/// The first level whose nodes do not prune the last copy of a tagged image by themselves.
+const KEEPS_LAST_COPY: Level = Level(0, 4);
 
 #[derive(Debug, Default)]
 pub(super) struct Known {
@@ -245,6 +247,31 @@ impl Known {
         self.released.extend(free);
         needed
     }
+
+    /// Returns whether another node that is up keeps the image `id` with all the tags that it has on `node`. If so,
+    /// the copy on `node` stops counting, so that two nodes cannot prune the last two.
+    pub(super) fn release_copy(&mut self, store: &Store, node: &NodeId, id: &str, now: Instant) -> bool {
+        let copy_on = |node: &NodeId| self.holdings.get(node)?.iter().find(|held| held.id == id);
+        let Some(own) = copy_on(node) else { return false };
+        // A new service finds a tag only where it was built, loaded or set, and prefers managers.
+        let standing = |node: &NodeId, held: &HeldImage| {
+            let is_original = held.named_at.is_set();
+            (is_original, is_original && is_manager(store, node))
+        };
+        let replaces = |other: &Node, copy: &HeldImage| {
+            can_send(other)
+                && other.level() >= Some(KEEPS_LAST_COPY)
+                && own.names.iter().all(|name| copy.names.contains(name))
+                && standing(&other.id, copy) >= standing(node, own)
+                && !self.released.contains_key(&(other.id.clone(), id.to_owned()))
+        };
+        let mut others = store.nodes().filter(|other| other.id != *node);
+        let is_kept = others.any(|other| copy_on(&other.id).is_some_and(|copy| replaces(other, copy)));
+        if is_kept {
+            self.released.insert((node.clone(), id.to_owned()), now);
+        }
+        is_kept
+    }
 }
 
 #[cfg(test)]
@@ -274,7 +301,12 @@ mod tests {
             let mut node = Node { id: format!("n{number}").into(), ..Node::default() };
             node.status.state = NodeState::Ready;
             node.role = if number == 1 { Role::Manager } else { Role::Worker };
-            node.description.engine_version = if number == 6 { "0.2.0" } else { "0.3.0" }.into();
+            node.description.engine_version = match number {
+                6 => "0.2.0",
+                5 => "0.3.0",
+                _ => "0.4.0",
+            }
+            .into();
             Object::Node(node.into())
         };
         let mut service = Service { id: "s".into(), ..Service::default() };
@@ -371,5 +403,23 @@ mod tests {
         known.report(&store, &"n3".into(), vec![built("managers", 0)], now);
         let ids = BTreeSet::from(["managers".to_owned()]);
         assert_eq!(known.release(&store, &"n1".into(), &ids, now), ids);
+    }
+
+    #[test]
+    fn the_last_copy_of_a_tagged_image_is_not_released() {
+        let (store, now) = (swarm(), Instant::now());
+        let released = |copies: &[(&str, HeldImage)]| -> Vec<bool> {
+            let mut known = Known::default();
+            for (node, held) in copies {
+                known.report(&store, &(*node).into(), vec![held.clone()], now);
+            }
+            copies.iter().map(|(node, _)| known.release_copy(&store, &(*node).into(), "id", now)).collect()
+        };
+        assert_eq!(released(&[("n2", image())]), [false]);
+        assert_eq!(released(&[("n2", image()), ("n3", image())]), [true, false], "both ask at once");
+        assert_eq!(released(&[("n2", built("id", 1)), ("n3", image())]), [false, true], "the build stays");
+        assert_eq!(released(&[("n1", built("id", 1)), ("n2", built("id", 1))]), [false, true], "the manager's stays");
+        assert!(!released(&[("n2", image()), ("n3", HeldImage { names: Vec::new(), ..image() })])[0]);
+        assert!(!released(&[("n2", image()), ("n5", image())])[0], "a node of 0.3 may prune its copy");
     }
 }

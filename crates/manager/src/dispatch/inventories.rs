@@ -224,6 +224,16 @@ impl inventories_server::Inventories for Inventories {
         Ok(Response::new(Encoded { value: encode(&ids) }))
     }
 
+    async fn release_copy(&self, request: Request<Encoded>) -> Result<Response<Encoded>, Status> {
+        self.check_leader()?;
+        let (node, _) = caller_of(&request)?;
+        let id: String = decode(&request.into_inner().value)?;
+        let store = self.replicator.store().snapshot();
+        let mut is_released = false;
+        self.known.send_modify(|known| is_released = known.release_copy(&store, &node, &id, Instant::now()));
+        Ok(Response::new(Encoded { value: encode(&is_released) }))
+    }
+
     async fn fetch(&self, request: Request<Streaming<TunnelPiece>>) -> Result<Response<Self::FetchStream>, Status> {
         self.check_leader()?;
         let (node, _) = caller_of(&request)?;

@@ -29,6 +29,7 @@ use failure::{Attempt, Failure};
 use futures_util::future::BoxFuture;
 use skep_model::image::Reference;
 use skep_model::{Error, Result};
+use std::collections::BTreeSet;
 use tokio::sync::mpsc::error::TrySendError;
 
 impl ImageStore {
@@ -36,6 +37,13 @@ impl ImageStore {
     pub async fn tag_digest(&self, reference: &str, auth: Option<RegistryAuth>) -> Result<String> {
         let (registries, reference) = (self.registries(), Reference::parse(reference)?.with_default_tag());
         let ask = |client, wanted| Box::pin(digest_of(client, wanted)) as BoxFuture<'static, _>;
+        Box::pin(ask_first(&registries, &reference, auth.as_ref(), ask)).await
+    }
+
+    /// Returns the paths of the `VOLUME` instructions of an image in its registry, without pulling its layers.
+    pub async fn remote_volumes(&self, reference: &str, auth: Option<RegistryAuth>) -> Result<BTreeSet<String>> {
+        let (registries, reference) = (self.registries(), Reference::parse(reference)?.with_default_tag());
+        let ask = |client, wanted| Box::pin(volumes_of(client, wanted)) as BoxFuture<'static, _>;
         Box::pin(ask_first(&registries, &reference, auth.as_ref(), ask)).await
     }
 }
@@ -111,6 +119,21 @@ async fn descriptor_of(client: Client, wanted: String) -> Attempt<RemoteDescript
             .map(|platform| (platform.architecture, platform.os))
             .collect(),
     })
+}
+
+/// Reads the config of this machine's platform, or of the first one if the image is for other nodes only.
+async fn volumes_of(client: Client, wanted: String) -> Attempt<BTreeSet<String>> {
+    let mut document = manifest::parse(&client.manifest(&wanted).await?.body)?;
+    if let Document::List(list) = &document {
+        let platform = manifest::Platform::parse("")?;
+        let Some(chosen) = list.choose(&platform).or(list.manifests.first()) else { return Ok(BTreeSet::new()) };
+        let digest = chosen.digest.to_string();
+        document = manifest::parse(&client.manifest(&digest).await?.body)?;
+    }
+    let Document::Image(image) = document else {
+        return Err(Failure::Other(Error::invalid("manifest list inside a manifest list")));
+    };
+    Ok(ImageConfig::parse(&client.small_blob(&image.config).await?)?.config.to_model().volumes)
 }
 
 /// The last part of a manifest's address: a digest if there is one, else the tag.

@@ -79,6 +79,8 @@ impl Pull<'_> {
         let id = manifest.config.digest.clone();
         if self.store.index().whole_image(&id).is_none() {
             self.content(&client, &manifest, &bodies).await?;
+        } else {
+            self.note_pulled_again(&id).await;
         }
         let is_news = !self.is_named || self.give_names(&id, &top, bodies).await?;
         let name = self.reference.familiar();
@@ -89,6 +91,19 @@ impl Pull<'_> {
         tell(self.progress, None, &format!("Digest: {top}"), 0, 0).await?;
         tell(self.progress, None, &status, 0, 0).await?;
         Ok(id)
+    }
+
+    /// Protects an image that is here already from automatic pruning, like a new one. A full disk must not fail the
+    /// pull for that.
+    async fn note_pulled_again(&self, id: &Digest) {
+        let (store, id, now) = (Arc::clone(self.store), id.clone(), self.now);
+        let note = move |index: &mut index::Index| {
+            index.note_added(&id, now);
+            Ok::<(), ImageError>(())
+        };
+        if let Err(failure) = blocking(move || store.change(note)).await {
+            tracing::warn!(%failure, "the time of a pull is not recorded");
+        }
     }
 
     /// The manifest of one image: the one of our platform if there are several, which then joins `bodies`.

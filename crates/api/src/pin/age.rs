@@ -1,0 +1,114 @@
+//! Compares a build with the one that a service runs, whose node may be down, removed or without the image by now.
+
+use skep_manager::Control;
+use skep_model::Timestamp;
+use skep_model::inventory::{Holdings, ImagePin, held_name};
+use skep_model::service::Service;
+use skep_model::task::Task;
+use std::sync::Arc;
+
+/// Whether `found` got the tag `image` before the build that `service` runs under that tag. `tagged` are the images
+/// that have the tag now.
+pub(super) async fn is_downgrade(
+    control: &Control,
+    service: &Service,
+    image: &str,
+    found: &ImagePin,
+    tagged: &Holdings,
+) -> bool {
+    let Some(running) = other_build(service, image, found) else { return false };
+    if found.named_at < running.named_at.max(service.followed_build_at) {
+        return true;
+    }
+    if running.named_at.is_set() {
+        return false;
+    }
+    // A pin from before level 0.4 has no time. The image's node knows it; else it was before the service got the pin.
+    if found.named_at > pinned_by(service, running, &control.tasks_of_service(&service.id)) {
+        return false;
+    }
+    if let Some(named_at) = reported_time(tagged, running) {
+        return found.named_at < named_at;
+    }
+    // A later build on the same node has taken the tag from it.
+    match control.holdings("").await {
+        Ok(all) => reported_time(&all, running).is_none_or(|named_at| found.named_at < named_at),
+        Err(error) => {
+            tracing::debug!(%error, service = service.spec.name, "the age of a service's build is not known");
+            true
+        }
+    }
+}
+
+/// Returns the pin of `service` if that is another build than `found` of the same tag.
+fn other_build<'a>(service: &'a Service, image: &str, found: &ImagePin) -> Option<&'a ImagePin> {
+    let container = &service.spec.task.container;
+    let is_same_tag = held_name(&container.image) == held_name(image);
+    container.image_pin.as_ref().filter(|running| is_same_tag && running.content != found.content)
+}
+
+/// Returns the earliest time at which the service is known to have had its pin.
+fn pinned_by(service: &Service, running: &ImagePin, tasks: &[Arc<Task>]) -> Timestamp {
+    let with_pin = tasks.iter().filter(|task| task.spec.container.image_pin.as_ref() == Some(running));
+    let updated = service.update_status.as_ref().map(|status| status.started_at);
+    let created = (service.previous_spec.is_none() && updated.is_none()).then_some(service.meta.created_at);
+    let times = with_pin.map(|task| task.meta.created_at).chain(updated).chain(created);
+    times.filter(|at| at.is_set()).fold(service.meta.updated_at, Timestamp::min)
+}
+
+fn reported_time(holdings: &Holdings, running: &ImagePin) -> Option<Timestamp> {
+    let copies = holdings.values().flatten().filter(|held| held.id == running.id);
+    copies.map(|held| held.named_at).filter(|at| at.is_set()).max()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use skep_model::inventory::HeldImage;
+
+    fn pin(name: &str) -> ImagePin {
+        ImagePin { id: name.into(), content: name.into(), ..ImagePin::default() }
+    }
+
+    fn service() -> Service {
+        let mut service = Service::default();
+        service.spec.task.container.image = "web".into();
+        service.spec.task.container.image_pin = Some(pin("running"));
+        service.meta.created_at = Timestamp(1);
+        service.meta.updated_at = Timestamp(9);
+        service
+    }
+
+    #[test]
+    fn only_other_builds_of_the_same_tag_are_compared() {
+        let service = service();
+        assert!(other_build(&service, "web:latest", &pin("other")).is_some());
+        assert!(other_build(&service, "web:latest", &pin("running")).is_none());
+        assert!(other_build(&service, "web:1", &pin("other")).is_none());
+    }
+
+    #[test]
+    fn a_pin_without_a_time_is_no_younger_than_its_first_task() {
+        let mut service = service();
+        assert_eq!(pinned_by(&service, &pin("running"), &[]), Timestamp(1));
+        service.previous_spec = Some(Box::default());
+        let task = |name: &str, at| {
+            let mut task = Task::default();
+            task.meta.created_at = Timestamp(at);
+            Arc::make_mut(&mut task.spec).container.image_pin = Some(pin(name));
+            Arc::new(task)
+        };
+        let tasks = [task("former", 2), task("running", 7), task("running", 5)];
+        assert_eq!(pinned_by(&service, &pin("running"), &tasks), Timestamp(5));
+        assert_eq!(pinned_by(&service, &pin("running"), &[]), Timestamp(9));
+    }
+
+    #[test]
+    fn a_copy_does_not_tell_the_age_of_a_build() {
+        let held = |at| vec![HeldImage { id: "running".into(), named_at: Timestamp(at), ..HeldImage::default() }];
+        let mut holdings = Holdings::from([("copy".into(), held(0))]);
+        assert_eq!(reported_time(&holdings, &pin("running")), None);
+        holdings.insert("builder".into(), held(4));
+        assert_eq!(reported_time(&holdings, &pin("running")), Some(Timestamp(4)));
+    }
+}

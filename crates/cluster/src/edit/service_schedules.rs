@@ -1,0 +1,155 @@
+//! Checks the schedules in a service's labels, and decides whether it runs by those of swarm-cronjob.
+
+use crate::labels::{self, BACKUP, CRONJOB, SCHEDULE, ZONE};
+use crate::levels;
+use crate::store::Store;
+use crate::timetable::Timetable;
+use skep_model::schedule::SENT_AS_SERVICE;
+use skep_model::service::{Service, ServiceMode, ServiceSpec};
+
+/// Go's spellings, which swarm-cronjob reads.
+const BOOLEANS: [&str; 12] = ["1", "t", "T", "true", "True", "TRUE", "0", "f", "F", "false", "False", "FALSE"];
+
+/// Checks the patterns that `before` did not have: a stored service stays updatable, whatever its patterns are.
+///
+/// # Errors
+/// The first that cannot be read, or would not do what it says.
+pub(super) fn check_patterns(spec: &ServiceSpec, before: Option<&ServiceSpec>) -> Result<(), String> {
+    let zone = labels::get(&spec.labels, ZONE).unwrap_or_default();
+    let of_cronjob = format!("{CRONJOB}schedule");
+    let keys = [SCHEDULE, BACKUP].into_iter().chain(is_enabled(spec).then_some(of_cronjob.as_str()));
+    for key in keys {
+        let Some(pattern) = labels::get(&spec.labels, key) else { continue };
+        let same = before.filter(|before| labels::get(&before.labels, key) == Some(pattern));
+        // A pattern that was disabled has never been checked.
+        let is_accepted = same.is_some_and(|same| is_enabled(same) || Timetable::parse(pattern, zone).is_ok());
+        if !is_accepted {
+            Timetable::check(pattern, zone).map_err(|reason| format!("label {key}: {reason}"))?;
+        }
+    }
+    Ok(())
+}
+
+/// Whether swarm-cronjob's labels are enabled and have a pattern.
+fn is_enabled(spec: &ServiceSpec) -> bool {
+    !labels::cronjob(&spec.labels).0.pattern.is_empty()
+}
+
+/// Whether a service runs by swarm-cronjob's labels. That is decided once, when it is created: an older service is
+/// left to that helper, which may still run, and whose updates start nothing in a newer one.
+pub(super) fn is_cronjob(store: &Store, spec: &ServiceSpec, present: Option<&Service>) -> bool {
+    match present {
+        Some(present) => present.spec.left_out.contains(SENT_AS_SERVICE),
+        None => is_enabled(spec) && obstacle(store, spec).is_none(),
+    }
+}
+
+/// Says why a new service with enabled labels would not run by them, and what to do.
+fn obstacle(store: &Store, spec: &ServiceSpec) -> Option<String> {
+    let (schedule, _) = labels::cronjob(&spec.labels);
+    if let Err(reason) = Timetable::parse(&schedule.pattern, &schedule.zone) {
+        return Some(format!("they cannot be read: {reason}"));
+    }
+    let needed = Timetable::level(&schedule.pattern);
+    match spec.mode {
+        ServiceMode::Global => {
+            Some(format!("it is global: create it with the mode global-job and the label {SCHEDULE}"))
+        }
+        ServiceMode::ReplicatedJob { .. } | ServiceMode::GlobalJob => {
+            Some(format!("it is a job: give its schedule in the label {SCHEDULE}"))
+        }
+        ServiceMode::Replicated { replicas: 1.. } => {
+            Some("it has replicas: remove it and create it with 0 replicas".into())
+        }
+        ServiceMode::Replicated { .. } => (levels::of_swarm(store) < needed)
+            .then(|| format!("its schedule needs skep {needed} on every node: upgrade them and create it again")),
+    }
+}
+
+/// Warns of swarm-cronjob's labels that skep will not act on. `present` is the service that `spec` changes.
+pub fn cronjob_warnings(store: &Store, spec: &ServiceSpec, present: Option<&Service>) -> Vec<String> {
+    let name = &spec.name;
+    let value = |key: &str| labels::get(&spec.labels, &format!("{CRONJOB}{key}"));
+    let mut warnings = Vec::new();
+    for key in ["enable", "skip-running"] {
+        if let Some(text) = value(key).filter(|text| !BOOLEANS.contains(text)) {
+            warnings.push(format!("service {name}: label {CRONJOB}{key} is {text:?}, which counts as false: write true or false, without quotes."));
+        }
+    }
+    if let Some(text) = value("replicas").filter(|text| text.parse::<u64>().is_err()) {
+        warnings
+            .push(format!("service {name}: label {CRONJOB}replicas is {text:?}, which counts as 1: write a number."));
+    }
+    let is_on = value("enable").is_some_and(|text| BOOLEANS[..6].contains(&text));
+    if !is_on || labels::get(&spec.labels, SCHEDULE).is_some() {
+        return warnings;
+    }
+    if !is_enabled(spec) {
+        warnings.push(format!("service {name} will not run on a schedule: add the label {CRONJOB}schedule."));
+    } else if !is_cronjob(store, spec, present) {
+        let too_late = || "they count only when a service is created: remove it and create it again".to_owned();
+        let reason = obstacle(store, spec).unwrap_or_else(too_late);
+        warnings.push(format!("skep will not run service {name} by its swarm-cronjob labels, because {reason}."));
+    }
+    warnings
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::{World, spec};
+
+    fn labelled(replicas: u64, labels: &[(&str, &str)]) -> ServiceSpec {
+        let labels = labels.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect();
+        ServiceSpec { labels, ..spec("job", replicas) }
+    }
+
+    fn cronjob(replicas: u64, pattern: &str) -> ServiceSpec {
+        labelled(replicas, &[("swarm.cronjob.enable", "true"), ("swarm.cronjob.schedule", pattern)])
+    }
+
+    #[test]
+    fn a_bad_pattern_is_refused_in_every_label_unless_it_is_stored() {
+        for key in [SCHEDULE, BACKUP, "swarm.cronjob.schedule"] {
+            let with = |pattern| labelled(0, &[("swarm.cronjob.enable", "true"), (key, pattern)]);
+            for bad in ["*/90 * * * *", "at night"] {
+                assert!(check_patterns(&with(bad), None).unwrap_err().contains(key));
+                assert!(check_patterns(&with(bad), Some(&with("@daily"))).is_err());
+                assert_eq!(check_patterns(&with(bad), Some(&with(bad))), Ok(()));
+            }
+        }
+        let disabled = labelled(0, &[("swarm.cronjob.schedule", "at night")]);
+        assert_eq!(check_patterns(&disabled, None), Ok(()));
+        assert!(check_patterns(&cronjob(0, "at night"), Some(&disabled)).is_err());
+        assert!(World::current(1).try_create(cronjob(0, "at night")).unwrap_err().message.contains("0 3 * * *"));
+    }
+
+    #[test]
+    fn labels_that_skep_does_not_act_on_get_a_warning_with_the_reason() {
+        let world = World::current(1);
+        let warned = |spec: &ServiceSpec, present| cronjob_warnings(&world.store, spec, present).concat();
+        let good = cronjob(0, "0/30 * * * * *");
+        let stored = Service::default();
+        assert_eq!(warned(&good, None), "");
+        assert!(warned(&good, Some(&stored)).contains("only when a service is created"));
+        assert!(warned(&cronjob(1, "@daily"), None).contains("0 replicas"));
+        assert!(warned(&ServiceSpec { mode: ServiceMode::Global, ..good.clone() }, None).contains("global-job"));
+        assert!(warned(&labelled(0, &[("swarm.cronjob.enable", "true")]), None).contains("add the label"));
+        assert!(warned(&labelled(0, &[("swarm.cronjob.enable", "\"true\"")]), None).contains("counts as false"));
+        assert_eq!(warned(&labelled(1, &[("swarm.cronjob.enable", "false")]), None), "");
+    }
+
+    #[test]
+    fn a_new_notation_waits_until_no_manager_can_misread_it() {
+        let mut world = World::current(2);
+        world.describe("n2", |node| node.engine_version = "0.3.0".into());
+        let sent = cronjob(0, "0/30 * * * * *");
+        assert!(cronjob_warnings(&world.store, &sent, None).concat().contains("needs skep 0.4"));
+        let mode = ServiceMode::GlobalJob;
+        let job = ServiceSpec { mode, ..labelled(0, &[(SCHEDULE, "@every 1d")]) };
+        assert!(world.try_create(job).unwrap_err().message.contains("needs skep 0.4"));
+        world.describe("n2", |node| node.engine_version = "0.4.0".into());
+        let id = world.create(sent);
+        assert!(world.store.service(id.as_str()).unwrap().schedule.as_ref().unwrap().next.is_set());
+    }
+}

@@ -1,0 +1,101 @@
+//! The spellings of robfig/cron, which swarm-cronjob uses, and patterns that do not mean what they seem to.
+
+use skep_units::duration::parse_ns_with_days;
+
+const SECOND_NS: i64 = 1_000_000_000;
+
+struct Field {
+    name: &'static str,
+    /// Where a step from a single value ends.
+    last: u32,
+    /// Values in one cycle; a longer step never happens.
+    count: u32,
+    /// Its unit in `@every`, if it has a fixed length.
+    unit: Option<char>,
+}
+
+/// In the order of a pattern with seconds.
+const FIELDS: [Field; 6] = [
+    Field { name: "second", last: 59, count: 60, unit: Some('s') },
+    Field { name: "minute", last: 59, count: 60, unit: Some('m') },
+    Field { name: "hour", last: 23, count: 24, unit: Some('h') },
+    Field { name: "day", last: 31, count: 31, unit: Some('d') },
+    Field { name: "month", last: 12, count: 12, unit: None },
+    Field { name: "weekday", last: 6, count: 7, unit: Some('d') },
+];
+
+/// Returns a pattern without quotes, `?`, steps from a single value, and days or weeks in `@every`.
+pub(super) fn rewrite(pattern: &str) -> String {
+    let (prefix, mut words) = split(pattern);
+    if let Some(span) = span(&words) {
+        let whole = parse_ns_with_days(&span).filter(|ns| *ns > 0 && ns % SECOND_NS == 0);
+        words = vec!["@every".to_owned(), whole.map_or(span, |ns| format!("{}s", ns / SECOND_NS))];
+    } else {
+        let fields = fields(&words);
+        for (word, field) in words.iter_mut().zip(fields) {
+            *word = rewrite_field(word, field);
+        }
+    }
+    prefix.into_iter().chain(words).collect::<Vec<_>>().join(" ")
+}
+
+/// Checks that a readable pattern does what it says.
+///
+/// # Errors
+/// The reason and the next step, for the user.
+pub(super) fn check_meaning(pattern: &str) -> Result<(), String> {
+    let (_, words) = split(pattern);
+    if span(&words).and_then(|span| parse_ns_with_days(&span)).is_some_and(|ns| ns % SECOND_NS != 0) {
+        return Err(format!("{pattern:?} has a fraction of a second: give whole seconds"));
+    }
+    for (word, Field { name, count, unit, .. }) in words.iter().zip(fields(&words)) {
+        let mut steps = word.split(',').filter_map(|item| item.split_once('/')?.1.parse::<u32>().ok());
+        let Some(step) = steps.find(|step| step > count) else { continue };
+        let advice = match unit {
+            Some(unit) => format!("write \"@every {step}{unit}\""),
+            None => format!("use a step of at most {count}"),
+        };
+        return Err(format!(
+            "{pattern:?} would not run every {step} {name}s, because the {name} field starts again after {count}: \
+             {advice}"
+        ));
+    }
+    Ok(())
+}
+
+/// Splits a pattern into the prefix that names its zone and its other words. Quotes, which a list of labels in a
+/// compose file leaves in the value, mean nothing.
+fn split(pattern: &str) -> (Option<String>, Vec<String>) {
+    let unquoted = pattern.replace(['"', '\'', '\\'], "");
+    let mut words = unquoted.split_whitespace().map(str::to_owned).peekable();
+    let prefix = words.next_if(|word| word.starts_with("CRON_TZ=") || word.starts_with("TZ="));
+    (prefix, words.collect())
+}
+
+/// Returns the duration after `@every`.
+fn span(words: &[String]) -> Option<String> {
+    let (first, rest) = words.split_first()?;
+    // `1 5m` must not become `15m`.
+    let separator = if rest.iter().all(|word| parse_ns_with_days(word).is_some()) { "" } else { " " };
+    (first.eq_ignore_ascii_case("@every") && !rest.is_empty()).then(|| rest.join(separator))
+}
+
+/// Returns the fields that the words stand for; a seventh word is the year.
+fn fields(words: &[String]) -> &'static [Field] {
+    match words.len() {
+        5 => &FIELDS[1..],
+        6 | 7 => &FIELDS,
+        _ => &[],
+    }
+}
+
+fn rewrite_field(word: &str, field: &Field) -> String {
+    let word = word.replace('?', "*");
+    let rewrite_item = |item: &str| match item.split_once('/') {
+        Some((first, step)) if !first.is_empty() && !first.contains(['*', '-']) => {
+            format!("{first}-{}/{step}", field.last)
+        }
+        _ => item.to_owned(),
+    };
+    word.split(',').map(rewrite_item).collect::<Vec<_>>().join(",")
+}
