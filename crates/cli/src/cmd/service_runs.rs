@@ -5,14 +5,22 @@ use crate::cell::text;
 use crate::client::{filters, query, segment};
 use crate::flags::service::{Rollback, Runs};
 use crate::format::Listing;
+use crate::output::emit;
 use crate::{Client, Failure, Outcome, human, raw, stream};
-use anyhow::anyhow;
+use anyhow::{Context, anyhow};
 use serde_json::Value;
 use skep_json::json;
 use skep_model::Timestamp;
 use std::time::Duration;
+use tokio::io::{AsyncBufReadExt, AsyncReadExt};
 
 const POLL: Duration = Duration::from_millis(200);
+/// The stream in which the daemon reports its own errors.
+const ERROR_STREAM: u8 = 3;
+/// The start of the daemon's message about missing logs.
+const INCOMPLETE: &[u8] = b"warning: incomplete log stream";
+/// A longer line of a terminal's output is printed in pieces.
+const LINE_BYTES_MAX: u64 = 4 << 20;
 
 async fn read(client: &Client, name: &str) -> Outcome<Value> {
     client.get(&format!("/services/{}", segment(name))).await
@@ -100,10 +108,77 @@ async fn logs(client: &Client, service: &Value, number: u64) -> Outcome {
         return Err(anyhow!("no task of run {number} is there: {advice}").into());
     }
     tasks.sort_by_key(|task| Timestamp::parse_rfc3339(&text(&task["CreatedAt"])));
+    let mut reasons = Vec::new();
     for task in tasks {
-        let answer =
-            stream::get_stream(client, &format!("/tasks/{}/logs?stdout=1&stderr=1", text(&task["ID"]))).await?;
-        stream::copy_output(stream::body_reader(answer), task["Spec"]["ContainerSpec"]["TTY"] != true).await?;
+        match print_output(client, task).await {
+            Ok(None) => {}
+            Ok(Some(reason)) => reasons.push(reason),
+            Err(Failure::Api(error)) => reasons.push(error.message),
+            Err(failure) => return Err(failure),
+        }
     }
-    Ok(())
+    if reasons.is_empty() {
+        return Ok(());
+    }
+    let name = text(&service["Spec"]["Name"]);
+    let reasons = reasons.join("; ");
+    Err(anyhow!(
+        "cannot get all output of run {number} of service {name}: {reasons}. The output is in the task's container: \
+         skep service ps {name} shows its node"
+    )
+    .into())
+}
+
+/// Prints a task's output. Returns the daemon's reason if some of it is missing.
+async fn print_output(client: &Client, task: &Value) -> Outcome<Option<String>> {
+    let path = format!("/tasks/{}/logs?stdout=1&stderr=1", text(&task["ID"]));
+    let mut reader = stream::body_reader(stream::get_stream(client, &path).await?);
+    let has_terminal = task["Spec"]["ContainerSpec"]["TTY"] == true;
+    while !reader.fill_buf().await.context("the output broke off")?.is_empty() {
+        if has_terminal {
+            let mut line = Vec::new();
+            (&mut reader).take(LINE_BYTES_MAX).read_until(b'\n', &mut line).await.context("the output broke off")?;
+            let (output, error) = split_error_frame(&line);
+            emit(1, output)?;
+            if error.is_some() {
+                return Ok(error.map(reason_of));
+            }
+        } else {
+            match stream::Frames::new(&mut reader).next().await?.context("the output broke off")? {
+                (ERROR_STREAM, message) => return Ok(Some(reason_of(&message))),
+                (number, data) => emit(number, &data)?,
+            }
+        }
+    }
+    Ok(None)
+}
+
+/// Splits off the daemon's error, which is a frame also at the end of a terminal's unframed output.
+fn split_error_frame(line: &[u8]) -> (&[u8], Option<&[u8]>) {
+    let is_frame = |at: &usize| {
+        let rest = &line[*at..];
+        rest.starts_with(&[ERROR_STREAM, 0, 0, 0]) && rest.get(8..).is_some_and(|text| text.starts_with(INCOMPLETE))
+    };
+    match (0..line.len()).find(is_frame) {
+        Some(at) => (&line[..at], Some(&line[at + 8..])),
+        None => (line, None),
+    }
+}
+
+fn reason_of(message: &[u8]) -> String {
+    let message = String::from_utf8_lossy(message);
+    message.split_once("following reasons: ").map_or(&*message, |(_, reasons)| reasons).trim().to_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_daemons_error_is_found_after_a_terminals_output() {
+        let line = b"done\x03\0\0\0\0\0\0\x40warning: incomplete log stream. for the following reasons: node down";
+        let (output, error) = split_error_frame(line);
+        assert_eq!((output, error.map(reason_of)), (&b"done"[..], Some("node down".to_owned())));
+        assert_eq!(split_error_frame(b"\x03\0\0\0 binary output\n").1, None);
+    }
 }

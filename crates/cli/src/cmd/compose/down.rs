@@ -1,5 +1,6 @@
 //! `down`: takes a project away, dependents first.
 
+use super::namesake::Namesake;
 use super::progress::{note, say};
 use super::{Context, labels, stopping};
 use crate::cell::text;
@@ -55,13 +56,22 @@ async fn remove_labelled(context: &Context<'_>, section: &str) -> Outcome<usize>
     let filters = json!({"label": [format!("{}={}", labels::PROJECT, context.name())]}).to_string();
     let answer = context.client.get(&format!("/{section}{}", query(&[("filters", &filters)]))).await?;
     let list = if section == "volumes" { &answer["Volumes"] } else { &answer };
+    let stack = if section == "volumes" { Namesake::find(context.client, context.name()).await? } else { None };
     let mut count = 0;
     for object in list.as_array().into_iter().flatten() {
         let name = text(&object["Name"]);
         let kind = if section == "volumes" { "Volume" } else { "Network" };
+        count += 1;
+        if stack.as_ref().is_some_and(|stack| stack.may_use(&name)) {
+            note(&format!(
+                "WARNING: volume {name} is kept, because the stack {} may have its data there. To delete it, remove \
+                 the stack first",
+                context.name()
+            ));
+            continue;
+        }
         say(kind, &name, "Removing");
         let id = if section == "volumes" { name.clone() } else { text(&object["Id"]) };
-        count += 1;
         match context.client.delete(&format!("/{section}/{}", segment(&id))).await {
             Ok(_) => say(kind, &name, "Removed"),
             Err(Failure::Api(error)) if error.status == 404 => say(kind, &name, "Removed"),

@@ -22,6 +22,7 @@ mod labels;
 mod logs;
 mod look;
 mod make;
+mod namesake;
 mod objects;
 mod order;
 mod plan;
@@ -83,6 +84,7 @@ async fn obey(client: &Client, flags: Compose, settings: Settings) -> Outcome {
     let (enabled, need) = asked(&flags.verb);
     let reading = Reading { enabled: &enabled, ..Reading::default() };
     let mut loaded = project::load(&flags.files, &settings, &reading, need)?;
+    namesake::check(client, &flags.verb, &loaded.name).await?;
     let has_underscores = flags.manner.compatibility || settings.is_on("COMPOSE_COMPATIBILITY");
     if has_underscores && let Some(files) = &mut loaded.files {
         files.local.services.iter_mut().for_each(|service| rename_image(&loaded.name, service));
