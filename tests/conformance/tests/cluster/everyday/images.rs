@@ -82,6 +82,12 @@ pub(super) fn of_a_registry(lab: &Lab) -> Result<()> {
     };
     let version = |text: &str| format!("RUN mkdir /www && echo {text} >/www/index.html\nCMD [\"sleep\", \"100000\"]");
 
+    // An image that no node has is looked up in its registry.
+    push("VOLUME /data")?;
+    let warned = super::upkeep::warnings(&skep, &format!("service create -d --name idle --replicas 0 {image}"))?;
+    ensure!(warned.contains("VOLUME /data"), "{warned}");
+    run(manager, "service rm idle")?;
+
     // Of its two large layers, the manager has that of busybox.
     push(&format!("RUN head -c 3000000 /dev/urandom >/large\n{}", version("first")))?;
     let layer = run(manager, "inspect --format {{.Size}} busybox")?.parse::<u64>()? / 4;
@@ -197,6 +203,29 @@ pub(super) fn through_faults(lab: &Lab) -> Result<()> {
     configure(spare, r#"{"prune-images-at": 1}"#)?;
     logged(spare, "removed an unused image")?;
     ensure!(run(spare, "images --format {{.Repository}}")? == "busybox");
+    Ok(())
+}
+
+/// A full disk takes another node's copy of an image, but not the only one.
+pub(super) fn only_copies(lab: &Lab) -> Result<()> {
+    form(lab, 1)?;
+    let (manager, worker) = (lab.node(1), lab.node(2));
+    build_with(manager, "only", "LABEL kept=yes")?;
+    for image in ["only", "busybox"] {
+        create(manager, image, &format!("--constraint node.role==worker {image} sleep 100000"))?;
+        settled(manager, image, 1)?;
+    }
+    run(manager, "service rm only busybox")?;
+    becomes("[]", || Ok(format!("[{}]", run(worker, "ps -aq")?)))?;
+    run(manager, "rmi only")?;
+    becomes("only h2\n", || {
+        let table = own(manager).ok(&["image", "ls", "--swarm", "--format", "{{.Repository}} {{.Nodes}}"])?;
+        Ok(table + "\n")
+    })?;
+    configure(worker, r#"{"prune-images-at": 1}"#)?;
+    let warned = logged(worker, "the disk stays at least 1 % full")?;
+    ensure!(warned.contains("only:latest") && !warned.contains("busybox"), "{warned}");
+    ensure!(run(worker, "images --format {{.Repository}}")? == "only");
     Ok(())
 }
 

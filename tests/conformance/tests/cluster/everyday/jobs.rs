@@ -1,6 +1,6 @@
 //! Jobs by the clock, and tasks that reach into their machine.
 
-use super::common::{becomes, configure, create, fill_disk, form, free_disk, holds, own, run, shell};
+use super::common::{becomes, configure, create, fill_disk, form, free_disk, holds, own, refused, run, shell};
 use crate::swarm::{leader, on_all, settled, tasks};
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
@@ -27,7 +27,7 @@ pub(super) fn by_the_clock(lab: &Lab) -> Result<()> {
         "--label",
         "swarm.cronjob.skip-running=true",
         "--label",
-        "swarm.cronjob.schedule=*/2 * * * * *",
+        "swarm.cronjob.schedule=0/2 * * * * *",
     ];
     let job =
         ["--replicas", "0", "--restart-condition", "none", "--mount", &mount, "busybox", "mktemp", "-p", "/marks"];
@@ -85,6 +85,13 @@ pub(super) fn by_the_clock(lab: &Lab) -> Result<()> {
     ensure!(skep.command(&["service", "run", "report"]).output()?.status.code() == Some(3));
     ensure!(skep.ok(&["service", "runs", "--format", "{{.Run}} {{.ExitCode}}", "report"])? == "1 3");
     ensure!(run(&skep, "service runs --logs 1 report")? == "broken");
+    run(&skep, "system prune --all-nodes --force")?;
+    ensure!(run(&skep, "service runs --logs 1 report")? == "broken");
+    on_all(lab, |node| {
+        let containers = run(node, "ps -aq --filter name=report")?;
+        containers.lines().try_for_each(|id| run(node, &format!("rm {id}")).map(drop))
+    })?;
+    refused(&skep, "service runs --logs 1 report", "cannot get all output of run 1")?;
     run(other, "service update -d --force report")?;
     becomes("2 3", || skep.ok(&["service", "runs", "--format", "{{.Run}} {{.ExitCode}}", "report"])).map(drop)
 }

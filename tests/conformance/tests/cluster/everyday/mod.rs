@@ -38,6 +38,10 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
     scenario("everyday_host_access", || Options::for_test(2), |lab| jobs::host_access(lab)),
     scenario("everyday_renewed_logins", || Options::for_test(2), |lab| upkeep::renewed_logins(lab)),
     scenario("everyday_upkeep_through_faults", || Options::for_test(5).images(256), |lab| upkeep::through_faults(lab)),
+    scenario("everyday_upkeep_older_builds", || Options::for_test(3), |lab| upkeep::older_builds(lab)),
+    scenario("everyday_upkeep_data_warnings", || Options::for_test(2), |lab| upkeep::data_warnings(lab)),
+    scenario("everyday_upkeep_compose", || Options::for_test(2), |lab| upkeep::compose_beside_a_stack(lab)),
+    scenario("everyday_upkeep_only_copies", || Options::for_test(2), |lab| images::only_copies(lab)),
     scenario("everyday_update_with_rollback_none", || Options::for_test(1), |lab| upkeep::rollback_none(lab)),
     scenario("everyday_example", || Options::for_test(2), |lab| upkeep::example(lab)),
 ];

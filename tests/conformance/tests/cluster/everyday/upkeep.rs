@@ -1,11 +1,11 @@
 //! Logins, followed tags and full disks, and the example that uses all of it.
 
-use super::common::{becomes, build, configure, create, fill_disk, form, own, run, shell};
+use super::common::{becomes, build, build_with, configure, create, fill_disk, form, own, refused, run, shell};
 use super::https::get;
 use crate::swarm::{leader, logged, on_all, running, settled, tasks};
 use anyhow::{Result, ensure};
 use serde_json::json;
-use skep_conformance::{Ending, Lab, Node, wait};
+use skep_conformance::{Cli, Ending, Lab, Node, wait};
 
 /// Passwords, each with its hash by bcrypt.
 const PASSWORDS: [(&str, &str); 2] = [
@@ -107,6 +107,87 @@ pub(super) fn through_faults(lab: &Lab) -> Result<()> {
         Ok(format!("{:?}", running(others[0], "web")?.iter().map(|task| &task.node).collect::<Vec<_>>()))
     })?;
     serves("third").map(drop)
+}
+
+/// A service keeps its build when the node that made it goes away, and only an older one is left.
+pub(super) fn older_builds(lab: &Lab) -> Result<()> {
+    form(lab, 3)?;
+    on_all(lab, |node| node.import_busybox())?;
+    let (skep, old, new) = (own(lab.node(1)), lab.node(2), lab.node(3));
+    let id_on = |node: &Node| run(node, "inspect --format {{.Id}} web");
+    let pinned = |name: &str| Ok(lab.node(1).get(&format!("/services/{name}"))?["Skep"]["ImageID"].to_string());
+    build(old, "web", "old")?;
+    build(new, "web", "new")?;
+    let (old_id, new_id) = (id_on(old)?, id_on(new)?);
+    // One more tag does not make it the newest build of the first.
+    run(old, "tag web web:backup")?;
+    becomes("backup", || run(&skep, "image ls --swarm"))?;
+    becomes(&new_id, || Ok(lab.node(1).get("/skep/images/pin?image=web")?.to_string()))?;
+    create(&skep, "web", "--constraint node.hostname==h1 --follow-tag 1s --update-monitor 100ms web")?;
+    create(&skep, "still", "--replicas 0 web")?;
+    settled(lab.node(1), "web", 1)?;
+
+    new.stop_daemon()?;
+    becomes("the one on node h2 is older", || run(&skep, "service why web"))?;
+    let warned = wait::until("an update", || warnings(&skep, "service update -d --force still"))?;
+    ensure!(warned.contains("the one on node h2 is older"), "{warned}");
+    ensure!(pinned("web")?.contains(&new_id) && pinned("still")?.contains(&new_id));
+
+    run(old, "tag web web")?;
+    becomes(&old_id, || pinned("web")).map(drop)
+}
+
+/// Returns the standard error of a command that succeeds.
+pub(super) fn warnings(client: &Cli, line: &str) -> Result<String> {
+    let output = client.command(&line.split_whitespace().collect::<Vec<_>>()).output()?;
+    let warned = String::from_utf8_lossy(&output.stderr).into_owned();
+    ensure!(output.status.success(), "{line}: {warned}");
+    Ok(warned)
+}
+
+/// Data that a new task would not find, of an image that only another node has.
+pub(super) fn data_warnings(lab: &Lab) -> Result<()> {
+    form(lab, 1)?;
+    let (skep, worker) = (own(lab.node(1)), lab.node(2));
+    worker.import_busybox()?;
+    build_with(worker, "db", "VOLUME /db/data")?;
+    becomes("db", || run(&skep, "image ls --swarm --format {{.Repository}}"))?;
+    let warned = warnings(&skep, "service create -d --name db --replicas 0 --mount src=db,dst=/db db")?;
+    ensure!(warned.contains("VOLUME /db/data") && warned.contains("mount at /db does not"), "{warned}");
+    let warned = warnings(&skep, "service update -d --env-add A=1 db")?;
+    ensure!(warned.contains("VOLUME /db/data"), "{warned}");
+    let bound = "src=host,dst=/db/data,volume-opt=type=none,volume-opt=o=bind,volume-opt=device=/srv";
+    let warned = warnings(&skep, &format!("service update -d --mount-add {bound} db"))?;
+    ensure!(warned.contains("o=bind") && !warned.contains("VOLUME"), "{warned}");
+    let warned = warnings(&skep, "service update -d --constraint-add node.hostname==h2 db")?;
+    ensure!(warned.is_empty(), "{warned}");
+    Ok(())
+}
+
+/// A stack and a compose project of one name have the same volumes.
+pub(super) fn compose_beside_a_stack(lab: &Lab) -> Result<()> {
+    form(lab, 1)?;
+    let (manager, worker) = (own(lab.node(1)), own(lab.node(2)));
+    let file = lab.node(1).scratch().join("compose.yaml");
+    let db = json!({
+        "image": "busybox", "command": "sleep 100000", "stop_grace_period": "100ms", "volumes": ["db:/db"],
+        "network_mode": "none", "deploy": {"placement": {"constraints": ["node.role==worker"]}},
+    });
+    std::fs::write(&file, json!({"services": {"db": db}, "volumes": {"db": {}}}).to_string())?;
+    let compose = format!("compose -f {} -p shop", file.display());
+    let deploy = format!("stack deploy --detach -c {} shop", file.display());
+    run(&manager, &format!("{compose} up -d"))?;
+    refused(&manager, &deploy, "volume shop_db, which container shop-db-1")?;
+    run(&manager, &format!("{compose} stop"))?;
+    run(&manager, &deploy)?;
+    settled(lab.node(1), "shop_db", 1)?;
+    for client in [&manager, &worker] {
+        for verb in ["up -d", "run --rm db true", "create", "start", "restart", "scale db=2"] {
+            refused(client, &format!("{compose} {verb}"), "the running stack shop")?;
+        }
+    }
+    ensure!(warnings(&manager, &format!("{compose} down -v"))?.contains("volume shop_db is kept"));
+    run(&manager, "volume inspect shop_db").map(drop)
 }
 
 pub(super) fn example(lab: &Lab) -> Result<()> {
