@@ -82,7 +82,8 @@ impl Timetable {
             });
         }
         let advice = "write minute, hour, day, month and weekday, as in \"0 3 * * *\"";
-        let cron = pattern.parse::<Cron>().map_err(|error| format!("{pattern:?}: {error}; {advice}"))?;
+        let unreadable = |reason: String| format!("{pattern:?}: {}; {advice}", reason.trim_end_matches('.'));
+        let cron = pattern.parse::<Cron>().map_err(|error| unreadable(error.to_string()))?;
         Ok(Self(Times::Cron(Box::new(cron), zone)))
     }
 

@@ -58,6 +58,9 @@ pub(crate) struct Why {
     causes: Vec<String>,
     waiting: Vec<String>,
     tasks: Vec<TaskReason>,
+    /// Risks that keep no task from running.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) warnings: Vec<String>,
 }
 
 #[derive(Debug, Serialize)]
@@ -88,6 +91,7 @@ impl Why {
             causes: why.causes.clone(),
             waiting: why.waiting.clone(),
             tasks: why.tasks.iter().map(write).collect(),
+            warnings: Vec::new(),
         }
     }
 }

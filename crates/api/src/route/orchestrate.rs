@@ -1,5 +1,6 @@
 //! Our own additions to `/services` and `/tasks`: even out, explain.
 
+use super::service_data::image_warnings;
 use crate::backend::Backend;
 use crate::error::{Reply, ok};
 use crate::json::orchestrate::{Moves, Why};
@@ -22,7 +23,10 @@ pub(crate) async fn rebalance(State(backend): State<Backend>, Name(name): Name, 
 
 pub(crate) async fn why_service(State(backend): State<Backend>, Name(name): Name) -> Reply {
     let control = backend.swarm.control()?;
-    ok(&Why::of(&with_leader(&control, control.why(&name)?)))
+    let mut why = Why::of(&with_leader(&control, control.why(&name)?));
+    let service = control.service(&name)?;
+    why.warnings = Box::pin(image_warnings(&backend, &control, &service.spec, false)).await;
+    ok(&why)
 }
 
 pub(crate) async fn why_task(State(backend): State<Backend>, Name(name): Name) -> Reply {

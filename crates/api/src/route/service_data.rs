@@ -11,7 +11,7 @@ use std::path::Path;
 use std::time::Duration;
 
 /// A warning is not worth a longer delay of the response.
-const REGISTRY_TIMEOUT: Duration = Duration::from_secs(3);
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Returns the warnings for a spec whose image is pinned already. Scaling gets none.
 pub(super) async fn data_warnings(
@@ -28,13 +28,23 @@ pub(super) async fn data_warnings(
     let may_ask_registry = before
         .map(|before| &before.task.container)
         .is_none_or(|before| before.image != container.image || before.mounts != container.mounts);
-    let volumes = image_volumes(backend, control, container, may_ask_registry).await;
-    let mut warnings = uncovered_volumes(spec, &volumes.unwrap_or_default());
+    let mut warnings = image_warnings(backend, control, spec, may_ask_registry).await;
     if !spec.mode.is_per_node() && !control.is_constrained_to_one_node(&spec.task.placement) {
         let bound = container.mounts.iter().filter(|mount| is_host_directory(backend, mount));
         warnings.extend(bound.map(|mount| host_directory_warning(&spec.name, &mount.source)));
     }
     warnings
+}
+
+/// Warns of the image's volumes that each new task starts empty, as far as the image is known.
+pub(super) async fn image_warnings(
+    backend: &Backend,
+    control: &Control,
+    spec: &ServiceSpec,
+    may_ask_registry: bool,
+) -> Vec<String> {
+    let volumes = image_volumes(backend, control, &spec.task.container, may_ask_registry).await;
+    uncovered_volumes(spec, &volumes.unwrap_or_default())
 }
 
 /// Returns the `VOLUME` paths of a task's image, from this node, another one or the registry.
@@ -54,7 +64,8 @@ async fn image_volumes(
         return Some(local.config.volumes);
     }
     let unknown = |error: &skep_model::Error| tracing::debug!(%error, image, "the volumes of an image are not known");
-    let holdings = control.holdings(image).await.inspect_err(unknown).unwrap_or_default();
+    let reported = tokio::time::timeout(LOOKUP_TIMEOUT, control.holdings(image)).await.ok()?;
+    let holdings = reported.inspect_err(unknown).unwrap_or_default();
     let copies = holdings.into_values().flatten().filter(|held| held.volumes.is_some() && held.is_meant(image, pin));
     if let Some(newest) = copies.max_by_key(|held| held.named_at) {
         return newest.volumes;
@@ -65,7 +76,7 @@ async fn image_volumes(
         return None;
     }
     let asked = images.remote_volumes(image, registry_auth(&container.pull_auth));
-    tokio::time::timeout(REGISTRY_TIMEOUT, asked).await.ok()?.inspect_err(unknown).ok()
+    tokio::time::timeout(LOOKUP_TIMEOUT, asked).await.ok()?.inspect_err(unknown).ok()
 }
 
 /// Warns of each of the image's `volumes` that no mount has as its target: the engine puts a new anonymous volume

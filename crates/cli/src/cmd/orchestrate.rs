@@ -82,6 +82,7 @@ fn reasons(answer: &Value) -> Vec<String> {
     if lines.len() == 1 {
         lines.push("  nothing is waited for".into());
     }
+    lines.extend(list("Warnings").map(|line| format!("  warning: {}", text(line))));
     lines
 }
 

@@ -17,13 +17,14 @@ const BOOLEANS: [&str; 12] = ["1", "t", "T", "true", "True", "TRUE", "0", "f", "
 pub(super) fn check_patterns(spec: &ServiceSpec, before: Option<&ServiceSpec>) -> Result<(), String> {
     let zone = labels::get(&spec.labels, ZONE).unwrap_or_default();
     let of_cronjob = format!("{CRONJOB}schedule");
-    let keys = [SCHEDULE, BACKUP].into_iter().chain(is_enabled(spec).then_some(of_cronjob.as_str()));
+    let counts = is_enabled(spec) || before.is_some_and(|before| before.left_out.contains(SENT_AS_SERVICE));
+    let keys = [SCHEDULE, BACKUP].into_iter().chain(counts.then_some(of_cronjob.as_str()));
     for key in keys {
         let Some(pattern) = labels::get(&spec.labels, key) else { continue };
         let same = before.filter(|before| labels::get(&before.labels, key) == Some(pattern));
-        // A pattern that was disabled has never been checked.
-        let is_accepted = same.is_some_and(|same| is_enabled(same) || Timetable::parse(pattern, zone).is_ok());
-        if !is_accepted {
+        // A pattern that was disabled may never have been read.
+        let is_enabled_now = key == of_cronjob && is_enabled(spec) && !same.is_some_and(is_enabled);
+        if same.is_none() || (is_enabled_now && Timetable::parse(pattern, zone).is_err()) {
             Timetable::check(pattern, zone).map_err(|reason| format!("label {key}: {reason}"))?;
         }
     }

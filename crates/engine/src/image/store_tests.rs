@@ -122,3 +122,16 @@ fn pinned_layers_are_not_collected() {
     assert_eq!(names_in(&dir, "blobs/sha256").len(), 0);
     assert_eq!(names_in(&dir, "tmp").len(), 0);
 }
+
+#[test]
+fn an_image_without_a_tag_records_when_it_was_added() {
+    let dir = tempfile::tempdir().unwrap();
+    let id = Digest::parse(&import(&open(&dir), "one", "1").unwrap()).unwrap();
+    let config = open(&dir).read_json_blob(&id).unwrap();
+    let added_after = |now| {
+        open(&dir).add_image(&config, None, Vec::new(), now).unwrap();
+        open(&dir).index().image(&id).unwrap().record.added_at
+    };
+    assert_eq!(added_after(Timestamp(7)), Timestamp(7));
+    assert_eq!(added_after(Timestamp::NEVER), Timestamp(7), "another node's copy changes nothing");
+}

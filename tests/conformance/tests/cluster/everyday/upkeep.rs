@@ -156,6 +156,7 @@ pub(super) fn data_warnings(lab: &Lab) -> Result<()> {
     ensure!(warned.contains("VOLUME /db/data") && warned.contains("mount at /db does not"), "{warned}");
     let warned = warnings(&skep, "service update -d --env-add A=1 db")?;
     ensure!(warned.contains("VOLUME /db/data"), "{warned}");
+    becomes("warning: service db: image db", || run(&skep, "service why db"))?;
     let bound = "src=host,dst=/db/data,volume-opt=type=none,volume-opt=o=bind,volume-opt=device=/srv";
     let warned = warnings(&skep, &format!("service update -d --mount-add {bound} db"))?;
     ensure!(warned.contains("o=bind") && !warned.contains("VOLUME"), "{warned}");
