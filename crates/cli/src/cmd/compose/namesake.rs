@@ -10,7 +10,7 @@ use serde_json::Value;
 use skep_compose::NAMESPACE_LABEL;
 use skep_model::task::SERVICE_ID_LABEL;
 
-/// What this node knows of a deployed stack.
+/// A deployed stack, as far as this node knows it.
 pub(super) enum Namesake {
     /// A manager knows its services.
     Services(Vec<Value>),
