@@ -5,7 +5,7 @@ use skep_cluster::{edit as decide, labels};
 use skep_model::id::{NodeId, ServiceId};
 use skep_model::inventory::{Holdings, ImagePin};
 use skep_model::secret::{Secret, SecretSpec};
-use skep_model::service::{PullAuth, Service, ServiceSpec};
+use skep_model::service::{Placement, PullAuth, Service, ServiceSpec};
 use skep_model::task::Task;
 use skep_model::{Error, Result};
 use std::collections::BTreeMap;
@@ -25,6 +25,16 @@ impl Control {
     /// Returns the [`ServiceSpec::followed_nodes`] that `spec` gets when it is stored in the place of `before`.
     pub fn followed_nodes(&self, spec: &ServiceSpec, before: Option<&ServiceSpec>) -> Result<BTreeMap<String, NodeId>> {
         labels::followed_nodes(&self.store(), &spec.labels, before).map_err(Error::invalid)
+    }
+
+    /// See [`decide::cronjob_warnings`].
+    pub fn cronjob_warnings(&self, spec: &ServiceSpec, present: Option<&Service>) -> Vec<String> {
+        decide::cronjob_warnings(&self.store(), spec, present)
+    }
+
+    /// See [`plan::is_constrained_to_one_node`].
+    pub fn is_constrained_to_one_node(&self, placement: &Placement) -> bool {
+        plan::is_constrained_to_one_node(&self.store(), placement)
     }
 
     /// Runs a job now.
