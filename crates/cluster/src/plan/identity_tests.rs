@@ -3,7 +3,7 @@
 use crate::command::{Key, Kind, Object, Write};
 use crate::edit;
 use crate::testing::World;
-use crate::testing_volumes::{database, with_volumes};
+use crate::testing_volumes::{database, only_on, with_volumes};
 use crate::volumes::CopyStatus::{Current, Missing, Stale};
 use crate::volumes::backup_units;
 use skep_model::id::ServiceId;
@@ -217,6 +217,17 @@ fn a_backup_takes_the_current_copies_of_a_slot_also_while_it_is_stopped() {
     );
     world.remove_volumes("n2", &["wal"]);
     assert!(units(&world)[0].problem.as_ref().unwrap().contains("volume wal"));
+}
+
+#[test]
+fn a_task_that_was_told_to_stop_may_still_create_the_volume() {
+    let mut world = World::current(2);
+    let id = world.create(only_on(with_volumes("db", 1, &["data"]), "n1"));
+    world.settle();
+    world.update(&id, |spec| *spec = only_on(spec.clone(), "n2"));
+    world.settle();
+    world.create_volumes("n1", &["data"]);
+    assert!(world.waits_with(&id).ends_with("and moves to n2)"));
 }
 
 #[test]

@@ -5,7 +5,7 @@ use crate::command::{Key, Kind, Write};
 use crate::ids::IdSource;
 use crate::levels;
 use crate::plan::draft::Draft;
-use crate::plan::slots::age;
+use crate::plan::slots::{age, may_still_run};
 use crate::store::Store;
 use crate::volumes::{
     Presence, binds, choose_copy, holds, is_current, is_stale, is_used_by, live_users, note_report, of_task_on,
@@ -241,7 +241,7 @@ pub(crate) fn of_nodes(draft: &mut Draft<'_>, nodes: &BTreeSet<String>) {
         }
         let node = draft.store.node(id).cloned();
         let mut users = BTreeMap::<String, Vec<Arc<Task>>>::new();
-        for task in draft.store.tasks_of_node(id).filter(|task| task.is_wanted()) {
+        for task in draft.store.tasks_of_node(id).filter(|task| !task.status.state.is_terminal()) {
             for name in SlotMounts::of_task(task).names() {
                 users.entry(name).or_default().push(Arc::clone(task));
             }
@@ -253,19 +253,21 @@ pub(crate) fn of_nodes(draft: &mut Draft<'_>, nodes: &BTreeSet<String>) {
     }
 }
 
-/// `tasks` are the wanted tasks on the record's node that mount the volume.
+/// `tasks` are the tasks on the record's node that mount the volume and have not ended.
 fn update(draft: &mut Draft<'_>, before: &Volume, node: Option<&Node>, tasks: &[Arc<Task>]) {
     let mut record = before.clone();
     if let Some(node) = node {
         note_report(&mut record, node);
     }
-    match tasks.iter().max_by(|a, b| age(a).cmp(&age(b))) {
+    match tasks.iter().filter(|task| task.is_wanted()).max_by(|a, b| age(a).cmp(&age(b))) {
         Some(task) => (record.last_user, record.idle_since) = (task.slot_name(), Timestamp::NEVER),
         None if !record.idle_since.is_set() => record.idle_since = draft.now,
         None => {}
     }
     // A node reports a new volume before it starts the task. Without that report it is not on the node's own disk.
-    let is_awaited = tasks.iter().any(|task| task.status.state < TaskState::Running);
+    // A task that was told to stop may not have heard so yet, and start.
+    let is_awaited =
+        tasks.iter().any(|task| task.status.state < TaskState::Running && may_still_run(&draft.store, task));
     let is_over = match presence(&draft.store, &record) {
         Presence::NotCreated if is_awaited => false,
         Presence::NotCreated if !record.superseded.is_empty() => {

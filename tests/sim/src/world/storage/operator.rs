@@ -194,7 +194,7 @@ fn repair(world: &mut World, storage: &mut Storage, leader: usize, store: &Store
         return Some(edit::update_service(store, &service.id, service.meta.version, spec, false, now));
     }
     let copies = volumes::list(store);
-    for stale in copies.iter().filter(|copy| copy.status == CopyStatus::Stale && copy.moving.is_none()) {
+    for stale in copies.iter().filter(|copy| copy.status == CopyStatus::Stale) {
         let node = number_of(world, stale.node_id.as_str());
         storage.remove_unused(world, leader, node, &|name, _| name == stale.name);
     }
