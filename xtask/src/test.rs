@@ -4,7 +4,7 @@
 use crate::fixtures::{self, Fixtures};
 use crate::sh::{cmd, output, say, target};
 use crate::times::Times;
-use crate::{guest, programs, release, released, sdk, setup, vm};
+use crate::{guest, programs, release, released, sdk, setup, unpack, vm};
 use anyhow::{Context, Result, bail};
 use std::time::Duration;
 
@@ -29,18 +29,10 @@ const SCENARIOS: &str = "skep-conformance";
 /// The endings of the two upgrade scenarios of each released version.
 const UPGRADE_ORDERS: [&str; 2] = ["leader_first", "leader_last"];
 const BROWSER_SCENARIO: &str = "docker_20_10::console_in_chromium";
+const BUCKET_SCENARIO: &str = "docker_20_10::everyday_backups_in_a_bucket";
 /// Long scenarios, each with the packages that only it needs.
-const OWN_PACKAGES: [(&str, &[(&str, &str)]); 3] = [
+const OWN_PACKAGES: [(&str, &[(&str, &str)]); 2] = [
     (BROWSER_SCENARIO, &[("chromium", "/usr/bin/chromium"), ("fonts-dejavu-core", "/usr/share/fonts/truetype/dejavu")]),
-    (
-        "docker_20_10::everyday_backups_in_a_bucket",
-        &[
-            ("swift-proxy", "/usr/bin/swift-proxy-server"),
-            ("swift-account", "/usr/bin/swift-account-server"),
-            ("swift-container", "/usr/bin/swift-container-server"),
-            ("swift-object", "/usr/bin/swift-object-server"),
-        ],
-    ),
     ("docker_20_10::monitoring_by_prometheus", &[("prometheus", "/usr/bin/promtool")]),
 ];
 /// Containers on cgroup v2, encryption, then IPVS: netd's own tests on one host and on several, the take-over from Docker,
@@ -142,6 +134,9 @@ pub(crate) fn clusters(filter: Option<&str>, all: bool) -> Result<()> {
     if is_run(BROWSER_SCENARIO) {
         setup::packages()?;
         more.push(("SKEP_TEST_CONSOLE_MODULES".to_owned(), sdk::console_modules()?.display().to_string()));
+    }
+    if is_run(BUCKET_SCENARIO) {
+        more.extend(unpack::minio()?.map(|program| ("SKEP_TEST_MINIO".to_owned(), program.display().to_string())));
     }
     conformance("cluster", "clusters of machines", (filter, all), Build::Debug, &more)
 }

@@ -43,8 +43,17 @@ pub(crate) fn newer_docker_cli() -> Result<PathBuf> {
 
 /// The client of Docker 29, from conda-forge. `None` without micromamba: its scenario is then reported as skipped.
 pub(crate) fn docker_29_cli() -> Result<Option<PathBuf>> {
-    let directory = target().join("tools/docker-29");
-    let program = directory.join("bin/docker");
+    from_conda_forge("docker-cli=29", "docker-29", "docker")
+}
+
+/// An S3 server, from conda-forge. `None` without micromamba: its scenario is then reported as skipped.
+pub(crate) fn minio() -> Result<Option<PathBuf>> {
+    from_conda_forge("minio-server", "minio", "minio")
+}
+
+fn from_conda_forge(package: &str, directory: &str, program: &str) -> Result<Option<PathBuf>> {
+    let directory = target().join("tools").join(directory);
+    let program = directory.join("bin").join(program);
     if program.exists() {
         return Ok(Some(program));
     }
@@ -52,9 +61,9 @@ pub(crate) fn docker_29_cli() -> Result<Option<PathBuf>> {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
         found => found.context("cannot run micromamba")?,
     };
-    say("installing the client of Docker 29 from conda-forge");
+    say(&format!("installing {package} from conda-forge"));
     let create = ["create", "--yes", "--quiet", "--override-channels", "--channel", "conda-forge", "--prefix"];
-    output(cmd("micromamba", create).arg(&directory).arg("docker-cli=29"))?;
+    output(cmd("micromamba", create).arg(&directory).arg(package))?;
     Ok(Some(program))
 }
 

@@ -10,6 +10,7 @@ use skep_model::id::{AttachmentId, NetworkId, NodeId};
 use skep_model::net_trace::ServiceTrace;
 use skep_model::netstate::NetdStatus;
 use skep_model::node::{AttachmentWish, Availability};
+use skep_model::service::Service;
 use skep_model::{Error, Result};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -79,6 +80,27 @@ pub trait Swarm: Send + Sync + 'static {
     /// The manager on this node, or 503 with the reference's text.
     fn control(&self) -> Result<Control>;
     fn status(&self) -> SwarmStatus;
+    /// The backup plans of services, on a manager.
+    fn backup_plans(&self) -> Result<Box<dyn BackupPlans>> {
+        Err(Error::not_implemented("this node does not back up services"))
+    }
+}
+
+/// What a user can ask of the backup plan of a service.
+#[async_trait]
+pub trait BackupPlans: Send + Sync {
+    /// Tests the destination and the credentials, within a few seconds.
+    async fn check(&self, service: &Service) -> Result<()>;
+    /// Has the leader run the plan, and waits for the end.
+    async fn run_now(&self, service: &str) -> Result<BackupReport>;
+}
+
+/// The result of a backup that has succeeded.
+#[derive(Debug)]
+pub struct BackupReport {
+    /// Each file as `NODE:PATH`, or each object as a URL.
+    pub written: Vec<String>,
+    pub warnings: Vec<String>,
 }
 
 /// This node's network daemon, for those who look and change nothing.

@@ -8,6 +8,7 @@
 
 mod attachment;
 pub mod backend;
+mod backup_series;
 mod connection;
 mod detach;
 mod error;
@@ -32,10 +33,11 @@ mod upload;
 mod version;
 
 pub use backend::Backend;
+pub use backup_series::Series;
 pub use json::service_out::replicas;
 pub use pin::{Occasion, Pinned, pin_image, registry_auth};
 pub use reach::ask_node;
-pub use route::volume_copies::backup_name;
+pub use route::node_backups::{NodeBackup, StoredBackup};
 pub use router::router;
 pub use server::{Listener, serve};
 pub use swarm_events::tell_swarm_events;

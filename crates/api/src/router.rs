@@ -4,8 +4,8 @@ use crate::backend::Backend;
 use crate::reach::Reaching;
 use crate::route::{
     build, buildkit, containers, disk, events, exec, files, images, live, networks, networks_trace, networks_verify,
-    nodes_health, orchestrate, plugins, secrets, service_logs, services, streams, swarm, swarm_backup, swarm_wide,
-    system, volume_copies, volumes,
+    nodes_health, orchestrate, plugins, secrets, service_backups, service_logs, services, streams, swarm, swarm_backup,
+    swarm_wide, system, volume_copies, volumes,
 };
 use crate::stale::say_when_stale;
 use crate::upload::to_the_end;
@@ -171,6 +171,7 @@ fn service_paths() -> Router<Backend> {
         .route("/services/create", post(services::create))
         .route("/services/{name}", get(services::inspect).delete(services::remove))
         .route("/services/{name}/update", post(services::update))
+        .route("/services/{name}/backup", post(service_backups::run))
         .route("/services/{name}/logs", get(service_logs::of_service))
         .route("/services/{name}/rebalance", post(orchestrate::rebalance))
         .route("/services/{name}/run", post(swarm_wide::run_job))

@@ -9,8 +9,8 @@ use crate::error::ApiError;
 use crate::reach::call::Call;
 use crate::reach::is_task;
 use crate::route::{
-    build, containers, events, exec, files, images, live, networks, networks_trace, networks_verify, streams,
-    volume_copies, volumes,
+    build, containers, events, exec, files, images, live, networks, networks_trace, networks_verify, node_backups,
+    streams, volume_copies, volumes,
 };
 use crate::upload::to_the_end;
 use crate::version::{Versioned, page_not_found};
@@ -69,6 +69,7 @@ impl TaskService {
             .route("/build/prune", post(build::prune))
             .merge(volume_copies::paths())
             .merge(volume_copies::leader_paths())
+            .merge(node_backups::paths())
             .fallback(page_not_found)
             .method_not_allowed_fallback(page_not_found)
             .layer(DefaultBodyLimit::disable())
@@ -103,6 +104,7 @@ fn check(engine: &Engine, method: &Method, path: &str) -> Result<bool> {
     if is_prune
         || is_removal
         || path.starts_with(volume_copies::PREFIX)
+        || path.starts_with(node_backups::PREFIX)
         || [live::LOAD_PATH, networks_trace::PATH, networks_verify::PATH].contains(&path)
     {
         return Ok(true);

@@ -230,6 +230,8 @@ pub(crate) fn stays_with_volumes(labels: &Labels) -> Result<bool, String> {
 /// A service's backups by the clock.
 #[derive(Debug, Clone)]
 pub struct BackupPlan {
+    /// The timetable as it was written.
+    pub schedule: String,
     pub timetable: Timetable,
     /// A folder on the volume's node, or the URL of a bucket.
     pub to: String,
@@ -258,7 +260,7 @@ pub fn backup(labels: &Labels) -> Result<Option<BackupPlan>, String> {
     }
     let keep = read(labels, BACKUP_KEEP, "a number above 0", |value| value.parse().ok().filter(|count| *count > 0))?;
     let keep = keep.unwrap_or(BACKUPS_KEPT_DEFAULT);
-    Ok(Some(BackupPlan { timetable, to, keep, command: text(BACKUP_COMMAND), secret }))
+    Ok(Some(BackupPlan { schedule: pattern.to_owned(), timetable, to, keep, command: text(BACKUP_COMMAND), secret }))
 }
 
 /// Lists the secrets that labels name, as they are written there.

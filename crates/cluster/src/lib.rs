@@ -7,6 +7,7 @@
 
 pub mod assign;
 pub mod audience;
+pub mod backups;
 pub mod command;
 pub mod edit;
 mod former;

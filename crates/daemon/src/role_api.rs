@@ -4,7 +4,9 @@ use crate::address::host_of;
 use crate::role::rules::{LOCKED, not_ready, outside, worker};
 use crate::role::{Participant, Roles, State};
 use async_trait::async_trait;
-use skep_api::backend::{AddressRequest, Attachment, InitRequest, JoinRequest, LocalNodeState, Swarm, SwarmStatus};
+use skep_api::backend::{
+    AddressRequest, Attachment, BackupPlans, InitRequest, JoinRequest, LocalNodeState, Swarm, SwarmStatus,
+};
 use skep_manager::Control;
 use skep_model::id::NodeId;
 use skep_model::node::AttachmentWish;
@@ -60,6 +62,11 @@ impl Swarm for Roles {
         let given = participant.attachments.request(wish).await?;
         let (id, network, addresses) = (given.id.clone(), given.network.clone(), given.addresses.clone());
         Ok(Attachment { id, network, addresses, hold: Box::new(given) })
+    }
+
+    fn backup_plans(&self) -> Result<Box<dyn BackupPlans>> {
+        let around = &self.shared.around;
+        Ok(Box::new(skep_upkeep::Backups::new(around.engine.clone(), Swarm::control(self)?, around.acme.clone())))
     }
 
     fn control(&self) -> Result<Control> {

@@ -47,5 +47,5 @@ mod tasks;
 pub mod volume;
 
 pub use config::{AddressPool, DefaultBridge, Defaults, EngineConfig, Transfers};
-pub use engine::{Engine, ImageGuard};
+pub use engine::{BackupRequest, Engine, ImageGuard};
 pub use netd::Netd;

@@ -11,7 +11,7 @@ use std::time::Duration;
 /// Pause of a chore that waits for a time, or for a change in the store.
 pub(crate) const TICK: Duration = Duration::from_secs(1);
 const CONNECT_MAX: Duration = Duration::from_secs(15);
-/// Time for a request with its answer; the largest is a part of a backup.
+/// Default timeout of a request with its response.
 const REQUEST_MAX: Duration = Duration::from_secs(600);
 /// Characters of a reason that are stored; most are another server's words.
 const TROUBLE_LENGTH_MAX: usize = 600;

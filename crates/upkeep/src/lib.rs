@@ -11,8 +11,10 @@ mod certificates;
 mod context;
 mod disk;
 mod moves;
+mod nodes;
 mod tags;
 
+pub use backups::Backups;
 pub use context::AcmeSettings;
 use context::Context;
 pub use disk::keep_room;
@@ -73,7 +75,7 @@ async fn wanted(control: &Control) -> BTreeSet<Chore> {
         control.services().iter().filter(|service| (Level::INVENTORIES..=Level::OWN).contains(&service.level))
     {
         let chores = chores_of(service);
-        let topics: Vec<String> = chores.iter().filter_map(topic).collect();
+        let topics: Vec<String> = chores.iter().flat_map(topics).collect();
         if !service.troubles.keys().all(|topic| topics.contains(topic)) {
             // The next change of the store brings another try.
             drop(
@@ -107,14 +109,14 @@ fn chores_of(service: &Service) -> Vec<Chore> {
     chores
 }
 
-/// Returns the key of a chore's failure among a service's troubles.
-fn topic(chore: &Chore) -> Option<String> {
+/// Returns the keys of a chore's failures among a service's troubles.
+fn topics(chore: &Chore) -> Vec<String> {
     match chore {
-        Chore::Certificate { host } => Some(certificates::topic(host)),
-        Chore::OwnCertificate(_) => Some(certificates::OWN_TOPIC.into()),
-        Chore::Tag(_) => Some(tags::TOPIC.into()),
-        Chore::Backups(_) => Some(backups::TOPIC.into()),
-        Chore::PeerCertificate | Chore::Move(..) => None,
+        Chore::Certificate { host } => vec![certificates::topic(host)],
+        Chore::OwnCertificate(_) => vec![certificates::OWN_TOPIC.into()],
+        Chore::Tag(_) => vec![tags::TOPIC.into()],
+        Chore::Backups(_) => backups::TOPICS.map(str::to_owned).into(),
+        Chore::PeerCertificate | Chore::Move(..) => Vec::new(),
     }
 }
 

@@ -1,14 +1,18 @@
 //! Carries out the phases of a volume's move. Each may be repeated, by this leader or the next.
 
 use crate::context::{Context, TICK, path};
+use crate::nodes::{self, read_json};
 use axum::body::Body;
 use http::Method;
+use serde::Deserialize;
 use skep_api::ask_node;
+use skep_engine::sys::disk_space::DiskSpace;
 use skep_manager::{Control, volumes};
 use skep_model::id::NodeId;
 use skep_model::node::NodeState;
 use skep_model::volume::{MovePhase, VolumeMove};
 use skep_model::{Error, ErrorKind, Result};
+use skep_units::size::binary;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -27,7 +31,7 @@ pub(crate) async fn advance(context: &Context, from: &NodeId, id: &str) {
         return;
     };
     let outcome = match moving.phase {
-        MovePhase::Copying => copy(control, from, &moving, false).await.map(|()| Some(MovePhase::Stopping)),
+        MovePhase::Copying => begin(control, from, &moving).await.map(|()| Some(MovePhase::Stopping)),
         MovePhase::Stopping => finish(control, from, &moving).await.map(|()| Some(MovePhase::Removing)),
         MovePhase::Removing => {
             let removed = clean(control, from, &moving, (Method::POST, "moved")).await;
@@ -46,6 +50,50 @@ pub(crate) async fn advance(context: &Context, from: &NodeId, id: &str) {
     if control.advance_move(from, &moving, next, &error).await.is_ok() {
         tracing::info!(volumes = ?moving.volumes, %from, to = %moving.to, phase = ?next, error, "a move of volumes has gone on");
     }
+}
+
+async fn begin(control: &Control, from: &NodeId, moving: &VolumeMove) -> Result<()> {
+    if nodes::is_current(control, from) && nodes::is_current(control, &moving.to) {
+        with_retries(|| check_space(control, from, moving)).await?;
+    }
+    copy(control, from, moving, false).await
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct Size {
+    bytes: u64,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct Space {
+    free_bytes: u64,
+    reserve_bytes: u64,
+}
+
+/// Fails if the volumes would take the reserve of the target's disk.
+async fn check_space(control: &Control, from: &NodeId, moving: &VolumeMove) -> Result<()> {
+    let Some(first) = moving.volumes.first() else { return Ok(()) };
+    let mut bytes = 0;
+    for volume in &moving.volumes {
+        let path = format!("/skep/volumes/{volume}/size");
+        let size: Size = read_json(nodes::ask(control, from, Method::GET, &path, Body::empty()).await?).await?;
+        bytes += size.bytes;
+    }
+    let others: Vec<_> = moving.volumes.iter().skip(1).map(|volume| ("with", volume.as_str())).collect();
+    let path = path(&format!("/skep/volumes/{first}/space"), &others);
+    let Space { free_bytes, reserve_bytes } =
+        read_json(nodes::ask(control, &moving.to, Method::GET, &path, Body::empty()).await?).await?;
+    if (DiskSpace { free_bytes, reserve_bytes }).has_room_for(bytes) {
+        return Ok(());
+    }
+    let [needed, free, reserve] = [bytes, free_bytes, reserve_bytes].map(|bytes| binary(bytes as f64));
+    Err(Error::conflict(format!(
+        "node {} has too little disk space: the move needs {needed}, and {free} are free, of which {reserve} must stay \
+         free: free some space there, or choose another node",
+        nodes::hostname(control, &moving.to)
+    )))
 }
 
 async fn finish(control: &Control, from: &NodeId, moving: &VolumeMove) -> Result<()> {
@@ -79,30 +127,36 @@ async fn wait(control: &Control, nodes: &[&NodeId], holds: impl Fn() -> Result<b
 
 /// Streams a pass of each volume from one node to the other, through their tunnels.
 async fn copy(control: &Control, from: &NodeId, moving: &VolumeMove, is_last: bool) -> Result<()> {
+    let flag = |is_set| if is_set { "1" } else { "0" };
+    let query = [
+        ("move", moving.id.as_str()),
+        ("last", flag(is_last)),
+        ("sparse", flag(nodes::is_current(control, &moving.to))),
+    ];
     for volume in &moving.volumes {
-        let path = path(
-            &format!("/skep/volumes/{volume}/pass"),
-            &[("move", &moving.id), ("last", if is_last { "1" } else { "0" })],
-        );
-        for attempt in 1..=ATTEMPTS {
-            let pass = async {
-                ask_node(
-                    control,
-                    &moving.to,
-                    Method::PUT,
-                    &path,
-                    ask_node(control, from, Method::GET, &path, Body::empty()).await?,
-                )
-                .await
-            };
-            match Box::pin(pass).await {
-                Ok(_) => break,
-                Err(error) if attempt == ATTEMPTS || error.kind == ErrorKind::Conflict => return Err(error),
-                Err(_) => tokio::time::sleep(TICK * attempt).await,
-            }
-        }
+        let path = path(&format!("/skep/volumes/{volume}/pass"), &query);
+        with_retries(|| pass(control, from, &moving.to, &path)).await?;
     }
     Ok(())
+}
+
+async fn pass(control: &Control, from: &NodeId, to: &NodeId, path: &str) -> Result<()> {
+    let content = nodes::ask(control, from, Method::GET, path, Body::empty()).await?;
+    nodes::tell(control, to, Method::PUT, path, content).await
+}
+
+/// Repeats a step that fails, unless a node has refused it.
+async fn with_retries<F: Future<Output = Result<()>>>(step: impl Fn() -> F) -> Result<()> {
+    let mut attempt = 1;
+    loop {
+        match Box::pin(step()).await {
+            Err(error) if attempt < ATTEMPTS && error.kind != ErrorKind::Conflict => {
+                tokio::time::sleep(TICK * attempt).await;
+            }
+            outcome => return outcome,
+        }
+        attempt += 1;
+    }
 }
 
 /// Has a node remove its copy of each volume, as soon as it can be asked. Returns those that are gone.

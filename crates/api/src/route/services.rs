@@ -1,5 +1,6 @@
 //! `/services` and `/tasks`.
 
+use super::service_backups;
 use crate::backend::Backend;
 use crate::error::{Reply, json_reply, ok};
 use crate::filters::Filters;
@@ -76,8 +77,9 @@ pub(crate) async fn create(State(backend): State<Backend>, headers: HeaderMap, J
         spec.name = skep_engine::container::random_name();
     }
     spec.task.container.pull_auth = pull_auth(&headers).unwrap_or_default();
-    let warnings = complete(&backend, &control, &mut spec, None, true).await?;
+    let mut warnings = complete(&backend, &control, &mut spec, None, true).await?;
     let id = control.create_service(spec).await?;
+    warnings.extend(service_backups::warning(&backend, id.as_str(), None).await);
     let answer = if warnings.is_empty() { json!({ "ID": id }) } else { json!({ "ID": id, "Warnings": warnings }) };
     Ok(json_reply(StatusCode::CREATED, &answer))
 }
@@ -194,13 +196,15 @@ pub(crate) async fn update(
         Some(auth) => auth,
         None => known_pull_auth(&*control.service(&name)?, query.get("registryAuthFrom"))?,
     };
-    let warnings = match control.service(&name) {
-        Ok(present) if !rollback => complete(&backend, &control, &mut spec, Some(&present.spec), is_anew).await?,
+    let before = control.service(&name).ok();
+    let mut warnings = match &before {
+        Some(present) if !rollback => complete(&backend, &control, &mut spec, Some(&present.spec), is_anew).await?,
         // A rollback takes the previous spec with its pin, and the update itself reports a missing service.
         _ => Vec::new(),
     };
     // The version that the client saw guards what was read above as well.
     control.update_service(&name, query.object_version()?, spec, rollback).await?;
+    warnings.extend(service_backups::warning(&backend, &name, before.as_ref().map(|before| &before.spec)).await);
     ok(&json!({ "Warnings": list_or_null(warnings) }))
 }
 

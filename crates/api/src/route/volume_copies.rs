@@ -10,20 +10,18 @@ use axum::body::Body;
 use axum::extract::State;
 use axum::response::IntoResponse;
 use axum::routing::{get, post};
-use http::header;
+use http::{StatusCode, header};
 use skep_engine::container::RemoveOptions;
+use skep_engine::volume::Pass;
 use skep_json::json;
-use skep_model::{Error, Result, Timestamp};
-use std::io;
-use std::path::Path;
+use skep_model::Error;
 use tokio::io::AsyncRead;
 use tokio_util::io::ReaderStream;
 
 pub(crate) const PREFIX: &str = "/skep/volumes/";
 const CHUNK_BYTES: usize = 64 << 10;
-const ENDING: &str = ".tar.zst";
-/// Ending of a backup that is being written.
-const PARTIAL: &str = ".partial";
+/// Names the volume that keeps what a restore has replaced.
+const REPLACED_HEADER: &str = "skep-replaced-volume";
 
 /// The paths that users call.
 pub(crate) fn paths() -> Router<Backend> {
@@ -33,7 +31,8 @@ pub(crate) fn paths() -> Router<Backend> {
 /// The paths that only the leader calls.
 pub(crate) fn leader_paths() -> Router<Backend> {
     Router::new()
-        .route("/skep/volumes/{name}/store", post(store))
+        .route("/skep/volumes/{name}/size", get(size))
+        .route("/skep/volumes/{name}/space", get(space))
         .route("/skep/volumes/{name}/pass", get(send).put(receive).delete(give_up))
         .route("/skep/volumes/{name}/moved", post(remove_moved))
 }
@@ -48,59 +47,30 @@ async fn backup(State(backend): State<Backend>, Name(name): Name, query: Query) 
 }
 
 async fn restore(State(backend): State<Backend>, Name(name): Name, query: Query, body: Body) -> Reply {
-    backend.engine.volume_restore(&name, query.flag("force"), reader(body)).await?;
-    no_content()
+    match backend.engine.volume_restore(&name, query.flag("force"), reader(body)).await? {
+        Some(kept) => Ok((StatusCode::NO_CONTENT, [(REPLACED_HEADER, kept)]).into_response()),
+        None => no_content(),
+    }
 }
 
-/// Names a backup that is made now: returns the start that it shares with the other backups of the `series`, and
-/// a rest that sorts by time.
-pub fn backup_name(series: &str, at: Timestamp) -> (String, String) {
-    (format!("{series}@"), format!("{}{ENDING}", at.to_chrono().format("%Y%m%dT%H%M%SZ")))
+async fn size(State(backend): State<Backend>, Name(name): Name) -> Reply {
+    ok(&json!({"Bytes": backend.engine.volume_size_on_disk(&name).await?}))
 }
 
-/// Writes a backup into a folder of this node, then removes the oldest of its series beyond `keep`.
-async fn store(State(backend): State<Backend>, Name(name): Name, query: Query) -> Reply {
-    let (folder, (start, rest)) = (Path::new(query.get("folder")), backup_name(query.get("series"), skep_os::now()));
-    let keep = query.integer("keep")?.and_then(|keep| usize::try_from(keep).ok()).filter(|keep| *keep > 0);
-    let (Some(keep), true, false) = (keep, folder.is_absolute(), start.contains('/')) else {
-        return Err(Error::invalid("a backup needs an absolute folder, a plain name and a number to keep").into());
-    };
-    let failed = |error: io::Error| Error::internal(format!("{}: {error}", folder.display()));
-    // The folder is not created: it may be the place of a disk that is not mounted.
-    let (path, partial) = (folder.join(format!("{start}{rest}")), folder.join(format!("{start}{PARTIAL}")));
-    let mut file = tokio::fs::OpenOptions::new()
-        .write(true)
-        .create(true)
-        .truncate(true)
-        .mode(0o600)
-        .open(&partial)
-        .await
-        .map_err(failed)?;
-    let written = async {
-        let content = backend.engine.volume_backup(&name, query.get("command")).await?;
-        let mut content = tokio::io::BufReader::with_capacity(CHUNK_BYTES, content);
-        tokio::io::copy_buf(&mut content, &mut file).await.map_err(failed)?;
-        file.sync_all().await.map_err(failed)?;
-        tokio::fs::rename(&partial, &path).await.map_err(failed)?;
-        tokio::fs::File::open(folder).await.map_err(failed)?.sync_all().await.map_err(failed)
-    };
-    let written: Result<()> = written.await;
-    if written.is_err() {
-        // The next backup overwrites one that stays.
-        let _ = tokio::fs::remove_file(&partial).await;
+/// Reports the space for a volume that is to be moved here, and for those that come `with` it.
+async fn space(State(backend): State<Backend>, Name(name): Name, query: Query) -> Reply {
+    let mut names = query.all("with");
+    names.push(name);
+    let space = backend.engine.space_for_volumes(names).await?;
+    ok(&json!({"FreeBytes": space.free_bytes, "ReserveBytes": space.reserve_bytes}))
+}
+
+fn pass(query: &Query) -> Pass {
+    Pass {
+        move_id: query.get("move").to_owned(),
+        is_last: query.flag("last"),
+        has_no_sparse_limit: query.flag("sparse"),
     }
-    written?;
-    let (mut files, mut series) = (tokio::fs::read_dir(folder).await.map_err(failed)?, Vec::new());
-    while let Some(file) = files.next_entry().await.map_err(failed)? {
-        series.extend(file.file_name().into_string().ok().filter(|name| {
-            name.starts_with(&start) && name.ends_with(ENDING) && name.len() == start.len() + rest.len()
-        }));
-    }
-    series.sort();
-    for old in series.iter().rev().skip(keep).map(|name| folder.join(name)).filter(|old| *old != path) {
-        tokio::fs::remove_file(old).await.map_err(failed)?;
-    }
-    ok(&json!({"Path": path}))
 }
 
 async fn send(State(backend): State<Backend>, Name(name): Name, query: Query) -> Reply {
@@ -113,11 +83,11 @@ async fn send(State(backend): State<Backend>, Name(name): Name, query: Query) ->
             Error::conflict(format!("volume {name} is in use by container {other}, which would not go along")).into()
         );
     }
-    streamed(backend.engine.volume_send(&name, query.get("move"), query.flag("last")).await?)
+    streamed(backend.engine.volume_send(&name, pass(&query)).await?)
 }
 
 async fn receive(State(backend): State<Backend>, Name(name): Name, query: Query, body: Body) -> Reply {
-    backend.engine.volume_receive(&name, query.get("move"), query.flag("last"), reader(body)).await?;
+    backend.engine.volume_receive(&name, pass(&query), reader(body)).await?;
     no_content()
 }
 

@@ -38,6 +38,7 @@ mod secret_text;
 pub(crate) mod sequence;
 mod service;
 mod service_answer;
+mod service_backup;
 mod service_logs;
 mod service_own;
 mod service_pretty;

@@ -19,6 +19,7 @@ use skep_json::json;
 
 pub(crate) async fn dispatch(client: &Client, verb: Service) -> Outcome {
     match verb {
+        Service::Backup(flags) => super::service_backup::run(client, &flags).await,
         Service::Create(flags) => create(client, &flags).await,
         Service::Inspect(flags) if flags.pretty => {
             for name in &flags.names {

@@ -9,6 +9,8 @@ use clap::{Args, Subcommand};
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum Service {
+    /// Back up a service's volumes now, as its --backup flags say
+    Backup(Backup),
     /// Create a service
     Create(Box<Create>),
     /// Show everything known of services
@@ -56,6 +58,12 @@ pub(crate) struct Rebalance {
     /// Services by name or id
     #[arg(value_name = "SERVICE")]
     pub(crate) services: Vec<String>,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct Backup {
+    /// A service's name or id
+    pub(crate) service: String,
 }
 
 #[derive(Args, Debug)]

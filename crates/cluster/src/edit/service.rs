@@ -7,12 +7,12 @@ use crate::command::{Object, Write};
 use crate::former::previous_spec;
 use crate::ids::IdSource;
 use crate::store::Store;
-use crate::{labels, levels, runs};
+use crate::{backups, labels, levels, runs};
 use skep_model::cluster::Meta;
 use skep_model::id::{NetworkId, ServiceId};
 use skep_model::network::Protocol;
 use skep_model::node::Node;
-use skep_model::schedule::{BackupStatus, Overlap};
+use skep_model::schedule::Overlap;
 use skep_model::service::{
     EndpointSpec, JobStatus, PortConfig, PublishMode, Service, ServiceSpec, UpdateState, UpdateStatus,
 };
@@ -32,6 +32,7 @@ pub fn create_service(
 ) -> Result<(ServiceId, Vec<Write>)> {
     let spec = service_labels::derive(store, spec, None)?;
     check(store, &spec)?;
+    backups::check_new(&spec, None, now)?;
     let spec = with_network_ids(store, spec)?;
     check_host_network(store, &spec)?;
     check_ports(store, &spec.endpoint, None)?;
@@ -45,7 +46,7 @@ pub fn create_service(
     let job_status =
         spec.mode.is_job().then_some(JobStatus { iteration: 0, last_execution: now, unknown: Unknown::NONE });
     let mut service = Service { id: id.clone(), meta, spec, job_status, ..Service::default() };
-    follow_labels(store, &mut service, now)?;
+    follow_labels(store, &mut service, None, now)?;
     Ok((id, put_with_level(store, service)?))
 }
 
@@ -84,6 +85,7 @@ pub fn update_service(
         let spec = service_labels::derive(store, spec, Some(present))?;
         check(store, &spec)?;
         check_change(&before, &spec)?;
+        backups::check_new(&spec, Some(&before), now)?;
         service.spec = with_network_ids(store, spec)?;
         // A service that is stored with such a port can still be changed.
         if check_host_network(store, &before).is_ok() {
@@ -96,7 +98,7 @@ pub fn update_service(
     if service.spec.task != before.task || before.mode.is_job() {
         service.restarts.clear();
     }
-    follow_labels(store, &mut service, now)?;
+    follow_labels(store, &mut service, Some(&before), now)?;
     if service.schedule.is_some() {
         // `--force` is the stock client's only way to ask for a run now.
         let is_forced = service.spec.task.force_update > before.task.force_update && !rollback;
@@ -139,11 +141,9 @@ pub fn run_job(store: &Store, id: &ServiceId, now: Timestamp) -> Result<Vec<Writ
     Ok(vec![Write::put(Object::Service(Arc::new(service)))])
 }
 
-fn follow_labels(store: &Store, service: &mut Service, now: Timestamp) -> Result<()> {
+fn follow_labels(store: &Store, service: &mut Service, before: Option<&ServiceSpec>, now: Timestamp) -> Result<()> {
     service_labels::check(store, service)?;
-    let has_backups = labels::backup(&service.spec.labels).is_ok_and(|plan| plan.is_some());
-    let first = || BackupStatus { tried_at: now, ..BackupStatus::default() };
-    service.backup = has_backups.then(|| service.backup.take().unwrap_or_else(first));
+    backups::follow_plan(service, before, now);
     service_labels::set_schedule(service, now)
 }
 

@@ -30,7 +30,7 @@ pub(crate) use allocate::{
     VNI_MIN, VNI_OPTION, claim, first_host, free_subnet, free_subnet_ipv6, has_family, is_allocated, next_free,
     note_last, overlapping, wanted_vni,
 };
-pub(crate) use constraint::parse as parse_constraints;
+pub(crate) use constraint::{matches as meets_constraints, parse as parse_constraints};
 pub(crate) use homes::{group as volume_group, refusal as move_refusal};
 pub(crate) use overlay_keys::encrypts;
 pub(crate) use predefined::{PREDEFINED, predefined_network};

@@ -48,7 +48,7 @@ pub(crate) use cdi::fuzz as fuzz_devices;
 pub use cdi::{devices as cdi_devices, directories as cdi_directories};
 pub(crate) use exec::Execs;
 pub(crate) use launcher::Launcher;
-pub(crate) use lifecycle::{Containers, Processes};
+pub(crate) use lifecycle::{BackupPause, Containers, Processes};
 pub use log_driver::{LOG_DRIVERS, log_details};
 pub(crate) use logs::Logs;
 pub(crate) use overlays::Overlays;

@@ -8,6 +8,7 @@ mod images;
 mod networks;
 mod open;
 mod plugins;
+mod volume_backups;
 mod volume_copies;
 mod volumes;
 
@@ -29,6 +30,7 @@ pub use images::ImageGuard;
 use skep_model::Result;
 use skep_model::container::ContainerInfo;
 use std::sync::{Arc, Mutex, Weak};
+pub use volume_backups::BackupRequest;
 
 /// Everything of this machine. Cheap to clone; all clones are one engine.
 #[derive(Clone)]

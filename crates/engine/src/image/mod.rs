@@ -24,6 +24,7 @@ pub(crate) mod meter;
 mod open;
 pub(crate) mod pack;
 mod pack_io;
+mod pack_sparse;
 mod partial;
 mod peer;
 mod registry;
@@ -34,6 +35,7 @@ mod store;
 mod tar_split;
 pub(crate) mod tree;
 pub(crate) mod unpack;
+pub(crate) mod unpack_volume;
 pub(crate) mod whiteout;
 
 use crate::config::EngineConfig;

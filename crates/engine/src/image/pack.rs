@@ -10,6 +10,7 @@
 
 use super::error::{ImageError, ImageResult};
 use super::pack_io::{Breakable, Exactly};
+use super::pack_sparse::{self, SparseContent};
 use super::tree::{self, Node};
 use super::whiteout;
 use crate::sys::mounts::{is_mount, open_regular};
@@ -47,6 +48,20 @@ const KERNEL_FILESYSTEMS: [u32; 10] = [
 
 type LeavesOut = Box<dyn FnMut(&Path, &Stat) -> bool>;
 
+/// How a volume is packed.
+pub(crate) struct VolumeOptions {
+    /// Is asked about each regular file of one name, before it is read.
+    pub(crate) leaves_out: LeavesOut,
+    /// Total size of the files that may be written as sparse entries. The holes of further ones are written as zeros.
+    pub(crate) sparse_bytes_max: u64,
+}
+
+impl Default for VolumeOptions {
+    fn default() -> Self {
+        Self { leaves_out: Box::new(|_, _| false), sparse_bytes_max: u64::MAX }
+    }
+}
+
 /// The kind of directory being packed.
 pub(crate) enum Content {
     /// Its marks of overlayfs, deleted names and opaque directories, become `.wh.` names.
@@ -56,10 +71,7 @@ pub(crate) enum Content {
     },
     Container(Files),
     /// Packed with all attributes and exact times; a file that cannot be read is an error.
-    Volume {
-        /// Is asked about each regular file of one name, before it is read.
-        leaves_out: LeavesOut,
-    },
+    Volume(VolumeOptions),
 }
 
 /// Files of a container.
@@ -110,15 +122,11 @@ pub(crate) fn pack_trees<'a, W: Write>(trees: impl Iterator<Item = (&'a OwnedFd,
 }
 
 /// Writes a volume: its own directory as `./`, and all below it.
-pub(crate) fn pack_volume<W: Write>(
-    directory: &Path,
-    leaves_out: impl FnMut(&Path, &Stat) -> bool + 'static,
-    out: W,
-) -> ImageResult<W> {
+pub(crate) fn pack_volume<W: Write>(directory: &Path, options: VolumeOptions, out: W) -> ImageResult<W> {
     let root = tree::open_root(directory)?;
     let (name, parent) = (OsStr::new("."), root.as_fd());
     let stat = rustix::fs::fstat(&root).map_err(|e| ImageError::file("reading", directory)(e.into()))?;
-    let mut packer = Packer::new(Content::Volume { leaves_out: Box::new(leaves_out) }, out);
+    let mut packer = Packer::new(Content::Volume(options), out);
     packer.directory(&Node { path: Path::new(name), parent, name, stat })?;
     packer.all_below(parent)?;
     packer.finish()
@@ -171,7 +179,7 @@ impl<W: Write> Packer<W> {
             Content::Layer { .. } if is_opaque(directory) => {
                 self.mark(&path.join(whiteout::OPAQUE_NAME)).map(|()| true)
             }
-            Content::Layer { .. } | Content::Volume { .. } => Ok(true),
+            Content::Layer { .. } | Content::Volume(_) => Ok(true),
             Content::Container(_) if path.as_os_str().is_empty() => Ok(!is_kernel_filesystem(directory)),
             Content::Container(files) => {
                 let is_covered = files.without_mounts && is_mount(directory, Path::new("")).unwrap_or(false);
@@ -191,6 +199,10 @@ impl<W: Write> Packer<W> {
             if whiteout::mark(node.name).is_some() {
                 return Err(failed(node, "names starting with .wh. mean deletion in a layer"));
             }
+        }
+        let is_special = !matches!(node.file_type(), FileType::RegularFile | FileType::Directory | FileType::Socket);
+        if is_special && matches!(self.content, Content::Volume(_)) && self.link(node.path, &node.stat)? {
+            return Ok(());
         }
         let kind = match node.file_type() {
             FileType::RegularFile => return self.file(node),
@@ -214,7 +226,7 @@ impl<W: Write> Packer<W> {
     /// A node's name in the archive.
     fn name_of(&self, node: &Node<'_>) -> PathBuf {
         match &self.content {
-            Content::Layer { .. } | Content::Volume { .. } => node.path.to_owned(),
+            Content::Layer { .. } | Content::Volume(_) => node.path.to_owned(),
             Content::Container(files) if node.path.as_os_str().is_empty() => files.name.clone(),
             Content::Container(files) => files.name.join(node.path),
         }
@@ -224,7 +236,7 @@ impl<W: Write> Packer<W> {
     fn time(&self, node: &Node<'_>) -> Vec<(String, Vec<u8>)> {
         match (&self.content, node.stat.st_mtime, node.stat.st_mtime_nsec) {
             (Content::Layer { .. }, ..) => Vec::new(),
-            (Content::Volume { .. }, seconds @ 0.., nanos) => {
+            (Content::Volume(_), seconds @ 0.., nanos) => {
                 vec![("mtime".into(), format!("{seconds}.{nanos:09}").into())]
             }
             _ => time_of(&node.stat),
@@ -263,7 +275,7 @@ impl<W: Write> Packer<W> {
 
     fn file(&mut self, node: &Node<'_>) -> ImageResult<()> {
         let name = self.name_of(node);
-        if let Content::Volume { leaves_out } = &mut self.content
+        if let Content::Volume(VolumeOptions { leaves_out, .. }) = &mut self.content
             && node.stat.st_nlink == 1
             && leaves_out(node.path, &node.stat)
         {
@@ -279,20 +291,43 @@ impl<W: Write> Packer<W> {
         if FileType::from_raw_mode(stat.st_mode) != FileType::RegularFile {
             return if self.is_live() { Ok(()) } else { Err(failed(node, "it changed while being read")) };
         }
-        let xattrs = self.xattrs(node, &fd)?;
-        if stat.st_nlink > 1 {
-            let identity = (stat.st_dev, stat.st_ino);
-            if let Some(first) = self.seen.get(&identity).cloned() {
-                let target = first.as_os_str().as_bytes();
-                return self.entry(&name, header(&stat, EntryType::Link), Some(target), &[], std::io::empty());
-            }
-            self.seen.insert(identity, name.clone());
+        let mut xattrs = self.xattrs(node, &fd)?;
+        if self.link(&name, &stat)? {
+            return Ok(());
         }
+        let file = File::from(fd);
         let size = u64::try_from(stat.st_size).unwrap_or(0);
+        if let Content::Volume(options) = &mut self.content
+            && size <= options.sparse_bytes_max
+            && let Some(pieces) = pack_sparse::data_ranges(&file, &stat).map_err(|e| failed(node, e))?
+        {
+            options.sparse_bytes_max -= size;
+            let content = SparseContent::new(file, size, pieces);
+            xattrs.extend(content.records(&name));
+            // GNU tar looks for these records only before a POSIX header.
+            let mut header = described(Header::new_ustar(), &stat, EntryType::Regular);
+            header.set_size(content.stored_bytes());
+            return self.entry(Path::new(pack_sparse::PLACEHOLDER_NAME), header, None, &xattrs, content);
+        }
         let mut header = header(&stat, EntryType::Regular);
         header.set_size(size);
-        let mut content = Exactly { file: File::from(fd), left: size, may_shrink: self.is_live() };
+        let mut content = Exactly { file, left: size, may_shrink: self.is_live() };
         self.entry(&name, header, None, &xattrs, &mut content)
+    }
+
+    /// Writes a hard link if the archive has this inode under another name. Returns whether it did.
+    fn link(&mut self, name: &Path, stat: &Stat) -> ImageResult<bool> {
+        if stat.st_nlink <= 1 {
+            return Ok(false);
+        }
+        let identity = (stat.st_dev, stat.st_ino);
+        let Some(first) = self.seen.get(&identity).cloned() else {
+            self.seen.insert(identity, name.to_owned());
+            return Ok(false);
+        };
+        let target = first.as_os_str().as_bytes();
+        self.entry(name, header(stat, EntryType::Link), Some(target), &[], std::io::empty())?;
+        Ok(true)
     }
 
     /// Whether others may work in it meanwhile.
@@ -460,7 +495,10 @@ fn is_partial(name: &[u8]) -> bool {
 }
 
 fn header(stat: &Stat, kind: EntryType) -> Header {
-    let mut header = Header::new_gnu();
+    described(Header::new_gnu(), stat, kind)
+}
+
+fn described(mut header: Header, stat: &Stat, kind: EntryType) -> Header {
     header.set_entry_type(kind);
     header.set_mode(stat.st_mode & 0o7777);
     header.set_uid(u64::from(stat.st_uid));

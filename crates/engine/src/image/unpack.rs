@@ -11,7 +11,9 @@ use super::meter::Metered;
 use super::sparse::Sparse;
 use super::tar_split::{Recorded, Recorder};
 use super::tree::{self, open_in_root};
+use super::unpack_volume::{self, DISK_BLOCK_BYTES, TRAILER_BYTES_MAX, VolumeFile, WRITEBACK_BYTES};
 use super::whiteout::{self, Mark};
+use crate::sys::disk_space::ReserveGuard;
 use crate::sys::writeback;
 use rustix::fd::{AsFd, BorrowedFd, OwnedFd};
 use rustix::fs::{AtFlags, FileType, Mode, OFlags, Timespec, XattrFlags};
@@ -27,10 +29,6 @@ const LAYER_BYTES_MAX: u64 = 512 * 1024 * 1024 * 1024;
 /// Bytes in sparse files of one layer. Their holes cost nothing in the tar, but are read as zeros.
 const SPARSE_BYTES_MAX: u64 = 64 * 1024 * 1024 * 1024;
 const COPY_BUFFER_BYTES: usize = 128 * 1024;
-/// Bytes of one file between two starts of its writeback.
-const WRITEBACK_BYTES: u64 = 8 * 1024 * 1024;
-/// Bytes read after the end mark so that the digest covers them.
-const TRAILER_BYTES_MAX: u64 = 64 * 1024 * 1024;
 /// Permissions of parents that no entry describes.
 const IMPLIED_DIRECTORY_MODE: Mode = Mode::from_raw_mode(0o755);
 
@@ -40,6 +38,8 @@ pub(crate) struct Unpacked {
     /// Content bytes of regular files.
     pub(crate) size: u64,
     pub(crate) entries: u64,
+    /// An entry has set the owner and mode of the root.
+    pub(crate) has_root: bool,
 }
 
 /// Unpacks all of `stream` below `root`, which should be an empty directory.
@@ -56,7 +56,7 @@ pub(crate) fn unpack_recorded(stream: impl Read, root: &Path, recorder: Option<&
     unpack_with(Unpacker::new(root, recorder)?, stream)
 }
 
-/// Unpacks a volume: no name means a whiteout, and only the disk limits its size.
+/// Unpacks a volume: no name means a whiteout, and only the disk limits its size, and the archive must have its end marker.
 pub(crate) fn unpack_volume(stream: impl Read, root: &Path) -> ImageResult<Unpacked> {
     unpack_with(Unpacker { is_volume: true, ..Unpacker::new(root, None)? }, stream)
 }
@@ -73,7 +73,12 @@ fn unpack_with(mut unpacker: Unpacker<'_>, stream: impl Read) -> ImageResult<Unp
         meter.expect_metadata();
     }
     meter.expect_content();
-    drain(&mut archive.into_inner(), TRAILER_BYTES_MAX).map_err(ImageError::Tar)?;
+    if unpacker.is_volume {
+        unpack_volume::check_end(archive.into_inner())?;
+    } else {
+        // The digest of a layer covers what follows the end marker.
+        drain(&mut archive.into_inner(), TRAILER_BYTES_MAX).map_err(ImageError::Tar)?;
+    }
     unpacker.finish()
 }
 
@@ -98,6 +103,7 @@ struct Unpacker<'a> {
     bytes: u64,
     sparse_bytes: u64,
     is_volume: bool,
+    reserve: ReserveGuard,
     buffer: Vec<u8>,
 }
 
@@ -112,6 +118,7 @@ impl<'a> Unpacker<'a> {
             bytes: 0,
             sparse_bytes: 0,
             is_volume: false,
+            reserve: ReserveGuard::default(),
             buffer: vec![0; COPY_BUFFER_BYTES],
         })
     }
@@ -132,6 +139,7 @@ impl<'a> Unpacker<'a> {
         let mut attributes =
             attributes(entry.header(), extended).map_err(|source| ImageError::Entry { name: name.clone(), source })?;
         if self.is_volume {
+            self.reserve.admit(&self.root, DISK_BLOCK_BYTES).map_err(ImageError::io("unpacking"))?;
             let xattrs = extended.iter().filter_map(|(key, value)| Some((key.strip_prefix(b"SCHILY.xattr.")?, value)));
             let marks = xattrs.filter(|(name, _)| whiteout::is_overlay_xattr(name));
             attributes.xattrs.extend(marks.map(|(name, value)| (OsStr::from_bytes(name).to_owned(), value.clone())));
@@ -159,6 +167,7 @@ impl<'a> Unpacker<'a> {
         }
         let fd = rustix::io::dup(&self.root)?;
         apply(fd.as_fd(), attributes)?;
+        self.done.has_root = true;
         self.directories.push((PathBuf::new(), attributes.modified, attributes.default_access.clone()));
         Ok(())
     }
@@ -303,7 +312,7 @@ impl<'a> Unpacker<'a> {
             return Err(io::Error::other(format!("the layer is larger than {LAYER_BYTES_MAX} bytes")));
         }
         self.sparse_bytes = self.sparse_bytes.saturating_add(if sparse { size } else { 0 });
-        if self.sparse_bytes > SPARSE_BYTES_MAX {
+        if self.sparse_bytes > SPARSE_BYTES_MAX && !self.is_volume {
             return Err(io::Error::other(format!("sparse files are larger than {SPARSE_BYTES_MAX} bytes")));
         }
         let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::NOFOLLOW | OFlags::CLOEXEC;
@@ -312,14 +321,19 @@ impl<'a> Unpacker<'a> {
         if let Some(recorder) = self.recorder.filter(|_| !sparse) {
             recorder.expect_content(path, size)?;
         }
-        let written = match mapped {
-            Some(mapped) => mapped.write(entry, &mut file).and_then(|()| file.set_len(size)).map(|()| size)?,
-            None => copy(entry, &mut file, &mut self.buffer, sparse)?,
+        let mut of_volume = VolumeFile { file: &mut file, reserve: &mut self.reserve };
+        let written = match (mapped, self.is_volume) {
+            (Some(mapped), true) => {
+                mapped.write(entry, &mut of_volume).and_then(|()| file.set_len(size)).map(|()| size)?
+            }
+            (Some(mapped), false) => mapped.write(entry, &mut file).and_then(|()| file.set_len(size)).map(|()| size)?,
+            (None, true) => of_volume.copy_from(entry, &mut self.buffer)?,
+            (None, false) => copy(entry, &mut file, &mut self.buffer, sparse)?,
         };
         if written != size {
             return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the archive ends in the middle of the file"));
         }
-        self.done.size += size;
+        self.done.size = self.done.size.saturating_add(size);
         apply(file.as_fd(), attributes)?;
         set_times(&file, attributes.modified)
     }

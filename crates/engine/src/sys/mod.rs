@@ -2,6 +2,7 @@
 //! machine once at start.
 #![allow(unsafe_code)]
 
+pub mod disk_space;
 pub mod kernel;
 pub(crate) mod mounts;
 mod old_overlay;

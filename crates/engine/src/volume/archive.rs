@@ -3,10 +3,14 @@
 //! A pass of a move begins with a [`Preamble`] and the paths of the files that the receiver keeps from the pass
 //! before; the tar has everything else. Content is unpacked beside the volume and takes its place in one rename.
 
+use super::space::size_on_disk;
+pub(crate) use crate::image::pack::VolumeOptions as Options;
 use crate::image::pack::pack_volume;
-use crate::image::unpack::unpack_volume;
+use crate::image::unpack::{Unpacked, unpack_volume};
+use crate::image::unpack_volume::explain_full_disk;
 use crate::image::{ImageError, ImageResult, compress, frames, tree};
 use crate::mutex::lock;
+use crate::sys::disk_space::DiskSpace;
 use rustix::fs::{CWD, FileType, RenameFlags, Stat};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,7 +18,7 @@ use std::ffi::OsStr;
 use std::io::{self, BufReader, BufWriter, Read, Write};
 use std::os::fd::AsFd;
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::DirBuilderExt;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
@@ -26,10 +30,21 @@ const BUFFER_BYTES: usize = 128 * 1024;
 const FRAME_BYTES_MAX: u64 = 1 << 20;
 /// Some file systems keep times in whole seconds.
 const CLOCK_TICK_S: i64 = 1;
+/// Version 0.3 refuses an archive whose sparse files are larger than this in all.
+const OLD_RECEIVER_SPARSE_BYTES_MAX: u64 = 64 << 30;
 
 /// Inode and time of its last change: a file that has both still has the same content.
 type Stamp = (u64, i64, u64);
 type Stamps = BTreeMap<PathBuf, Stamp>;
+
+/// One of the two passes of a move.
+#[derive(Debug, Clone)]
+pub struct Pass {
+    pub move_id: String,
+    pub is_last: bool,
+    /// The receiver is known to take sparse files of any size.
+    pub has_no_sparse_limit: bool,
+}
 
 /// The beginning of a pass.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -55,15 +70,11 @@ fn stamp(stat: &Stat) -> Stamp {
     (stat.st_ino, stat.st_ctime, stat.st_ctime_nsec)
 }
 
-/// Writes a volume's content, but for the files that `leaves_out` names.
-pub(crate) fn write<W: Write>(
-    data: &Path,
-    leaves_out: impl FnMut(&Path, &Stat) -> bool + 'static,
-    out: W,
-) -> ImageResult<W> {
+/// Writes a volume's content.
+pub(crate) fn write<W: Write>(data: &Path, options: Options, out: W) -> ImageResult<W> {
     let mut encoder = zstd::stream::write::Encoder::new(out, ZSTD_LEVEL).map_err(failed)?;
     encoder.include_checksum(true).map_err(failed)?;
-    let buffered = pack_volume(data, leaves_out, BufWriter::with_capacity(BUFFER_BYTES, encoder))?;
+    let buffered = pack_volume(data, options, BufWriter::with_capacity(BUFFER_BYTES, encoder))?;
     buffered.into_inner().map_err(|error| failed(error.into_error()))?.finish().map_err(failed)
 }
 
@@ -72,14 +83,17 @@ impl Copies {
         Self { incoming: volumes.join(INCOMING), sent: Mutex::default(), receiving: Mutex::default() }
     }
 
-    /// Writes a pass of the move `id`.
+    /// Writes a pass of a move.
     pub(crate) fn send<W: Write>(
         &self,
         (volume, data): (&str, &Path),
         preamble: &Preamble,
-        (id, is_last): (&str, bool),
+        pass: &Pass,
         mut out: W,
     ) -> ImageResult<W> {
+        let id = &pass.move_id;
+        let is_last = pass.is_last;
+        let sparse_bytes_max = if pass.has_no_sparse_limit { u64::MAX } else { OLD_RECEIVER_SPARSE_BYTES_MAX };
         let before = lock(&self.sent).remove(volume).filter(|(of, _)| is_last && of == id).unwrap_or_default().1;
         let root = tree::open_root(data)?;
         let mut kept = BTreeSet::new();
@@ -98,7 +112,8 @@ impl Copies {
         let paths = kept.iter().map(|path| path.as_os_str().as_bytes()).chain([&[][..]]);
         paths.into_iter().try_for_each(|path| frames::write(&mut out, path)).map_err(failed)?;
         if is_last {
-            return write(data, move |path, _| kept.contains(path), out);
+            let leaves_out = Box::new(move |path: &Path, _: &Stat| kept.contains(path));
+            return write(data, Options { leaves_out, sparse_bytes_max }, out);
         }
         // A write through a mapping changes the inode only if its page was clean: after this sync, all are.
         let settled_s = skep_os::now().as_secs() - CLOCK_TICK_S;
@@ -109,7 +124,7 @@ impl Copies {
             lock(&noted).extend((stat.st_ctime < settled_s).then(|| (path.to_owned(), stamp(stat))));
             false
         };
-        let out = write(data, note, out)?;
+        let out = write(data, Options { leaves_out: Box::new(note), sparse_bytes_max }, out)?;
         lock(&self.sent).insert(volume.to_owned(), (id.to_owned(), std::mem::take(&mut *lock(&stamps))));
         Ok(out)
     }
@@ -130,7 +145,7 @@ impl Copies {
     }
 
     /// Unpacks a tar, compressed or not, beside the volume. A failure leaves nothing there.
-    pub(crate) fn unpack(&self, volume: &str, kept: &BTreeSet<PathBuf>, stream: impl Read) -> ImageResult<()> {
+    pub(crate) fn unpack(&self, volume: &str, kept: &BTreeSet<PathBuf>, stream: impl Read) -> ImageResult<Unpacked> {
         let place = self.incoming.join(volume);
         let unpacked = || {
             if kept.is_empty() {
@@ -141,24 +156,43 @@ impl Copies {
             std::fs::create_dir_all(&place).map_err(failed)?;
             keep_only(&place, kept)?;
             let (compression, stream) = compress::detect(stream)?;
-            match unpack_volume(compress::decoder(compression, stream)?, &place)?.entries {
-                0 => Err(ImageError::Archive("it is empty".into())),
-                _ => Ok(()),
+            match unpack_volume(compress::decoder(compression, stream)?, &place)? {
+                Unpacked { entries: 0, .. } => Err(ImageError::Archive("it is empty".into())),
+                unpacked => Ok(unpacked),
             }
         };
-        unpacked().inspect_err(|_| self.discard(volume))
+        unpacked().map_err(explain_full_disk).inspect_err(|_| self.discard(volume))
     }
 
-    /// Puts the unpacked content in the place of the volume's, durably, and removes the former.
+    /// Gives the root of the unpacked content the owner, mode and extended attributes of the volume's directory.
+    pub(crate) fn adopt_root(&self, volume: &str, data: &Path) -> ImageResult<()> {
+        copy_attributes(data, &self.incoming.join(volume)).map_err(ImageError::file("copying the attributes of", data))
+    }
+
+    /// Puts the unpacked content in the place of `data`, durably, and removes what was there.
     pub(crate) fn swap_in(&self, volume: &str, data: &Path) -> ImageResult<()> {
-        let place = self.incoming.join(volume);
-        let root = tree::open_root(&place)?;
-        let swapped = rustix::fs::syncfs(&root)
-            .and_then(|()| rustix::fs::renameat_with(CWD, &place, CWD, data, RenameFlags::EXCHANGE))
-            .and_then(|()| rustix::fs::syncfs(&root));
-        swapped.map_err(|errno| ImageError::file("replacing", data)(errno.into()))?;
+        self.exchange(&self.incoming.join(volume), data)?;
         self.discard(volume);
         Ok(())
+    }
+
+    /// Exchanges two directories in one step, durably.
+    pub(crate) fn exchange(&self, new: &Path, data: &Path) -> ImageResult<()> {
+        let root = tree::open_root(new)?;
+        let swapped = rustix::fs::syncfs(&root)
+            .and_then(|()| rustix::fs::renameat_with(CWD, new, CWD, data, RenameFlags::EXCHANGE))
+            .and_then(|()| rustix::fs::syncfs(&root));
+        swapped.map_err(|errno| ImageError::file("replacing", data)(errno.into()))
+    }
+
+    /// Measures the disk of the volumes. What has been unpacked for those in `names` counts as free.
+    pub(crate) fn space_for(&self, names: &[String]) -> ImageResult<DiskSpace> {
+        let volumes = tree::open_root(self.incoming.parent().unwrap_or(&self.incoming))?;
+        let mut space = DiskSpace::of(volumes).map_err(ImageError::io("measuring the disk"))?;
+        for place in names.iter().map(|name| self.incoming.join(name)).filter(|place| place.exists()) {
+            space.free_bytes += size_on_disk(&place)?;
+        }
+        Ok(space)
     }
 
     /// Removes what was unpacked for a volume; with an empty name, for all.
@@ -182,6 +216,22 @@ impl Copies {
         lock(&self.receiving).remove(volume);
         done
     }
+}
+
+fn copy_attributes(from: &Path, to: &Path) -> io::Result<()> {
+    let metadata = from.metadata()?;
+    std::os::unix::fs::chown(to, Some(metadata.uid()), Some(metadata.gid()))?;
+    std::fs::set_permissions(to, metadata.permissions())?;
+    let names = match xattr::list(from) {
+        Err(error) if error.kind() == io::ErrorKind::Unsupported => return Ok(()),
+        other => other?,
+    };
+    for name in names {
+        if let Some(value) = xattr::get(from, &name)? {
+            xattr::set(to, &name, &value)?;
+        }
+    }
+    Ok(())
 }
 
 /// Removes all below `place` but the files `kept` and the directories above them.
@@ -208,54 +258,5 @@ fn keep_only(place: &Path, kept: &BTreeSet<PathBuf>) -> ImageResult<()> {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use std::fs;
-    use std::process::Command;
-
-    fn shell(folder: &Path, script: &str) -> String {
-        let output = Command::new("sh").args(["-ec", script]).current_dir(folder).output().unwrap();
-        assert!(output.status.success(), "{output:?}");
-        String::from_utf8(output.stdout).unwrap()
-    }
-
-    fn listing(folder: &Path) -> String {
-        shell(folder, "find . -printf '%p %y %m %U %n %T@ %l\\n' | sort; find . -type f | sort | xargs sha256sum")
-    }
-
-    #[test]
-    fn the_second_pass_sends_only_changes_and_the_copy_is_exact() {
-        let folder = tempfile::tempdir().unwrap();
-        let [from, to] = ["from", "to"].map(|name| folder.path().join(name));
-        [&from, &to].into_iter().for_each(|path| fs::create_dir(path).unwrap());
-        shell(
-            &from,
-            "mkdir -p a/b gone old; head -c 1000000 /dev/urandom >a/b/large; echo 1 >same-size; echo x >gone/x; echo r >old/r
-             echo w >.wh.name; ln -s /etc link; echo h >one; ln one two; mkfifo pipe; chown 70:70 . a/b/large; chmod 700 .",
-        );
-        xattr::set(from.join("a"), "trusted.overlay.opaque", b"y").unwrap();
-        // The stamps of files that changed within a tick of the clock are not believed.
-        let changed_s = rustix::fs::stat(&from).unwrap().st_ctime;
-        while skep_os::now().as_secs() - CLOCK_TICK_S <= changed_s + 1 {
-            std::thread::sleep(std::time::Duration::from_millis(50));
-        }
-        let copies = Copies::new(folder.path().to_owned());
-        let pass = |is_last| copies.send(("v", &from), &Preamble::default(), ("move", is_last), Vec::new()).unwrap();
-        copies.receive("v", &pass(false)[..]).unwrap();
-        shell(
-            &from,
-            "touch -r same-size time; echo 2 >same-size; touch -r time same-size; rm -r gone; mv old new; echo f >gone",
-        );
-        let second = pass(true);
-        assert!(second.len() < 10_000, "{}", second.len());
-        copies.receive("v", &second[..]).unwrap();
-        copies.swap_in("v", &to).unwrap();
-        assert_eq!(listing(&to), listing(&from));
-        assert_eq!(xattr::get(to.join("a"), "trusted.overlay.opaque").unwrap().unwrap(), b"y");
-
-        assert!(copies.receive("v", &second[..]).unwrap_err().to_string().contains("first pass"));
-        let whole = pass(true);
-        assert!(copies.receive("v", &whole[..whole.len() - 2]).is_err());
-        assert_eq!(fs::read_dir(&copies.incoming).unwrap().count(), 0);
-    }
-}
+#[path = "archive_tests.rs"]
+mod tests;

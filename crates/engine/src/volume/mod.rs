@@ -2,19 +2,23 @@
 //! keeps the content beside it, in `_data`, unless its options name another file system.
 
 pub(crate) mod archive;
+pub mod backup_frames;
 pub(crate) mod copy;
 pub(crate) mod driver;
 mod filesystem;
+pub(crate) mod locks;
 mod mount_dirs;
 mod mounted;
 mod records;
 mod secrets;
+pub(crate) mod space;
 mod sshfs;
 
 use crate::events::Events;
 use crate::plugin::{Installed, SearchPath};
 use crate::shared::Shared;
 use crate::tasks::Tasks;
+pub use archive::Pass;
 use driver::Wanted;
 use records::Records;
 use skep_model::Result;
@@ -40,6 +44,7 @@ pub(crate) struct Volumes {
     events: Arc<Events>,
     tasks: Arc<Tasks>,
     pub(crate) copies: archive::Copies,
+    pub(crate) locks: locks::Locks,
 }
 
 impl Volumes {
@@ -52,6 +57,7 @@ impl Volumes {
             events: shared.events.clone(),
             tasks: shared.tasks.clone(),
             copies: archive::Copies::new(config.data_root.join(DIRECTORY)),
+            locks: locks::Locks::default(),
         })
     }
 

@@ -33,6 +33,17 @@ impl Control {
         plan::takeover_warnings(&self.store(), spec, before)
     }
 
+    /// See [`skep_cluster::backups::likely_nodes`].
+    pub fn likely_backup_nodes(&self, spec: &ServiceSpec) -> Vec<NodeId> {
+        skep_cluster::backups::likely_nodes(&self.store(), spec)
+    }
+
+    /// Fails unless the swarm has a leader that can commit a write.
+    pub async fn confirm_leader(&self) -> Result<()> {
+        self.replicator.propose(Vec::new(), false).await?;
+        Ok(())
+    }
+
     /// Runs a job now.
     pub async fn run_job(&self, name: &str) -> Result<()> {
         self.edit(|store, now, _| Ok(((), decide::run_job(store, &find_service(store, name)?.id, now)?))).await

@@ -33,7 +33,7 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
 ];
 
 const PAGES: [&str; 6] = ["first-server", "more-servers", "stacks", "networks", "troubleshooting", "day-2"];
-const EVERYDAY_PAGES: [&str; 6] = ["images", "https", "volumes", "jobs", "host-access", "upkeep"];
+const EVERYDAY_PAGES: [&str; 7] = ["images", "https", "volumes", "backups", "jobs", "host-access", "upkeep"];
 const TOKEN: &str = "SWMTKN-1-";
 
 /// Goes from an empty swarm of three through all that needs no add-on.

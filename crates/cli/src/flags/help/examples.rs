@@ -104,6 +104,7 @@ pub(super) const EXAMPLES: &[(&[&str], &str)] = &[
     (&["node rm"], "--force node3"),
     (&["node update"], "--label-add disk=ssd --availability active node2"),
     // services and stacks
+    (&["service backup"], "db"),
     (&["service create"], "--name web --replicas 3 -p 80:80 --constraint node.labels.disk==ssd nginx"),
     (&["service inspect"], "--pretty web"),
     (&["service logs"], "-f --since 10m web"),

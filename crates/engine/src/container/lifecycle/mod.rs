@@ -1,6 +1,7 @@
 //! The state machine of containers: the verbs that change a container's record.
 
 mod adopt;
+mod backup_pause;
 mod change;
 mod connect;
 mod create;
@@ -25,6 +26,8 @@ use crate::shared::Shared;
 use crate::sys::kernel::Kernel;
 use crate::tasks::Tasks;
 use crate::volume::Volumes;
+pub(crate) use backup_pause::BackupPause;
+use backup_pause::BackupPauses;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
@@ -50,6 +53,7 @@ pub(crate) struct Containers {
     events: Arc<Events>,
     tasks: Arc<Tasks>,
     host_shutdown: AtomicBool,
+    backup_pauses: BackupPauses,
 }
 
 impl Containers {
@@ -75,6 +79,7 @@ impl Containers {
             events: shared.events.clone(),
             tasks: shared.tasks.clone(),
             host_shutdown: AtomicBool::new(false),
+            backup_pauses: BackupPauses::default(),
         }
     }
 }

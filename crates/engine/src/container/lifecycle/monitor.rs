@@ -154,6 +154,7 @@ impl Containers {
     }
 
     async fn restart_now(self: Arc<Self>, container: Arc<Container>) {
+        let _volumes = self.lock_volumes_for_start(&container.info()).await;
         let mut owned: tokio::sync::OwnedMutexGuard<Owned> = container.lock().await;
         if container.info().state.status != ContainerStatus::Restarting || self.is_host_shutting_down() {
             return;

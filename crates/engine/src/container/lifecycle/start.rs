@@ -27,23 +27,25 @@ const EXIT_CODE_NOT_STARTED: i32 = 128;
 impl Containers {
     pub(crate) async fn start(self: &Arc<Self>, name: &str) -> Result<()> {
         let container = self.registry.find(name)?;
+        self.check_host_is_up()?;
+        // A refusal does not wait for a backup.
+        check_not_running(settled_status(&container).await)?;
+        let volumes = self.lock_volumes_for_start(&container.info()).await;
         let mut owned = container.lock().await;
         self.check_host_is_up()?;
-        let info = container.info();
-        match info.state.status {
-            ContainerStatus::Running => return Err(Error::not_modified("container already started")),
-            ContainerStatus::Paused => {
-                return Err(Error::conflict("cannot start a paused container, try unpause instead"));
-            }
+        let status = container.info().state.status;
+        check_not_running(status)?;
+        match status {
             ContainerStatus::Removing | ContainerStatus::Dead => {
                 return Err(Error::conflict("container is marked for removal and cannot be started"));
             }
             ContainerStatus::Restarting => container.cancel_restart(),
-            ContainerStatus::Created | ContainerStatus::Exited => {}
+            _ => {}
         }
         owned.backoff = None;
         container.change(|info| info.manually_stopped = false);
         let result = self.start_locked(&container, &mut owned).await;
+        drop(volumes);
         if result.is_err() && container.info().host.auto_remove {
             drop(owned);
             self.remove_after_exit(&container).await;
@@ -176,6 +178,20 @@ impl Containers {
                 Err(record)
             }
         }
+    }
+}
+
+/// Returns a container's status once the change that is under way has ended.
+async fn settled_status(container: &Container) -> ContainerStatus {
+    let _owned = container.lock().await;
+    container.info().state.status
+}
+
+fn check_not_running(status: ContainerStatus) -> Result<()> {
+    match status {
+        ContainerStatus::Running => Err(Error::not_modified("container already started")),
+        ContainerStatus::Paused => Err(Error::conflict("cannot start a paused container, try unpause instead")),
+        _ => Ok(()),
     }
 }
 

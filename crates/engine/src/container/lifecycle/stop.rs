@@ -219,6 +219,7 @@ impl Containers {
         let info = container.info();
         match info.state.status {
             ContainerStatus::Running => {}
+            ContainerStatus::Paused if self.take_over_backup_pause(&info.id) => return Ok(()),
             ContainerStatus::Paused => {
                 return Err(Error::conflict(format!("Container {} is already paused", info.id)));
             }
@@ -230,13 +231,21 @@ impl Containers {
             }
             _ => return Err(Error::conflict(format!("Container {} is not running", info.id))),
         }
-        if !freezer::set(&self.kernel, &self.paths.cgroup_path(&info), true).await? {
+        if !self.freeze_locked(&container).await? {
             return Err(Error::conflict(format!("Container {} is not running", info.id)));
+        }
+        Ok(())
+    }
+
+    /// Pauses a running container whose lock is held. Returns `false` if its processes have ended.
+    pub(super) async fn freeze_locked(&self, container: &Container) -> Result<bool> {
+        if !freezer::set(&self.kernel, &self.paths.cgroup_path(&container.info()), true).await? {
+            return Ok(false);
         }
         let info = container.change(|info| info.state.status = ContainerStatus::Paused);
         record::save(&self.paths.container_dir(&info.id), &info, false)?;
         self.events.emit_container(&info, "pause", &[]);
-        Ok(())
+        Ok(true)
     }
 
     pub(crate) async fn unpause(self: &Arc<Self>, name: &str) -> Result<()> {
@@ -255,7 +264,13 @@ impl Containers {
         if info.state.status != ContainerStatus::Paused {
             return Ok(());
         }
-        freezer::set(&self.kernel, &self.paths.cgroup_path(&info), false).await?;
+        self.interrupt_backup_pause(&info.id);
+        self.thaw_locked(container).await
+    }
+
+    /// Resumes a paused container whose lock is held.
+    pub(super) async fn thaw_locked(&self, container: &Container) -> Result<()> {
+        freezer::set(&self.kernel, &self.paths.cgroup_path(&container.info()), false).await?;
         let info = container.change(|info| info.state.status = ContainerStatus::Running);
         record::save(&self.paths.container_dir(&info.id), &info, false)
     }

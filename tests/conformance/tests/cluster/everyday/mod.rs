@@ -1,5 +1,6 @@
 //! Images, HTTPS, volumes, schedules, access to the host and upkeep: what other swarms need add-ons for.
 
+mod backups;
 pub(crate) mod common;
 pub(crate) mod https;
 mod images;
@@ -33,7 +34,10 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         || Options::for_test(5).images(512),
         |lab| volumes::through_faults(lab),
     ),
-    scenario("everyday_backups_in_a_bucket", || Options::for_test(2), |lab| volumes::in_a_bucket(lab)),
+    scenario("everyday_backups_beside_containers", || Options::for_test(1), |lab| backups::beside_containers(lab)),
+    scenario("everyday_backups_restored", || Options::for_test(1), |lab| backups::restores(lab)),
+    scenario("everyday_backups_in_a_directory", || Options::for_test(3), |lab| backups::in_a_directory(lab)),
+    scenario("everyday_backups_in_a_bucket", || Options::for_test(2), |lab| backups::in_a_bucket(lab)),
     scenario("everyday_jobs", || Options::for_test(3).images(256), |lab| jobs::by_the_clock(lab)),
     scenario("everyday_host_access", || Options::for_test(2), |lab| jobs::host_access(lab)),
     scenario("everyday_renewed_logins", || Options::for_test(2), |lab| upkeep::renewed_logins(lab)),

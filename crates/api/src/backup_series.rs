@@ -1,0 +1,106 @@
+//! Names of backups, and which of them are rotated out. The same rules hold in directories and buckets.
+
+use serde::{Deserialize, Serialize};
+use skep_model::Timestamp;
+use std::collections::BTreeSet;
+
+const EXTENSION: &str = ".tar.zst";
+/// The form of the time in a name, with `0` for any digit. Such times sort as text.
+const TIME_PATTERN: &str = "00000000T000000Z";
+
+/// The backups of one volume of one slot.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct Series {
+    pub volume: String,
+    /// Such as `db.1.data`.
+    pub name: String,
+    /// Backups from before this second hold the data of another volume: they are neither removed nor counted.
+    pub since: Timestamp,
+}
+
+impl Series {
+    /// Returns what all file names of the series begin with.
+    #[must_use]
+    pub fn prefix(&self) -> String {
+        format!("{}@", self.name)
+    }
+
+    #[must_use]
+    pub fn file_name(&self, at: Timestamp) -> String {
+        format!("{}{}{EXTENSION}", self.prefix(), time_text(at))
+    }
+
+    /// Whether a file is a backup of this series.
+    #[must_use]
+    pub fn includes(&self, file_name: &str) -> bool {
+        self.time_of(file_name).is_some()
+    }
+
+    /// Selects the files to remove, so that `keep` backups remain, among them the one just written `at`.
+    pub fn expired<'a>(
+        &self,
+        file_names: impl IntoIterator<Item = &'a str>,
+        at: Timestamp,
+        keep: usize,
+    ) -> BTreeSet<&'a str> {
+        let since = time_text(self.since);
+        let newest = time_text(at);
+        let is_rotated = |name: &&str| self.time_of(name).is_some_and(|time| time >= since.as_str() && time != newest);
+        let others: BTreeSet<&str> = file_names.into_iter().filter(is_rotated).collect();
+        others.into_iter().rev().skip(keep.saturating_sub(1)).collect()
+    }
+
+    fn time_of<'a>(&self, file_name: &'a str) -> Option<&'a str> {
+        let time = file_name.strip_prefix(&self.prefix())?.strip_suffix(EXTENSION)?;
+        let fits = |(byte, wanted): (u8, u8)| if wanted == b'0' { byte.is_ascii_digit() } else { byte == wanted };
+        (time.len() == TIME_PATTERN.len() && time.bytes().zip(TIME_PATTERN.bytes()).all(fits)).then_some(time)
+    }
+}
+
+fn time_text(at: Timestamp) -> String {
+    at.to_chrono().format("%Y%m%dT%H%M%SZ").to_string()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn day(number: u32) -> Timestamp {
+        Timestamp::parse_rfc3339(&format!("2027-01-{number:02}T03:00:00.5Z")).unwrap()
+    }
+
+    /// Returns the days whose backups are removed after that of day `newest`, if days 1 to 6 have one.
+    fn expired_days(since: Timestamp, newest: u32, keep: usize) -> Vec<u32> {
+        let series = Series { name: "db.1.data".into(), since, ..Series::default() };
+        let names: Vec<String> = (1..=6).map(|number| series.file_name(day(number))).collect();
+        let expired = series.expired(names.iter().map(String::as_str), day(newest), keep);
+        (1..=6).filter(|number| expired.contains(series.file_name(day(*number)).as_str())).collect()
+    }
+
+    #[test]
+    fn backups_of_an_earlier_volume_are_neither_removed_nor_counted() {
+        assert_eq!(expired_days(Timestamp::NEVER, 6, 2), [1, 2, 3, 4]);
+        assert_eq!(expired_days(day(3), 6, 2), [3, 4]);
+        assert!(expired_days(day(4), 6, 3).is_empty());
+    }
+
+    #[test]
+    fn the_backup_just_written_stays_also_when_the_clock_was_set_back() {
+        assert_eq!(expired_days(Timestamp::NEVER, 1, 2), [2, 3, 4, 5]);
+    }
+
+    #[test]
+    fn only_names_that_a_backup_gets_belong_to_a_series() {
+        let series = Series { name: "db.1.data".into(), ..Series::default() };
+        assert_eq!(series.file_name(day(1)), "db.1.data@20270101T030000Z.tar.zst");
+        assert!(series.includes("db.1.data@20270101T030000Z.tar.zst"));
+        for other in [
+            "db.1.data@before-the-crash.tar.zst",
+            "db.1.data2@20270101T030000Z.tar.zst",
+            "db.1.data@20270101T030000Z.tar.zst.partial",
+        ] {
+            assert!(!series.includes(other), "{other}");
+        }
+    }
+}

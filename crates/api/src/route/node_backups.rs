@@ -1,0 +1,204 @@
+//! A node's part in the backups of a service. Only managers call these paths.
+
+use crate::backend::Backend;
+use crate::backup_series::Series;
+use crate::error::{Reply, no_content, ok};
+use crate::request::{Name, Query};
+use axum::Router;
+use axum::body::Body;
+use axum::extract::State;
+use axum::response::IntoResponse;
+use axum::routing::post;
+use serde::{Deserialize, Serialize};
+use skep_engine::{BackupRequest, Engine, own_thread};
+use skep_json::json;
+use skep_model::{Error, Result, Timestamp};
+use std::fs::{self, File};
+use std::io::{self, Cursor};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+use tokio::io::AsyncReadExt;
+use tokio::runtime::Handle;
+use tokio_util::io::ReaderStream;
+
+pub(crate) const PREFIX: &str = "/skep/backups/";
+const CHUNK_BYTES: usize = 64 << 10;
+const REQUEST_BYTES_MAX: usize = 1 << 20;
+/// Extension of a backup that is being written.
+const PARTIAL: &str = ".partial";
+
+/// Asks a node to back up the volumes of one slot at one instant.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub struct NodeBackup {
+    pub series: Vec<Series>,
+    /// See [`BackupRequest::command`].
+    pub command: String,
+    pub container_prefix: String,
+    /// The time in the names of all files.
+    pub at: Timestamp,
+    /// Where `store` writes the files.
+    pub directory: PathBuf,
+    /// Backups of each series that `store` leaves.
+    pub keep: usize,
+}
+
+/// The response to a backup that has been written to a directory.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub struct StoredBackup {
+    /// Why older backups could not be removed.
+    pub rotation_error: Option<String>,
+}
+
+pub(crate) fn paths() -> Router<Backend> {
+    Router::new()
+        .route("/skep/backups/check", post(check))
+        .route("/skep/backups/store", post(store))
+        .route("/skep/backups/stream", post(stream))
+        .route("/skep/volumes/{name}/store", post(store_one))
+}
+
+/// Tests whether backups can be written to a directory.
+async fn check(query: Query) -> Reply {
+    let directory = absolute(Path::new(query.get("directory")))?.to_owned();
+    on_own_thread(move || {
+        let probe = directory.join(format!(".skep-check-{}", skep_os::now().0));
+        create(&probe).and_then(|_| fs::remove_file(&probe)).map_err(|error| unusable(&directory, &error))
+    })
+    .await?;
+    no_content()
+}
+
+async fn store(State(backend): State<Backend>, body: Body) -> Reply {
+    let backup = read_request(body).await?;
+    ok(&on_own_thread(move || write_and_rotate(&backend.engine, &backup)).await?)
+}
+
+/// Serves a leader of version 0.3, which asks for one volume at a time.
+async fn store_one(State(backend): State<Backend>, Name(volume): Name, query: Query) -> Reply {
+    let series = Series { volume, name: query.get("series").to_owned(), since: Timestamp::NEVER };
+    let at = skep_os::now();
+    let path = Path::new(query.get("folder")).join(series.file_name(at));
+    let backup = NodeBackup {
+        series: vec![series],
+        command: query.get("command").to_owned(),
+        container_prefix: String::new(),
+        at,
+        directory: query.get("folder").into(),
+        keep: query.integer("keep")?.and_then(|keep| usize::try_from(keep).ok()).unwrap_or(0),
+    };
+    match on_own_thread(move || write_and_rotate(&backend.engine, &backup)).await?.rotation_error {
+        Some(reason) => Err(Error::internal(reason).into()),
+        None => ok(&json!({"Path": path})),
+    }
+}
+
+/// Responds with the size of the volumes on the disk in eight bytes, big-endian, and then their archives as frames.
+async fn stream(State(backend): State<Backend>, body: Body) -> Reply {
+    let backup = read_request(body).await?;
+    let (bytes, frames) = backend.engine.volumes_backup_as_frames(engine_request(&backup)).await?;
+    let content = Cursor::new(bytes.to_be_bytes()).chain(frames);
+    Ok(Body::from_stream(ReaderStream::with_capacity(content, CHUNK_BYTES)).into_response())
+}
+
+async fn read_request(body: Body) -> Result<NodeBackup> {
+    let malformed = |reason: String| Error::invalid(format!("malformed backup request: {reason}"));
+    let bytes = axum::body::to_bytes(body, REQUEST_BYTES_MAX).await.map_err(|error| malformed(error.to_string()))?;
+    serde_json::from_slice(&bytes).map_err(|error| malformed(error.to_string()))
+}
+
+fn engine_request(backup: &NodeBackup) -> BackupRequest {
+    BackupRequest {
+        volumes: backup.series.iter().map(|series| series.volume.clone()).collect(),
+        command: backup.command.clone(),
+        container_prefix: backup.container_prefix.clone(),
+    }
+}
+
+/// The directory may be on a server that does not respond. The work also ends in order if the leader goes away.
+async fn on_own_thread<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
+    own_thread::start("backup", work)?.await.map_err(|_| Error::internal("the backup was interrupted"))?
+}
+
+/// Gives the files their names only when all are complete, and only then removes older ones.
+fn write_and_rotate(engine: &Engine, backup: &NodeBackup) -> Result<StoredBackup> {
+    let directory = absolute(&backup.directory)?;
+    if backup.keep == 0 || backup.series.iter().any(|series| series.name.contains('/')) {
+        return Err(Error::invalid("a backup needs a name without a slash, and a number of backups to keep"));
+    }
+    let failed = |error: io::Error| unusable(directory, &error);
+    remove_partial_files(backup).map_err(failed)?;
+    // A backup that a former leader asked for may still be running, and must not publish these files.
+    let attempt = skep_os::now().0;
+    let partial = |series: &Series| directory.join(format!("{}{attempt}{PARTIAL}", series.prefix()));
+    let mut files = Unpublished(backup.series.iter().map(partial).collect());
+    let opened = files.0.iter().map(|path| create(path)).collect::<io::Result<_>>().map_err(failed)?;
+    Handle::current().block_on(engine.volumes_backup_to_files(engine_request(backup), opened))?;
+    for (path, series) in files.0.iter_mut().zip(&backup.series) {
+        let published = directory.join(series.file_name(backup.at));
+        fs::rename(&*path, &published).map_err(failed)?;
+        *path = published;
+    }
+    File::open(directory).and_then(|directory| directory.sync_all()).map_err(failed)?;
+    files.0.clear();
+    Ok(StoredBackup { rotation_error: rotate(backup).err().map(|error| failed(error).message) })
+}
+
+/// The files of a backup that is not complete. They are removed when this is dropped.
+struct Unpublished(Vec<PathBuf>);
+
+impl Drop for Unpublished {
+    fn drop(&mut self) {
+        for path in &self.0 {
+            if let Err(error) = remove(path) {
+                tracing::warn!(path = %path.display(), %error, "cannot remove a file of a failed backup");
+            }
+        }
+    }
+}
+
+/// Removes what backups left that ended with their daemon.
+fn remove_partial_files(backup: &NodeBackup) -> io::Result<()> {
+    for name in file_names(&backup.directory)? {
+        if name.ends_with(PARTIAL) && backup.series.iter().any(|series| name.starts_with(&series.prefix())) {
+            remove(&backup.directory.join(name))?;
+        }
+    }
+    Ok(())
+}
+
+fn rotate(backup: &NodeBackup) -> io::Result<()> {
+    let names = file_names(&backup.directory)?;
+    for series in &backup.series {
+        for name in series.expired(names.iter().map(String::as_str), backup.at, backup.keep) {
+            remove(&backup.directory.join(name))?;
+        }
+    }
+    Ok(())
+}
+
+fn file_names(directory: &Path) -> io::Result<Vec<String>> {
+    fs::read_dir(directory)?.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect()
+}
+
+fn create(path: &Path) -> io::Result<File> {
+    File::options().write(true).create_new(true).mode(0o600).open(path)
+}
+
+fn remove(path: &Path) -> io::Result<()> {
+    match fs::remove_file(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        other => other,
+    }
+}
+
+fn absolute(directory: &Path) -> Result<&Path> {
+    if directory.is_absolute() { Ok(directory) } else { Err(Error::invalid("a backup needs an absolute directory")) }
+}
+
+/// A missing directory is not created: it may be the mount point of a disk that is not mounted.
+fn unusable(directory: &Path, error: &io::Error) -> Error {
+    let advice = if error.kind() == io::ErrorKind::NotFound { ": create or mount it on that node" } else { "" };
+    Error::internal(format!("{}: {error}{advice}", directory.display()))
+}

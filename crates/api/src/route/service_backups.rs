@@ -1,0 +1,27 @@
+//! A service's backup plan: checking it when it is set, and running it now.
+
+use crate::backend::Backend;
+use crate::error::{Reply, ok};
+use crate::request::Name;
+use axum::extract::State;
+use skep_json::json;
+use skep_manager::backup_plan;
+use skep_model::service::ServiceSpec;
+
+/// Responds when the backup has ended.
+pub(crate) async fn run(State(backend): State<Backend>, Name(name): Name) -> Reply {
+    let report = backend.swarm.backup_plans()?.run_now(&name).await?;
+    ok(&json!({"Written": report.written, "Warnings": report.warnings}))
+}
+
+/// Checks the destination of a service that has just been stored, unless its plan is the same as `before`.
+pub(super) async fn warning(backend: &Backend, name: &str, before: Option<&ServiceSpec>) -> Option<String> {
+    // The service is stored, so its request must not fail if it or the manager is gone by now.
+    let service = backend.swarm.control().ok()?.service(name).ok()?;
+    let destination = |spec: &ServiceSpec| backup_plan(&spec.labels).ok().flatten().map(|plan| (plan.to, plan.secret));
+    if Some(destination(&service.spec)?) == before.and_then(destination) {
+        return None;
+    }
+    let problem = backend.swarm.backup_plans().ok()?.check(&service).await.err()?;
+    Some(format!("backups of service {} may fail: {}", service.spec.name, problem.message))
+}

@@ -1,0 +1,17 @@
+//! `service backup`: runs a service's backup plan now.
+
+use super::service_answer::warn;
+use crate::cell::text;
+use crate::client::segment;
+use crate::flags::service::Backup;
+use crate::{Client, Outcome};
+use serde_json::Value;
+
+pub(super) async fn run(client: &Client, flags: &Backup) -> Outcome {
+    let response = client.post(&format!("/services/{}/backup", segment(&flags.service)), Value::Null).await?;
+    for written in response["Written"].as_array().into_iter().flatten() {
+        println!("{}", text(written));
+    }
+    warn(&response);
+    Ok(())
+}

@@ -1,0 +1,167 @@
+//! Rules for a service's backup plan.
+
+use crate::labels::{self, BackupPlan};
+use crate::plan::meets_constraints;
+use crate::{Store, volumes};
+use skep_model::id::NodeId;
+use skep_model::node::{Availability, Node, NodeState};
+use skep_model::schedule::BackupStatus;
+use skep_model::service::{Service, ServiceSpec};
+use skep_model::{Error, Result, Timestamp};
+use std::sync::Arc;
+
+/// Domains of stores, each with the number of labels that its endpoints have before it.
+const ENDPOINT_DOMAINS: [(&str, usize); 8] = [
+    ("digitaloceanspaces.com", 1),
+    ("eu.r2.cloudflarestorage.com", 1),
+    ("linodeobjects.com", 1),
+    ("r2.cloudflarestorage.com", 1),
+    ("storage.googleapis.com", 0),
+    ("vpce.amazonaws.com", 4),
+    ("vultrobjects.com", 1),
+    ("your-objectstorage.com", 1),
+];
+
+impl BackupPlan {
+    #[must_use]
+    pub fn is_to_directory(&self) -> bool {
+        self.to.starts_with('/')
+    }
+
+    /// Whether the URL looks like `https://BUCKET.HOST`. Only the store can tell for certain.
+    #[must_use]
+    pub fn host_names_bucket(&self) -> bool {
+        let authority = self.authority_and_path().0.to_ascii_lowercase();
+        let host = authority.split(':').next().unwrap_or_default();
+        let known = ENDPOINT_DOMAINS.iter().find_map(|(domain, count)| Some((host.strip_suffix(domain)?, *count)));
+        match known {
+            Some((before, count)) => before.matches('.').count() > count,
+            None => host.split('.').skip(1).any(|label| label == "s3" || label.starts_with("s3-")),
+        }
+    }
+
+    fn authority_and_path(&self) -> (&str, &str) {
+        let rest = self.to.split_once("://").map_or("", |(_, rest)| rest);
+        let rest = rest.split(['?', '#']).next().unwrap_or_default();
+        rest.split_once('/').unwrap_or((rest, ""))
+    }
+
+    fn names_bucket(&self) -> bool {
+        let (authority, path) = self.authority_and_path();
+        !authority.is_empty() && (!path.trim_matches('/').is_empty() || self.host_names_bucket())
+    }
+}
+
+fn plan_of(spec: &ServiceSpec) -> Option<BackupPlan> {
+    labels::backup(&spec.labels).ok().flatten()
+}
+
+/// Refuses a plan that can never work. What `before` has already is let through, so that such a service can still be
+/// updated.
+pub(crate) fn check_new(spec: &ServiceSpec, before: Option<&ServiceSpec>, now: Timestamp) -> Result<()> {
+    let Some(plan) = plan_of(spec) else { return Ok(()) };
+    let before = before.and_then(plan_of);
+    if plan.timetable.after(now).is_none() && before.as_ref().is_none_or(|before| before.schedule != plan.schedule) {
+        let schedule = &plan.schedule;
+        return Err(Error::invalid(format!("label skep.backup: {schedule:?} never comes: give a date that exists")));
+    }
+    if !plan.is_to_directory() && !plan.names_bucket() && before.is_none_or(|before| before.to != plan.to) {
+        return Err(Error::invalid(
+            "label skep.backup-to: the URL names no bucket: give https://HOST/BUCKET[/DIRECTORY] or \
+             https://BUCKET.HOST/DIRECTORY",
+        ));
+    }
+    Ok(())
+}
+
+/// Gives a service a backup status while it has a plan.
+pub(crate) fn follow_plan(service: &mut Service, before: Option<&ServiceSpec>, now: Timestamp) {
+    let Some(plan) = plan_of(&service.spec) else {
+        service.backup = None;
+        return;
+    };
+    let status = service.backup.get_or_insert_with(|| BackupStatus { tried_at: now, ..BackupStatus::default() });
+    // The change may be the repair, so a failed backup is retried after the shortest delay.
+    if before.and_then(plan_of).is_none_or(|before| !before.does_the_same_as(&plan)) {
+        status.failures = status.failures.min(1);
+    }
+}
+
+impl BackupPlan {
+    /// Whether both plans write the same backups to the same place, at whatever times.
+    #[must_use]
+    pub fn does_the_same_as(&self, other: &Self) -> bool {
+        (&self.to, &self.secret, &self.command) == (&other.to, &other.secret, &other.command)
+    }
+}
+
+/// Lists the nodes on which a service that has no volumes yet may get them.
+#[must_use]
+pub fn likely_nodes(store: &Store, spec: &ServiceSpec) -> Vec<NodeId> {
+    let is_eligible = |node: &&Arc<Node>| {
+        node.status.state == NodeState::Ready
+            && node.spec.availability == Availability::Active
+            && meets_constraints(&spec.task.placement, node)
+    };
+    let names = volumes::of_slot(&spec.task, &spec.name, 1);
+    let (holders, others): (Vec<_>, Vec<_>) =
+        store.nodes().filter(is_eligible).partition(|node| names.iter().any(|name| volumes::holds(node, name)));
+    let nodes = if holders.is_empty() { others } else { holders };
+    nodes.into_iter().map(|node| node.id.clone()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const NOW: Timestamp = Timestamp(1_800_000_000_000_000_000);
+
+    fn spec(schedule: &str, to: &str) -> ServiceSpec {
+        let labels = [("skep.backup", schedule), ("skep.backup-to", to), ("skep.backup-secret", "keys")];
+        ServiceSpec { labels: labels.map(|(key, value)| (key.into(), value.into())).into(), ..ServiceSpec::default() }
+    }
+
+    #[test]
+    fn a_plan_that_cannot_work_is_refused_only_when_it_is_new() {
+        let good = spec("@daily", "/mnt");
+        for (bad, reason) in [
+            (spec("0 0 31 2 *", "/mnt"), "never comes"),
+            (spec("@daily", "https://s3.eu-west-1.amazonaws.com/"), "names no bucket"),
+            (spec("@daily", "http://10.0.0.2:9000"), "names no bucket"),
+            (spec("@daily", "https://fsn1.your-objectstorage.com/?x=/y"), "names no bucket"),
+            (spec("@daily", "https:///bucket"), "names no bucket"),
+        ] {
+            assert!(check_new(&bad, None, NOW).unwrap_err().message.contains(reason));
+            assert!(check_new(&bad, Some(&good), NOW).is_err());
+            check_new(&bad, Some(&bad), NOW).unwrap();
+        }
+    }
+
+    #[test]
+    fn a_host_may_name_the_bucket() {
+        for (host, names_bucket) in [
+            ("my.bucket.s3.eu-west-1.amazonaws.com", true),
+            ("b.s3-eu-west-1.amazonaws.com", true),
+            ("b.s3.us-west-004.backblazeb2.com", true),
+            ("b.fsn1.your-objectstorage.com", true),
+            ("b.storage.googleapis.com", true),
+            ("storage.googleapis.com", false),
+            ("account.eu.r2.cloudflarestorage.com", false),
+            ("bucket.vpce-1a.s3.us-east-1.vpce.amazonaws.com", false),
+            ("s3.example.com:9000", false),
+        ] {
+            let checked = check_new(&spec("@daily", &format!("https://{host}")), None, NOW);
+            assert_eq!(checked.is_ok(), names_bucket, "{host}");
+        }
+    }
+
+    #[test]
+    fn a_new_destination_shortens_the_delay_of_a_retry() {
+        let backup = Some(BackupStatus { failures: 9, ..BackupStatus::default() });
+        let mut service = Service { spec: spec("@daily", "/mnt"), backup, ..Service::default() };
+        follow_plan(&mut service, Some(&spec("@hourly", "/mnt")), NOW);
+        assert_eq!(service.backup.as_ref().unwrap().failures, 9);
+        follow_plan(&mut service, Some(&spec("@daily", "/typo")), NOW);
+        assert_eq!(service.backup.unwrap().failures, 1);
+    }
+}

@@ -1,0 +1,151 @@
+//! Pauses for backups. They are counted, because several backups may need the same container paused.
+
+use super::Containers;
+use crate::container::registry::Container;
+use crate::mutex::lock;
+use crate::volume::locks::{Purpose, VolumeLock};
+use skep_model::Result;
+use skep_model::container::{ContainerInfo, ContainerStatus};
+use skep_model::id::ContainerId;
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex};
+use tokio_util::sync::CancellationToken;
+
+/// Directory below the exec root with an empty file for each container that a backup has paused. By these marks the
+/// next daemon resumes the containers if this one is killed.
+const MARKS: &str = "paused-for-backup";
+
+/// The containers that backups need paused. An entry changes only under the lock of its container.
+pub(super) type BackupPauses = Mutex<BTreeMap<ContainerId, PauseCount>>;
+
+pub(super) struct PauseCount {
+    backups: usize,
+    /// The user has paused it too, so it stays paused after the last backup.
+    is_paused_by_user: bool,
+    interrupted: CancellationToken,
+}
+
+/// One backup's share in a pause. It must be given to [`Containers::end_backup_pause`].
+pub(crate) struct BackupPause {
+    container: Arc<Container>,
+    /// Is cancelled before the container runs again for another reason than the end of its backups.
+    pub(crate) interrupted: CancellationToken,
+}
+
+impl Containers {
+    /// Waits until no backup or restore needs the volumes of a container at rest. Call it before taking the
+    /// container's lock, which a backup takes while it holds the volumes.
+    pub(super) async fn lock_volumes_for_start(&self, info: &ContainerInfo) -> VolumeLock {
+        let names = info.mounts.iter().map(|mount| mount.name.clone());
+        let names: BTreeSet<String> = names.filter(|name| !name.is_empty()).collect();
+        self.volumes.locks.acquire(Purpose::Start, names).await
+    }
+
+    /// Pauses a container unless it is paused already. Returns `None` if it has no processes.
+    pub(crate) async fn begin_backup_pause(&self, container: Arc<Container>) -> Result<Option<BackupPause>> {
+        let _owned = container.lock().await;
+        let info = container.info();
+        match info.state.status {
+            ContainerStatus::Paused => {}
+            ContainerStatus::Running if self.freeze_with_mark(&container).await? => {}
+            _ => return Ok(None),
+        }
+        let mut pauses = lock(&self.backup_pauses);
+        let count = pauses.entry(info.id.clone()).or_insert_with(|| PauseCount {
+            backups: 0,
+            is_paused_by_user: info.state.status == ContainerStatus::Paused,
+            interrupted: CancellationToken::new(),
+        });
+        count.backups += 1;
+        Ok(Some(BackupPause { container, interrupted: count.interrupted.clone() }))
+    }
+
+    async fn freeze_with_mark(&self, container: &Container) -> Result<bool> {
+        let id = container.info().id.clone();
+        std::fs::create_dir_all(self.marks())?;
+        std::fs::write(self.marks().join(id.as_str()), "")?;
+        let frozen = self.freeze_locked(container).await;
+        if !matches!(frozen, Ok(true)) {
+            // Pausing can fail after the processes have been frozen.
+            self.resume_locked(container).await;
+        }
+        frozen
+    }
+
+    /// Resumes the container if this was the last backup that needed it paused, and the user has not paused it.
+    pub(crate) async fn end_backup_pause(&self, pause: BackupPause) {
+        let _owned = pause.container.lock().await;
+        if !pause.interrupted.is_cancelled() && self.count_down(&pause.container.info().id) {
+            self.resume_locked(&pause.container).await;
+        }
+    }
+
+    /// Returns whether the container is to be resumed.
+    fn count_down(&self, id: &ContainerId) -> bool {
+        let mut pauses = lock(&self.backup_pauses);
+        let Some(count) = pauses.get_mut(id) else { return false };
+        count.backups -= 1;
+        count.backups == 0 && pauses.remove(id).is_some_and(|count| !count.is_paused_by_user)
+    }
+
+    async fn resume_locked(&self, container: &Container) {
+        let id = container.info().id.clone();
+        if container.info().state.status == ContainerStatus::Paused {
+            if let Err(error) = self.thaw_locked(container).await {
+                return tracing::error!(container = %id, %error, "a container stays paused after a backup");
+            }
+            self.events.emit_container(&container.info(), "unpause", &[]);
+        }
+        self.remove_mark(id.as_str());
+    }
+
+    /// Whether a container is paused for no other reason than a backup.
+    pub(crate) fn is_paused_for_backup(&self, id: &ContainerId) -> bool {
+        lock(&self.backup_pauses).get(id).is_some_and(|count| !count.is_paused_by_user)
+    }
+
+    /// Lets a backup's pause become the user's. Returns `false` if the container is not paused for a backup alone.
+    pub(super) fn take_over_backup_pause(&self, id: &ContainerId) -> bool {
+        let mut pauses = lock(&self.backup_pauses);
+        let Some(count) = pauses.get_mut(id).filter(|count| !count.is_paused_by_user) else { return false };
+        count.is_paused_by_user = true;
+        self.remove_mark(id.as_str());
+        true
+    }
+
+    /// Fails the backups that need a container paused, because it is about to run.
+    pub(super) fn interrupt_backup_pause(&self, id: &ContainerId) {
+        if let Some(count) = lock(&self.backup_pauses).remove(id) {
+            count.interrupted.cancel();
+            self.remove_mark(id.as_str());
+        }
+    }
+
+    /// Resumes the containers that were paused for backups when the last daemon ended.
+    pub(crate) async fn end_abandoned_backup_pauses(&self) {
+        for mark in std::fs::read_dir(self.marks()).into_iter().flatten().flatten() {
+            let id = mark.file_name().to_string_lossy().into_owned();
+            match self.registry.find(&id) {
+                Ok(container) => {
+                    let _owned = container.lock().await;
+                    self.resume_locked(&container).await;
+                }
+                Err(_) => self.remove_mark(&id),
+            }
+        }
+    }
+
+    fn marks(&self) -> PathBuf {
+        self.config.exec_root.join(MARKS)
+    }
+
+    fn remove_mark(&self, id: &str) {
+        if let Err(error) = std::fs::remove_file(self.marks().join(id))
+            && error.kind() != io::ErrorKind::NotFound
+        {
+            tracing::warn!(container = id, %error, "cannot remove the mark of a backup's pause");
+        }
+    }
+}

@@ -1,0 +1,362 @@
+//! Verbs that back up volumes. All volumes of one backup are read at one instant.
+
+use super::Engine;
+use crate::container::BackupPause;
+use crate::image::archive_stream::{self, ArchiveStream};
+use crate::image::{ImageError, ImageResult};
+use crate::own_thread;
+use crate::patient::SILENCE_MAX;
+use crate::sys::disk_space::{DiskSpace, ReserveGuard};
+use crate::volume::archive;
+use crate::volume::backup_frames::FrameWriter;
+use crate::volume::locks::{Purpose, VolumeLock};
+use skep_model::container::{ContainerInfo, ContainerStatus};
+use skep_model::volume::VolumeInfo;
+use skep_model::{Error, Result};
+use std::collections::BTreeSet;
+use std::fs::File;
+use std::io::{self, BufWriter, Seek, Write};
+use std::os::unix::fs::MetadataExt;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+
+/// A dump of a large database takes long, but a command that hangs must not hold up all later backups.
+const COMMAND_MAX: Duration = Duration::from_secs(6 * 3600);
+const COMMAND_OUTPUT_MAX: usize = 1024;
+/// Archives are written to the local disk first if it has room for this many times the size of their volumes.
+const SPOOL_ROOM_FACTOR: u64 = 2;
+
+/// What to back up.
+#[derive(Debug, Clone, Default)]
+pub struct BackupRequest {
+    pub volumes: Vec<String>,
+    /// Runs first, by `sh -c`, in one container that uses the volumes, and then no container is paused. If it is empty
+    /// or no such container runs, the volumes are read while nothing can write to them.
+    pub command: String,
+    /// Only a container whose name begins with this runs the command.
+    pub container_prefix: String,
+}
+
+/// A backup under way. Its containers are resumed and its volumes unlocked when it is dropped.
+struct Backup {
+    sources: Vec<Source>,
+    /// Tells the supervisor of each write.
+    progress: watch::Sender<()>,
+    /// Events after which the volumes may change, each with its description.
+    hazards: Vec<(CancellationToken, String)>,
+}
+
+struct Source {
+    name: String,
+    directory: PathBuf,
+    device: u64,
+    inode: u64,
+}
+
+impl Engine {
+    /// Streams a volume as a tar compressed by zstd. See [`BackupRequest::command`]. Containers stay paused until the
+    /// stream ends, or its reader stalls for a minute.
+    pub async fn volume_backup(&self, name: &str, command: &str) -> Result<ArchiveStream> {
+        let request =
+            BackupRequest { volumes: vec![name.to_owned()], command: command.to_owned(), ..BackupRequest::default() };
+        let backup = self.begin_backup(request).await?;
+        archive_stream::stream(move |out| backup.write(&backup.sources[0], out))
+    }
+
+    /// Writes the archive of each volume to the file at its position, durably.
+    pub async fn volumes_backup_to_files(&self, request: BackupRequest, files: Vec<File>) -> Result<()> {
+        let backup = self.begin_backup(request).await?;
+        on_own_thread(move || backup.write_files(&files)).await
+    }
+
+    /// Streams the archives of the volumes for [`crate::volume::backup_frames::read_frame`]. Also returns the size of
+    /// the volumes on the disk.
+    pub async fn volumes_backup_as_frames(&self, request: BackupRequest) -> Result<(u64, ArchiveStream)> {
+        // Measuring must not lengthen a pause, but it must include the dump that a command writes.
+        let names = request.volumes.clone();
+        let has_command = !request.command.is_empty();
+        let mut bytes = self.volumes_size(&names).await?;
+        let backup = self.begin_backup(request).await?;
+        if has_command {
+            bytes = self.volumes_size(&names).await?;
+        }
+        let spool = tempfile::tempfile_in(&self.shared.config.data_root)
+            .and_then(|file| Ok(DiskSpace::of(&file)?.has_room_for(bytes * SPOOL_ROOM_FACTOR).then_some(file)))
+            .inspect_err(|error| tracing::warn!(%error, "a backup is sent without a temporary file"));
+        let stream: ArchiveStream = match spool {
+            // The pause then does not depend on the speed of the upload.
+            Ok(Some(file)) => Box::new(tokio::fs::File::from_std(on_own_thread(move || backup.spool(file)).await?)),
+            Ok(None) | Err(_) => archive_stream::stream(move |out| backup.send(out))?,
+        };
+        Ok((bytes, stream))
+    }
+
+    async fn volumes_size(&self, names: &[String]) -> Result<u64> {
+        let mut bytes = 0;
+        for name in names {
+            bytes += self.volume_size_on_disk(name).await?;
+        }
+        Ok(bytes)
+    }
+
+    async fn begin_backup(&self, request: BackupRequest) -> Result<Backup> {
+        let engine = self.clone();
+        self.shared.tasks.run(async move { engine.prepare_backup(&request).await }).await
+    }
+
+    async fn prepare_backup(&self, request: &BackupRequest) -> Result<Backup> {
+        let names: BTreeSet<String> = request.volumes.iter().cloned().collect();
+        let (lock, is_dumped) = match self.dump(request, &names).await? {
+            Some(lock) => (lock, true),
+            None => (self.volumes.locks.acquire(Purpose::Snapshot, names.clone()).await, false),
+        };
+        let stalled = CancellationToken::new();
+        let hazards = vec![(stalled.clone(), "the backup was not read for a minute".to_owned())];
+        let (progress, written) = watch::channel(());
+        let mut backup = Backup { sources: self.sources(&request.volumes).await?, progress, hazards };
+        let mut pauses = Vec::new();
+        let paused = if is_dumped { Ok(()) } else { self.pause_users(&names, &mut backup, &mut pauses).await };
+        tokio::spawn(self.clone().supervise(lock, pauses, written, stalled));
+        paused.map(|()| backup)
+    }
+
+    /// Runs the request's command. Returns `None` if it has none, or if no container can run it.
+    async fn dump(&self, request: &BackupRequest, names: &BTreeSet<String>) -> Result<Option<VolumeLock>> {
+        if request.command.is_empty() {
+            return Ok(None);
+        }
+        let lock = self.volumes.locks.acquire(Purpose::Dump, names.clone()).await;
+        for user in self.running_users(names) {
+            if !user.name.trim_start_matches('/').starts_with(&request.container_prefix) {
+                continue;
+            }
+            if self.runs_after_other_backups(&user).await {
+                self.run_backup_command(&user, &request.command).await?;
+                return Ok(Some(lock));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Waits while the backup of another volume has a container paused. Returns whether it runs then.
+    async fn runs_after_other_backups(&self, user: &ContainerInfo) -> bool {
+        let Ok(container) = self.registry.find(user.id.as_str()) else { return false };
+        let mut changes = container.subscribe();
+        loop {
+            let owned = container.lock().await;
+            let status = changes.borrow_and_update().info.state.status;
+            if status != ContainerStatus::Paused || !self.containers.is_paused_for_backup(&user.id) {
+                return status == ContainerStatus::Running;
+            }
+            drop(owned);
+            // The status does not change when the user takes the pause over.
+            if let Ok(Err(_closed)) = tokio::time::timeout(SILENCE_MAX, changes.changed()).await {
+                return false;
+            }
+        }
+    }
+
+    async fn run_backup_command(&self, user: &ContainerInfo, command: &str) -> Result<()> {
+        let container = self.registry.find(user.id.as_str())?;
+        let name = user.name.trim_start_matches('/');
+        let output = Mutex::default();
+        let words = ["sh", "-c", command].map(str::to_owned).into();
+        let run = self.execs.exec_probe(&container, words, &output, COMMAND_OUTPUT_MAX);
+        let what = format!("the backup command in container {name}");
+        match tokio::time::timeout(COMMAND_MAX, run).await {
+            Err(_) => Err(Error::internal(format!("{what} did not end within 6 hours"))),
+            Ok(Err(error)) => Err(error.context(what)),
+            Ok(Ok(0)) => Ok(()),
+            Ok(Ok(code)) => {
+                let output = String::from_utf8_lossy(&crate::mutex::lock(&output)).trim().to_owned();
+                Err(Error::conflict(format!("{what} ended with exit code {code}: {output}")))
+            }
+        }
+    }
+
+    async fn sources(&self, names: &[String]) -> Result<Vec<Source>> {
+        let mut sources = Vec::new();
+        for name in names {
+            let directory = PathBuf::from(self.volume_on_disk(name).await?.mountpoint);
+            let metadata = directory.metadata().map_err(ImageError::file("reading", &directory))?;
+            sources.push(Source { name: name.clone(), directory, device: metadata.dev(), inode: metadata.ino() });
+        }
+        Ok(sources)
+    }
+
+    /// Adds to `pauses` also when it fails, so that the caller can end them.
+    async fn pause_users(
+        &self,
+        names: &BTreeSet<String>,
+        backup: &mut Backup,
+        pauses: &mut Vec<BackupPause>,
+    ) -> Result<()> {
+        for user in self.running_users(names) {
+            let name = user.name.trim_start_matches('/');
+            // One that has been removed meanwhile writes nothing.
+            let Ok(container) = self.registry.find(user.id.as_str()) else { continue };
+            let pause = self.containers.begin_backup_pause(container).await;
+            if let Some(pause) = pause.map_err(|error| error.context(format!("cannot pause container {name}")))? {
+                let description = format!("container {name} was unpaused or stopped during the backup");
+                backup.hazards.push((pause.interrupted.clone(), description));
+                pauses.push(pause);
+            }
+        }
+        Ok(())
+    }
+
+    /// Ends the pauses and the lock when the backup is dropped, or when it stalls while it holds up others.
+    async fn supervise(
+        self,
+        lock: VolumeLock,
+        pauses: Vec<BackupPause>,
+        mut written: watch::Receiver<()>,
+        stalled: CancellationToken,
+    ) {
+        loop {
+            match tokio::time::timeout(SILENCE_MAX, written.changed()).await {
+                Ok(Ok(())) => {}
+                Ok(Err(_dropped)) => break,
+                Err(_) if pauses.is_empty() && !lock.is_awaited() => {}
+                Err(_) => {
+                    stalled.cancel();
+                    break;
+                }
+            }
+        }
+        for pause in pauses {
+            self.containers.end_backup_pause(pause).await;
+        }
+    }
+
+    pub(super) async fn volume_on_disk(&self, name: &str) -> Result<VolumeInfo> {
+        let volume = self.volume_inspect(name).await?;
+        if volume.is_on_this_disk() {
+            return Ok(volume);
+        }
+        Err(Error::invalid(format!(
+            "volume {name} is not on this machine's disk: copy it with the tools of its storage"
+        )))
+    }
+
+    /// Lists the containers that mount one of the volumes and are not stopped.
+    pub(super) fn running_users(&self, volumes: &BTreeSet<String>) -> Vec<Arc<ContainerInfo>> {
+        let uses = |info: &Arc<ContainerInfo>| {
+            info.state.status.is_running() && info.mounts.iter().any(|mount| volumes.contains(&mount.name))
+        };
+        self.list().into_iter().filter(uses).collect()
+    }
+}
+
+pub(super) async fn on_own_thread<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
+    own_thread::start("volume", work)?.await.map_err(|_| Error::internal("the work on the volume was interrupted"))?
+}
+
+impl Backup {
+    fn write<W: Write>(&self, source: &Source, out: W) -> ImageResult<W> {
+        let mut watched = Watched { out, backup: self, source, failure: None };
+        let written = archive::write(&source.directory, archive::Options::default(), &mut watched).map(|_| ());
+        // The packer would blame the file at which the write failed.
+        let error = match (watched.failure, written) {
+            (None, Ok(())) => return Ok(watched.out),
+            (Some(reason), _) => Error::conflict(reason),
+            (None, Err(error)) => error.into(),
+        };
+        Err(error.context(format!("volume {}", source.name)).into())
+    }
+
+    fn write_files(self, files: &[File]) -> Result<()> {
+        for (source, file) in self.sources.iter().zip(files) {
+            // A disk for backups alone may be filled.
+            let reserve = (file.metadata()?.dev() == source.device).then(ReserveGuard::default);
+            self.write(source, GuardedFile { file, reserve })?;
+        }
+        // The containers need not wait for the disk.
+        drop(self);
+        Ok(files.iter().try_for_each(File::sync_all)?)
+    }
+
+    fn write_frames<W: Write>(&self, frames: &mut FrameWriter<W>) -> ImageResult<()> {
+        for source in &self.sources {
+            self.write(source, &mut *frames)?.end_archive().map_err(ImageError::io("writing the backup"))?;
+        }
+        Ok(())
+    }
+
+    fn spool(self, file: File) -> Result<File> {
+        let guarded = GuardedFile { file: &file, reserve: Some(ReserveGuard::default()) };
+        let mut frames = FrameWriter(BufWriter::new(guarded));
+        self.write_frames(&mut frames)?;
+        frames.flush()?;
+        drop(frames);
+        (&file).rewind()?;
+        Ok(file)
+    }
+
+    fn send<W: Write>(self, out: W) -> ImageResult<W> {
+        let mut frames = FrameWriter(out);
+        if let Err(error) = self.write_frames(&mut frames) {
+            frames.fail(&error.to_string()).map_err(ImageError::io("reporting a failed backup"))?;
+        }
+        Ok(frames.0)
+    }
+}
+
+/// Reports each write, and fails once the volume may have changed. The last write of an archive follows its last
+/// read, so an archive that has its end is consistent.
+struct Watched<'a, W> {
+    out: W,
+    backup: &'a Backup,
+    source: &'a Source,
+    failure: Option<String>,
+}
+
+impl<W> Watched<'_, W> {
+    fn check(&self) -> io::Result<()> {
+        if let Some((_, description)) = self.backup.hazards.iter().find(|(event, _)| event.is_cancelled()) {
+            return Err(io::Error::other(format!("{description}: run the backup again")));
+        }
+        // A removal renames the directory before it deletes any file.
+        match self.source.directory.metadata() {
+            Ok(metadata) if metadata.ino() == self.source.inode => Ok(()),
+            _ => Err(io::Error::other("it was removed during the backup")),
+        }
+    }
+}
+
+impl<W: Write> Write for Watched<'_, W> {
+    fn write(&mut self, data: &[u8]) -> io::Result<usize> {
+        self.backup.progress.send_replace(());
+        let written = self.check().and_then(|()| self.out.write_all(data));
+        if let Err(error) = &written {
+            self.failure.get_or_insert_with(|| error.to_string());
+        }
+        written.map(|()| data.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.out.flush()
+    }
+}
+
+/// A file that leaves the reserve of its disk free.
+struct GuardedFile<'a> {
+    file: &'a File,
+    reserve: Option<ReserveGuard>,
+}
+
+impl Write for GuardedFile<'_> {
+    fn write(&mut self, data: &[u8]) -> io::Result<usize> {
+        if let Some(reserve) = &mut self.reserve {
+            reserve.admit(self.file, data.len())?;
+        }
+        self.file.write(data)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.file.flush()
+    }
+}

@@ -1,0 +1,124 @@
+//! The rules that hold for the archive of a volume and not for a layer: it must be complete, zeros become holes, and
+//! it must not fill the disk.
+
+use super::error::{ImageError, ImageResult};
+use crate::sys::disk_space::ReserveGuard;
+use crate::sys::writeback;
+use std::fs::File;
+use std::io::{self, Read, Seek, SeekFrom, Write};
+
+const TAR_BLOCK_BYTES: usize = 512;
+/// The smallest hole on common file systems.
+pub(super) const DISK_BLOCK_BYTES: usize = 4096;
+/// Bytes of one file between two starts of its writeback.
+pub(super) const WRITEBACK_BYTES: u64 = 8 * 1024 * 1024;
+/// Bytes that may follow the end marker.
+pub(super) const TRAILER_BYTES_MAX: u64 = 64 * 1024 * 1024;
+
+/// Reads what follows the place at which the tar reader has stopped: that is either the first of the two zero blocks
+/// that end an archive, or the end of the stream. Reading to the end also makes a decompressor verify its checksum.
+pub(super) fn check_end(rest: impl Read) -> ImageResult<()> {
+    let mut rest = rest.take(TRAILER_BYTES_MAX);
+    let mut buffer = [0; DISK_BLOCK_BYTES];
+    let mut total = 0;
+    loop {
+        let count = fill(&mut rest, &mut buffer).map_err(ImageError::Tar)?;
+        if count == 0 {
+            break;
+        }
+        if !is_zero(&buffer[..count]) {
+            return Err(ImageError::Archive("data follows its end marker: it is damaged, or several archives".into()));
+        }
+        total += count;
+    }
+    if rest.limit() == 0 {
+        return Err(ImageError::Archive("too much data follows its end marker".into()));
+    }
+    if total == 0 || !total.is_multiple_of(TAR_BLOCK_BYTES) {
+        return Err(ImageError::Archive("it is truncated: its end marker is missing or incomplete".into()));
+    }
+    Ok(())
+}
+
+/// Tells a full disk from a bad archive.
+pub(crate) fn explain_full_disk(error: ImageError) -> ImageError {
+    match &error {
+        ImageError::Entry { source, .. } | ImageError::File { source, .. } | ImageError::Io { source, .. }
+            if matches!(source.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) =>
+        {
+            skep_model::Error::conflict(format!("the disk is full ({source}): free some space and try again")).into()
+        }
+        _ => error,
+    }
+}
+
+/// A new file of a volume. Blocks of zeros are skipped, so the caller sets the file's length at the end.
+pub(super) struct VolumeFile<'a> {
+    pub(super) file: &'a mut File,
+    pub(super) reserve: &'a mut ReserveGuard,
+}
+
+impl VolumeFile<'_> {
+    /// Writes all of `content`, and returns its length.
+    pub(super) fn copy_from(&mut self, content: &mut impl Read, buffer: &mut [u8]) -> io::Result<u64> {
+        let mut total = 0;
+        loop {
+            // Full buffers keep the writes aligned with the blocks of the disk.
+            let count = fill(content, buffer)?;
+            if count == 0 {
+                self.file.set_len(total)?;
+                return Ok(total);
+            }
+            self.write_all(&buffer[..count])?;
+            total += count as u64;
+            if total % WRITEBACK_BYTES < count as u64 {
+                writeback::start(self.file);
+            }
+        }
+    }
+}
+
+impl Write for VolumeFile<'_> {
+    /// Takes one run of blocks that are all zero, or that all have data.
+    fn write(&mut self, data: &[u8]) -> io::Result<usize> {
+        let is_hole = data.chunks(DISK_BLOCK_BYTES).next().is_some_and(is_zero);
+        let run = data.chunks(DISK_BLOCK_BYTES).take_while(|block| is_zero(block) == is_hole);
+        let count: usize = run.map(<[u8]>::len).sum();
+        if is_hole {
+            self.file.seek(SeekFrom::Current(count as i64))?;
+        } else {
+            self.reserve.admit(&*self.file, count)?;
+            self.file.write_all(&data[..count])?;
+        }
+        Ok(count)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.file.flush()
+    }
+}
+
+impl Seek for VolumeFile<'_> {
+    fn seek(&mut self, position: SeekFrom) -> io::Result<u64> {
+        self.file.seek(position)
+    }
+}
+
+fn is_zero(block: &[u8]) -> bool {
+    static ZEROS: [u8; DISK_BLOCK_BYTES] = [0; DISK_BLOCK_BYTES];
+    ZEROS.starts_with(block)
+}
+
+/// Reads until `buffer` is full or the stream has ended.
+fn fill(reader: &mut impl Read, buffer: &mut [u8]) -> io::Result<usize> {
+    let mut filled = 0;
+    while filled < buffer.len() {
+        match reader.read(&mut buffer[filled..]) {
+            Ok(0) => break,
+            Ok(count) => filled += count,
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(filled)
+}

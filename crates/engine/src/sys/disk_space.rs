@@ -1,0 +1,76 @@
+//! Free space of a file system, and the reserve that copies of volumes leave to everything else on it.
+
+use skep_units::size::binary;
+use std::io;
+use std::os::fd::AsFd;
+
+/// The reserve is this share of a file system, up to [`RESERVE_BYTES_MAX`].
+const RESERVE_PERCENT: u64 = 5;
+const RESERVE_BYTES_MAX: u64 = 1 << 30;
+/// Bytes that are written between two measurements.
+const CHECK_BYTES: u64 = 1 << 20;
+
+/// The space of one file system.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct DiskSpace {
+    pub free_bytes: u64,
+    /// The part of the free space that no copy of a volume may take.
+    pub reserve_bytes: u64,
+}
+
+impl DiskSpace {
+    /// Measures the file system that holds `file`.
+    pub(crate) fn of(file: impl AsFd) -> io::Result<Self> {
+        let found = rustix::fs::fstatvfs(file)?;
+        Ok(Self::new(found.f_blocks.saturating_mul(found.f_frsize), found.f_bavail.saturating_mul(found.f_frsize)))
+    }
+
+    fn new(total_bytes: u64, free_bytes: u64) -> Self {
+        Self { free_bytes, reserve_bytes: (total_bytes / 100 * RESERVE_PERCENT).min(RESERVE_BYTES_MAX) }
+    }
+
+    /// Whether the reserve is left after `bytes` more have been written.
+    #[must_use]
+    pub fn has_room_for(self, bytes: u64) -> bool {
+        self.free_bytes >= bytes.saturating_add(self.reserve_bytes)
+    }
+}
+
+/// Stops a copy before it takes the reserve.
+#[derive(Debug, Default)]
+pub(crate) struct ReserveGuard {
+    unchecked_bytes: u64,
+}
+
+impl ReserveGuard {
+    /// Accounts for `bytes` that are about to be written to the file system of `file`.
+    ///
+    /// # Errors
+    /// [`io::ErrorKind::StorageFull`] when only the reserve is left.
+    pub(crate) fn admit(&mut self, file: impl AsFd, bytes: usize) -> io::Result<()> {
+        self.unchecked_bytes += bytes as u64;
+        if self.unchecked_bytes < CHECK_BYTES {
+            return Ok(());
+        }
+        self.unchecked_bytes = 0;
+        let space = DiskSpace::of(file)?;
+        if space.has_room_for(CHECK_BYTES) {
+            return Ok(());
+        }
+        let reserve = binary(space.reserve_bytes as f64);
+        Err(io::Error::new(io::ErrorKind::StorageFull, format!("No space left on device but a reserve of {reserve}")))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_reserve_is_five_percent_and_at_most_a_gibibyte() {
+        let small = DiskSpace::new(2000, 500);
+        assert!(small.has_room_for(400) && !small.has_room_for(401));
+        let large = DiskSpace::new(1 << 40, 3 << 30);
+        assert!(large.has_room_for(2 << 30) && !large.has_room_for((2 << 30) + 1));
+    }
+}

@@ -1,0 +1,121 @@
+//! Keeps backups, restores and starts of containers from using a volume at the same time.
+//!
+//! Requests are granted in the order in which they arrive, each for all of its volumes at once, so none of them
+//! starves and no two wait for each other.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use tokio::sync::watch;
+
+/// What a lock on volumes is for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Purpose {
+    /// A container that mounts them is being started.
+    Start,
+    /// They are read while nothing writes to them.
+    Snapshot,
+    /// A command writes a dump into them, and then they are read while their containers run.
+    Dump,
+    /// Their content is exchanged.
+    Replace,
+}
+
+#[derive(Debug)]
+struct Request {
+    purpose: Purpose,
+    volumes: BTreeSet<String>,
+}
+
+impl Request {
+    fn conflicts_with(&self, other: &Self) -> bool {
+        use Purpose::{Dump, Snapshot, Start};
+        let can_share =
+            matches!((self.purpose, other.purpose), (Start, Start | Dump) | (Dump, Start) | (Snapshot, Snapshot));
+        !can_share && !self.volumes.is_disjoint(&other.volumes)
+    }
+}
+
+/// Granted and waiting requests, oldest first.
+type Queue = watch::Sender<Vec<Arc<Request>>>;
+
+/// The locks on all volumes of this machine.
+#[derive(Default)]
+pub(crate) struct Locks {
+    queue: Queue,
+}
+
+/// Releases its volumes when it is dropped.
+pub(crate) struct VolumeLock {
+    queue: Queue,
+    request: Arc<Request>,
+}
+
+impl Locks {
+    /// Waits until every earlier request that conflicts with this one has ended.
+    pub(crate) async fn acquire(&self, purpose: Purpose, volumes: BTreeSet<String>) -> VolumeLock {
+        let lock = VolumeLock { queue: self.queue.clone(), request: Arc::new(Request { purpose, volumes }) };
+        self.queue.send_modify(|queue| queue.push(Arc::clone(&lock.request)));
+        let mut changes = self.queue.subscribe();
+        changes.wait_for(|queue| lock.is_granted(queue)).await.expect("the lock holds a sender");
+        lock
+    }
+}
+
+impl VolumeLock {
+    fn is_granted(&self, queue: &[Arc<Request>]) -> bool {
+        let mut earlier = queue.iter().take_while(|other| !Arc::ptr_eq(other, &self.request));
+        !earlier.any(|other| other.conflicts_with(&self.request))
+    }
+
+    /// Whether another request waits for this lock.
+    pub(crate) fn is_awaited(&self) -> bool {
+        let queue = self.queue.borrow();
+        queue.iter().any(|other| !Arc::ptr_eq(other, &self.request) && other.conflicts_with(&self.request))
+    }
+}
+
+impl Drop for VolumeLock {
+    fn drop(&mut self) {
+        self.queue.send_modify(|queue| queue.retain(|other| !Arc::ptr_eq(other, &self.request)));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Purpose::{Dump, Replace, Snapshot, Start};
+    use super::*;
+    use futures_util::FutureExt;
+
+    fn try_acquire(locks: &Locks, purpose: Purpose, volumes: &[&str]) -> Option<VolumeLock> {
+        locks.acquire(purpose, volumes.iter().map(|name| (*name).to_owned()).collect()).now_or_never()
+    }
+
+    #[test]
+    fn only_harmless_purposes_share_a_volume() {
+        let shared = [(Start, Start), (Start, Dump), (Dump, Start), (Snapshot, Snapshot)];
+        for first in [Start, Snapshot, Dump, Replace] {
+            for second in [Start, Snapshot, Dump, Replace] {
+                let locks = Locks::default();
+                let _held = try_acquire(&locks, first, &["data", "wal"]).unwrap();
+                assert_eq!(try_acquire(&locks, second, &["wal"]).is_some(), shared.contains(&(first, second)));
+                assert!(try_acquire(&locks, second, &["other"]).is_some());
+            }
+        }
+    }
+
+    #[test]
+    fn a_start_waits_for_the_last_earlier_backup_and_not_for_later_ones() {
+        let locks = Locks::default();
+        let first = try_acquire(&locks, Snapshot, &["data"]).unwrap();
+        let second = try_acquire(&locks, Snapshot, &["data"]).unwrap();
+        assert!(!second.is_awaited());
+        let mut start = Box::pin(locks.acquire(Start, ["data".to_owned()].into()));
+        assert!(start.as_mut().now_or_never().is_none());
+        assert!(second.is_awaited());
+        assert!(try_acquire(&locks, Snapshot, &["data"]).is_none());
+        drop(first);
+        assert!(start.as_mut().now_or_never().is_none());
+        drop(second);
+        assert!(start.now_or_never().is_some());
+    }
+}

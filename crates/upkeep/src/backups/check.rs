@@ -1,0 +1,62 @@
+//! Tests the destination of a plan without writing a backup.
+
+use super::run::open_bucket;
+use super::units::units;
+use crate::bucket::Patience;
+use crate::context::{Context, path};
+use crate::nodes;
+use axum::body::Body;
+use futures_util::future::join_all;
+use http::Method;
+use skep_manager::BackupPlan;
+use skep_model::id::NodeId;
+use skep_model::service::Service;
+use skep_model::{Error, ErrorKind, Result};
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+/// A user's request waits for the check.
+const CHECK_MAX: Duration = Duration::from_secs(4);
+const NODES_MAX: usize = 32;
+const REASONS_MAX: usize = 3;
+
+pub(super) async fn destination(context: &Context, service: &Service, plan: &BackupPlan) -> Result<()> {
+    if !plan.is_to_directory() {
+        let check = async { open_bucket(context, service, plan, Patience::Check).await?.check_writing().await };
+        return within_limit(&plan.to, Box::pin(check)).await;
+    }
+    let nodes = nodes_to_check(context, service, plan);
+    let outcomes = join_all(nodes.iter().map(|node| directory(context, node, &plan.to))).await;
+    let reasons: Vec<String> =
+        outcomes.into_iter().filter_map(Result::err).map(|error| error.message).take(REASONS_MAX).collect();
+    if reasons.is_empty() { Ok(()) } else { Err(Error::unavailable(reasons.join("; "))) }
+}
+
+/// Lists the nodes that need the plan's directory and can test it.
+pub(super) fn nodes_to_check(context: &Context, service: &Service, plan: &BackupPlan) -> BTreeSet<NodeId> {
+    if !plan.is_to_directory() {
+        return BTreeSet::new();
+    }
+    let mut nodes: Vec<NodeId> = units(context, service).into_iter().map(|unit| unit.node).collect();
+    if nodes.is_empty() {
+        nodes = context.control.likely_backup_nodes(&service.spec);
+    }
+    nodes.into_iter().filter(|node| nodes::is_current(&context.control, node)).take(NODES_MAX).collect()
+}
+
+async fn directory(context: &Context, node: &NodeId, directory: &str) -> Result<()> {
+    let path = path("/skep/backups/check", &[("directory", directory)]);
+    let check = async {
+        match nodes::tell(&context.control, node, Method::POST, &path, Body::empty()).await {
+            Err(error) if error.kind != ErrorKind::Unavailable => Err(error),
+            // A node that cannot be reached says nothing about its directory.
+            _ => Ok(()),
+        }
+    };
+    within_limit(&format!("{directory} on node {}", nodes::hostname(&context.control, node)), check).await
+}
+
+async fn within_limit(place: &str, check: impl Future<Output = Result<()>>) -> Result<()> {
+    let late = |_| Error::unavailable(format!("{place} did not respond within {} s", CHECK_MAX.as_secs()));
+    tokio::time::timeout(CHECK_MAX, check).await.map_err(late)?
+}

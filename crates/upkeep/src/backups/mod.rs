@@ -1,0 +1,189 @@
+//! Backs up a service's volumes, by the clock or on request, into a directory of their node or into a bucket.
+
+mod check;
+mod requests;
+mod run;
+mod units;
+
+use crate::context::{Context, TICK};
+pub use requests::Backups;
+use skep_manager::{BackupPlan, backup_plan};
+use skep_model::id::{NodeId, ServiceId};
+use skep_model::schedule::BackupStatus;
+use skep_model::service::Service;
+use skep_model::{Error, Result, Timestamp};
+use skep_os::now;
+use skep_recurring::Backoff;
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+use units::{note_backed_up, units};
+
+/// The last run has failed.
+const FAILURE_TOPIC: &str = "backup";
+/// The next run would fail.
+const DESTINATION_TOPIC: &str = "backup destination";
+/// The last run has succeeded, with a limitation.
+const NOTE_TOPIC: &str = "backup note";
+pub(crate) const TOPICS: [&str; 3] = [FAILURE_TOPIC, DESTINATION_TOPIC, NOTE_TOPIC];
+
+const RETRY: Backoff = Backoff::new(Duration::from_secs(5), Duration::from_secs(3600));
+const RECHECK: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(300));
+
+/// Why a run is due.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Occasion {
+    Schedule,
+    Request,
+    Retry,
+}
+
+/// What this leader remembers about one plan.
+#[derive(Default)]
+struct Memory {
+    /// Slots that a retry leaves out. Otherwise one failing slot would rotate out the history of all others.
+    backed_up: BTreeSet<String>,
+    /// The nodes for which the destination was last checked.
+    checked_nodes: Option<BTreeSet<NodeId>>,
+    failed_checks: u32,
+    recheck_at: Option<Instant>,
+}
+
+/// A run counts as done only afterwards, so a new leader repeats one that the last leader did not finish.
+pub(crate) async fn keep(context: &Context, id: &ServiceId) {
+    let mut memory = Memory::default();
+    let mut last_plan: Option<BackupPlan> = None;
+    while let Ok(service) = context.control.service(id.as_str()) {
+        let (Ok(Some(plan)), Some(status)) = (backup_plan(&service.spec.labels), &service.backup) else { return };
+        if last_plan.replace(plan.clone()).is_some_and(|last| !last.does_the_same_as(&plan)) {
+            memory = Memory::default();
+        }
+        let at = now();
+        match due(&plan, status, at) {
+            Some(occasion) => {
+                if occasion != Occasion::Retry {
+                    memory.backed_up.clear();
+                }
+                let outcome = Box::pin(back_up(context, &service, &plan, at, &mut memory.backed_up)).await;
+                Box::pin(record(context, id, status.requested, at, outcome)).await;
+            }
+            None if status.failures == 0 => Box::pin(watch_destination(context, &service, &plan, &mut memory)).await,
+            None => {}
+        }
+        tokio::time::sleep(TICK).await;
+    }
+}
+
+fn due(plan: &BackupPlan, status: &BackupStatus, now: Timestamp) -> Option<Occasion> {
+    // Two runs within one second would write the same file names.
+    if now.as_secs() == status.tried_at.as_secs() {
+        return None;
+    }
+    if status.requested > status.served {
+        return Some(Occasion::Request);
+    }
+    if plan.timetable.after(status.tried_at).is_some_and(|time| time <= now) {
+        return Some(Occasion::Schedule);
+    }
+    let delay = RETRY.after(status.failures.checked_sub(1)?);
+    (status.tried_at.plus(delay) <= now).then_some(Occasion::Retry)
+}
+
+/// Backs up each unit that is not yet `backed_up`, also after another has failed. Returns notes for the user.
+async fn back_up(
+    context: &Context,
+    service: &Service,
+    plan: &BackupPlan,
+    at: Timestamp,
+    backed_up: &mut BTreeSet<String>,
+) -> Result<BTreeSet<String>> {
+    let units = units(context, service);
+    if units.is_empty() {
+        return Err(Error::not_found("no task has used a named volume on its node's disk, so nothing was backed up"));
+    }
+    let mut notes = BTreeSet::new();
+    let mut failures = Vec::new();
+    for unit in units {
+        if backed_up.contains(&unit.slot_name) {
+            continue;
+        }
+        match Box::pin(run::back_up_unit(context, service, plan, &unit, at)).await {
+            Ok(more) => {
+                note_backed_up(context, &unit, at).await;
+                notes.extend(more);
+                backed_up.insert(unit.slot_name);
+            }
+            Err(error) => failures.push(format!("{}: {}", unit.slot_name, error.message)),
+        }
+    }
+    if failures.is_empty() { Ok(notes) } else { Err(Error::unavailable(failures.join("; "))) }
+}
+
+/// Stores the result of the run that began `at`, when `requested` was the number of the last request. The status comes
+/// last, because a waiting user reads the reason when it changes.
+async fn record(context: &Context, id: &ServiceId, requested: u64, at: Timestamp, outcome: Result<BTreeSet<String>>) {
+    let has_succeeded = outcome.is_ok();
+    if let Ok(notes) = &outcome {
+        let text = notes.iter().map(String::as_str).collect::<Vec<_>>().join("; ");
+        context.note(id, NOTE_TOPIC, &if text.is_empty() { Ok(()) } else { Err(Error::internal(text)) }).await;
+    }
+    context.note(id, DESTINATION_TOPIC, &Ok(())).await;
+    context.note(id, FAILURE_TOPIC, &outcome.map(|_| ())).await;
+    let ended_at = now();
+    let update = |service: &mut Service| {
+        let Some(status) = &mut service.backup else { return };
+        status.tried_at = ended_at;
+        status.served = requested.min(status.requested);
+        status.failures = if has_succeeded { 0 } else { status.failures.saturating_add(1) };
+        if has_succeeded {
+            status.succeeded_at = at;
+        }
+    };
+    if let Err(error) = context.control.note_service(id, &update).await {
+        tracing::warn!(service = %id, %error, "cannot record the end of a backup, so it will be repeated");
+    }
+}
+
+/// Checks the destination when the plan or the nodes of the volumes are new, and again for as long as it fails.
+async fn watch_destination(context: &Context, service: &Service, plan: &BackupPlan, memory: &mut Memory) {
+    let nodes = check::nodes_to_check(context, service, plan);
+    if memory.checked_nodes.as_ref() == Some(&nodes) && memory.recheck_at.is_none_or(|at| at > Instant::now()) {
+        return;
+    }
+    let outcome = check::destination(context, service, plan).await;
+    memory.checked_nodes = Some(nodes);
+    memory.recheck_at = outcome.is_err().then(|| Instant::now() + RECHECK.after(memory.failed_checks));
+    memory.failed_checks = if outcome.is_ok() { 0 } else { memory.failed_checks.saturating_add(1) };
+    context.note(&service.id, DESTINATION_TOPIC, &outcome).await;
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns what is due so many seconds after a run of a daily plan.
+    fn due_after(seconds: u64, status: BackupStatus) -> Option<Occasion> {
+        let labels = [("skep.backup", "0 3 * * *"), ("skep.backup-to", "/mnt")];
+        let plan = backup_plan(&labels.map(|(key, value)| (key.into(), value.into())).into()).unwrap().unwrap();
+        let tried_at = Timestamp::parse_rfc3339("2027-01-01T03:00:10Z").unwrap();
+        due(&plan, &BackupStatus { tried_at, ..status }, tried_at.plus(Duration::from_secs(seconds)))
+    }
+
+    #[test]
+    fn a_failed_backup_is_retried_after_growing_delays() {
+        let failed = |failures| BackupStatus { failures, ..BackupStatus::default() };
+        for (failures, delay) in [(1, 5), (2, 10), (3, 20), (40, 3600)] {
+            assert_eq!(due_after(delay - 1, failed(failures)), None);
+            assert_eq!(due_after(delay, failed(failures)), Some(Occasion::Retry));
+        }
+        assert_eq!(due_after(80_000, failed(0)), None);
+        assert_eq!(due_after(86_400, failed(3)), Some(Occasion::Schedule));
+    }
+
+    #[test]
+    fn a_request_is_served_once_and_in_a_second_of_its_own() {
+        let requested = |served| BackupStatus { requested: 2, served, ..BackupStatus::default() };
+        assert_eq!(due_after(0, requested(1)), None);
+        assert_eq!(due_after(1, requested(1)), Some(Occasion::Request));
+        assert_eq!(due_after(1, requested(2)), None);
+    }
+}

@@ -1,0 +1,130 @@
+//! What users ask of a backup plan, on any manager.
+
+use super::units::{Unit, units};
+use super::{FAILURE_TOPIC, NOTE_TOPIC, check};
+use crate::context::{AcmeSettings, Context};
+use crate::nodes;
+use async_trait::async_trait;
+use skep_api::backend::{BackupPlans, BackupReport};
+use skep_engine::Engine;
+use skep_manager::{BackupPlan, Control, backup_plan};
+use skep_model::id::ServiceId;
+use skep_model::level::Level;
+use skep_model::schedule::BackupStatus;
+use skep_model::service::Service;
+use skep_model::{Error, Result, Timestamp};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+/// After so long without a change in the store, a waiting request makes sure that there is still a leader.
+const QUIET_MAX: Duration = Duration::from_secs(30);
+
+/// The backup plans of a swarm's services.
+pub struct Backups(Context);
+
+#[async_trait]
+impl BackupPlans for Backups {
+    async fn check(&self, service: &Service) -> Result<()> {
+        check::destination(&self.0, service, &plan_of(service)?.0).await
+    }
+
+    async fn run_now(&self, name: &str) -> Result<BackupReport> {
+        let before = self.0.control.service(name)?;
+        self.check_can_run(&before)?;
+        let planned = units(&self.0, &before);
+        let number = self.request(&before.id).await?;
+        let service = self.wait_until_served(&before.id, number).await?;
+        let (plan, status) = plan_of(&service)?;
+        if status.failures > 0 {
+            let reason = service.troubles.get(FAILURE_TOPIC).map_or("see the leader's log", String::as_str);
+            return Err(Error::internal(format!("the backup of service {} failed: {reason}", service.spec.name)));
+        }
+        // A slot that came or went meanwhile may not have been part of the run.
+        let done = units(&self.0, &service).into_iter().filter(|unit| planned.contains(unit));
+        let written = done.flat_map(|unit| self.locations(&plan, &unit, status.succeeded_at)).collect();
+        Ok(BackupReport { written, warnings: service.troubles.get(NOTE_TOPIC).cloned().into_iter().collect() })
+    }
+}
+
+impl Backups {
+    #[must_use]
+    pub fn new(engine: Engine, control: Control, acme: AcmeSettings) -> Self {
+        Self(Context::new(engine, control, acme))
+    }
+
+    /// Fails if no leader would ever serve a request.
+    fn check_can_run(&self, service: &Service) -> Result<()> {
+        plan_of(service)?;
+        if service.level > Level::OWN {
+            let name = &service.spec.name;
+            return Err(Error::conflict(format!("service {name} needs a newer version of skep: upgrade the managers")));
+        }
+        for node in self.0.control.nodes() {
+            let leads = node.manager_status.as_ref().is_some_and(|status| status.leader);
+            if leads && !nodes::is_current(&self.0.control, &node.id) {
+                let name = &node.description.hostname;
+                return Err(Error::conflict(format!("the leader {name} is too old to back up on request: upgrade it")));
+            }
+        }
+        Ok(())
+    }
+
+    /// Asks the leader for a run, and returns the number of the request.
+    async fn request(&self, id: &ServiceId) -> Result<u64> {
+        let number = AtomicU64::new(u64::MAX);
+        let count = |service: &mut Service| {
+            if let Some(status) = &mut service.backup {
+                status.requested += 1;
+                number.store(status.requested, Ordering::Relaxed);
+            }
+        };
+        self.0.control.note_service(id, &count).await?;
+        Ok(number.load(Ordering::Relaxed))
+    }
+
+    async fn wait_until_served(&self, id: &ServiceId, number: u64) -> Result<Arc<Service>> {
+        let control = &self.0.control;
+        let mut changes = control.version();
+        loop {
+            let service = control.service(id.as_str())?;
+            let status = plan_of(&service)?.1;
+            if status.served >= number {
+                return Ok(service);
+            }
+            if status.requested < number {
+                return Err(Error::conflict("the backup plan was removed meanwhile: run the command again"));
+            }
+            self.check_can_run(&service)?;
+            let waited = match tokio::time::timeout(QUIET_MAX, changes.changed()).await {
+                Ok(changed) => changed.map_err(|_| Error::unavailable("the manager has stopped")),
+                Err(_) => control.confirm_leader().await,
+            };
+            waited.map_err(|error| error.context("the backup is requested, but its result is unknown"))?;
+        }
+    }
+
+    fn locations(&self, plan: &BackupPlan, unit: &Unit, at: Timestamp) -> Vec<String> {
+        let control = &self.0.control;
+        let place = plan.to.trim_end_matches('/');
+        let node = nodes::hostname(control, &unit.node);
+        let location = |series: skep_api::Series| match (plan.is_to_directory(), nodes::is_current(control, &unit.node))
+        {
+            (false, _) => format!("{place}/{}", series.file_name(at)),
+            (true, true) => format!("{node}:{place}/{}", series.file_name(at)),
+            // Version 0.3 chooses the time itself.
+            (true, false) => format!("{node}:{place}/{}*", series.prefix()),
+        };
+        unit.series().into_iter().map(location).collect()
+    }
+}
+
+fn plan_of(service: &Service) -> Result<(BackupPlan, &BackupStatus)> {
+    let name = &service.spec.name;
+    let plan = backup_plan(&service.spec.labels).map_err(Error::invalid)?;
+    plan.zip(service.backup.as_ref()).ok_or_else(|| {
+        Error::invalid(format!(
+            "service {name} has no backup plan: set one with skep service update --backup @daily --backup-to DIRECTORY {name}"
+        ))
+    })
+}

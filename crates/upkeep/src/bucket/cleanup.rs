@@ -1,0 +1,169 @@
+//! Removes expired backups with their versions, and unfinished uploads.
+
+use super::Bucket;
+use super::transport::Failure;
+use http::{Method, StatusCode};
+use object_store::ObjectStoreExt;
+use object_store::list::{PaginatedListOptions, PaginatedListStore};
+use object_store::path::Path;
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use skep_api::Series;
+use skep_model::{Result, Timestamp};
+use std::collections::BTreeSet;
+
+/// Pages of one listing, each of about 1000 keys.
+const PAGES_MAX: usize = 1000;
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct VersionPage {
+    version: Vec<Version>,
+    delete_marker: Vec<Version>,
+    is_truncated: bool,
+    next_key_marker: String,
+    next_version_id_marker: String,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct Version {
+    key: String,
+    version_id: String,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct UploadPage {
+    upload: Vec<UnfinishedUpload>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct UnfinishedUpload {
+    key: String,
+    upload_id: String,
+}
+
+fn file_name(key: &str) -> &str {
+    key.rsplit('/').next().unwrap_or(key)
+}
+
+impl Bucket {
+    /// Removes the backups of a series beyond `keep`, after one has been written `at`.
+    pub(crate) async fn rotate(&self, series: &Series, at: Timestamp, keep: usize) -> Result<()> {
+        let objects = self.list(series).await.map_err(|failure| self.failed(&failure))?;
+        let names: BTreeSet<&str> = objects.iter().map(|path| file_name(path.as_ref())).collect();
+        let expired = series.expired(names.iter().copied(), at, keep);
+        for path in objects.iter().filter(|path| expired.contains(file_name(path.as_ref()))) {
+            match self.store.delete(path).await.map_err(|error| Failure::of(&error)) {
+                Err(failure) if failure.code != "NoSuchKey" => return Err(self.failed(&failure)),
+                _ => {}
+            }
+        }
+        let kept = &names - &expired;
+        self.remove_versions(series, at, keep, &kept)
+            .await
+            .map_err(|failure| self.failed(&failure).context("old versions"))
+    }
+
+    /// Whether a key is that of a backup of the series, and not of a file in a directory with a similar name.
+    fn is_of_series(&self, key: &str, series: &Series) -> bool {
+        self.location
+            .directories()
+            .filter_map(|directory| key.strip_prefix(directory))
+            .any(|name| series.includes(name))
+    }
+
+    fn prefixes(&self, series: &Series) -> Vec<String> {
+        self.location.directories().map(|directory| format!("{directory}{}", series.prefix())).collect()
+    }
+
+    async fn list(&self, series: &Series) -> Result<Vec<Path>, Failure> {
+        let mut paths = Vec::new();
+        // The library cannot read keys with an empty segment; those go with the versions.
+        for prefix in self.prefixes(series).iter().filter(|prefix| !prefix.contains("//")) {
+            let mut page_token = None;
+            for _ in 0..PAGES_MAX {
+                let options = PaginatedListOptions { page_token, ..PaginatedListOptions::default() };
+                let page =
+                    self.store.list_paginated(Some(prefix), options).await.map_err(|error| Failure::of(&error))?;
+                paths.extend(page.result.objects.into_iter().map(|object| object.location));
+                page_token = page.page_token.filter(|token| !token.is_empty());
+                if page_token.is_none() {
+                    break;
+                }
+            }
+        }
+        paths.retain(|path| self.is_of_series(path.as_ref(), series));
+        Ok(paths)
+    }
+
+    /// In a bucket with versions, deleting only hides an object. A backup that somebody else has hidden stays until
+    /// it would have expired.
+    async fn remove_versions(
+        &self,
+        series: &Series,
+        at: Timestamp,
+        keep: usize,
+        kept: &BTreeSet<&str>,
+    ) -> Result<(), Failure> {
+        let versions = match self.list_versions(series).await {
+            Err(failure) if failure.status == Some(StatusCode::NOT_IMPLEMENTED) => return Ok(()),
+            Err(_) if !self.plain.transport.has_seen_version() => return Ok(()),
+            other => other?,
+        };
+        let expired = &series.expired(versions.iter().map(|version| file_name(&version.key)), at, keep) - kept;
+        for version in versions.iter().filter(|version| expired.contains(file_name(&version.key))) {
+            let query = [("versionId", version.version_id.as_str())];
+            self.plain.request(Method::DELETE, &self.location, &version.key, &query).await?;
+        }
+        Ok(())
+    }
+
+    /// Lists delete markers last: removing one first would bring its object back.
+    async fn list_versions(&self, series: &Series) -> Result<Vec<Version>, Failure> {
+        let mut versions = Vec::new();
+        let mut markers = Vec::new();
+        for prefix in self.prefixes(series) {
+            let mut page = VersionPage::default();
+            for _ in 0..PAGES_MAX {
+                let mut query = vec![("versions", ""), ("prefix", prefix.as_str())];
+                let position =
+                    [("key-marker", &*page.next_key_marker), ("version-id-marker", &*page.next_version_id_marker)];
+                query.extend(position.into_iter().filter(|(_, marker)| !marker.is_empty()));
+                page = self.read_page(&query).await?;
+                versions.append(&mut page.version);
+                markers.append(&mut page.delete_marker);
+                if !page.is_truncated {
+                    break;
+                }
+            }
+        }
+        Ok(versions.into_iter().chain(markers).filter(|version| self.is_of_series(&version.key, series)).collect())
+    }
+
+    /// Aborts the uploads that earlier leaders left unfinished. A backup does not depend on it.
+    pub(crate) async fn abort_unfinished(&self, series: &Series) {
+        if let Err(failure) = self.try_abort_unfinished(series).await {
+            tracing::debug!(series = series.name, %failure, "cannot abort unfinished uploads");
+        }
+    }
+
+    /// Takes one page; the next backup takes the next.
+    async fn try_abort_unfinished(&self, series: &Series) -> Result<(), Failure> {
+        for prefix in self.prefixes(series) {
+            let page: UploadPage = self.read_page(&[("uploads", ""), ("prefix", &prefix)]).await?;
+            for upload in page.upload.iter().filter(|upload| self.is_of_series(&upload.key, series)) {
+                let query = [("uploadId", upload.upload_id.as_str())];
+                self.plain.request(Method::DELETE, &self.location, &upload.key, &query).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn read_page<T: DeserializeOwned>(&self, query: &[(&str, &str)]) -> Result<T, Failure> {
+        let text = self.plain.request(Method::GET, &self.location, "", query).await?;
+        quick_xml::de::from_str(&text).map_err(|error| Failure::other(format!("cannot read a listing: {error}")))
+    }
+}

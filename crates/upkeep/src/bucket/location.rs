@@ -1,0 +1,121 @@
+//! Finds the bucket, the directory and the region in a URL.
+
+use percent_encoding::percent_decode_str;
+use skep_model::{Error, Result};
+use url::Url;
+
+/// Domains of stores whose host names have the region as the label before them.
+const REGIONAL_DOMAINS: [&str; 9] = [
+    ".amazonaws.com",
+    ".amazonaws.com.cn",
+    ".backblazeb2.com",
+    ".digitaloceanspaces.com",
+    ".io.cloud.ovh.net",
+    ".linodeobjects.com",
+    ".scw.cloud",
+    ".wasabisys.com",
+    ".your-objectstorage.com",
+];
+
+/// One reading of a URL. Both readings give an object the same URL; they differ in how the bucket is listed.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Location {
+    /// URL of the bucket, without a slash at its end.
+    pub(super) bucket_url: String,
+    /// The bucket as errors name it.
+    pub(super) name: String,
+    /// Empty, or with a slash at its end.
+    pub(super) directory: String,
+    /// The directory in which version 0.3 stored backups, if it is another one: it kept the URL's percent-encoding.
+    pub(super) old_directory: Option<String>,
+}
+
+/// Returns the possible readings of a URL, the more likely one first.
+pub(super) fn readings(url: &Url, host_names_bucket: bool) -> Result<Vec<Location>> {
+    let origin = url.origin().ascii_serialization();
+    let path = url.path().trim_matches('/');
+    let in_host = Location::new(origin.clone(), url.host_str().unwrap_or_default(), path);
+    let (name, directory) = path.split_once('/').unwrap_or((path, ""));
+    let in_path = Location::new(format!("{origin}/{name}"), name, directory);
+    match (host_names_bucket, name.is_empty()) {
+        (true, true) => Ok(vec![in_host]),
+        (true, false) => Ok(vec![in_host, in_path]),
+        (false, false) => Ok(vec![in_path, in_host]),
+        (false, true) => Err(Error::invalid("the URL names no bucket: give https://HOST/BUCKET[/DIRECTORY]")),
+    }
+}
+
+impl Location {
+    fn new(bucket_url: String, name: &str, encoded: &str) -> Self {
+        let decoded = percent_decode_str(encoded).decode_utf8_lossy();
+        let directory: String =
+            decoded.split('/').filter(|part| !part.is_empty()).flat_map(|part| [part, "/"]).collect();
+        let old_directory = Some(format!("{encoded}/")).filter(|old| !encoded.is_empty() && *old != directory);
+        Self { bucket_url, name: name.to_owned(), directory, old_directory }
+    }
+
+    pub(super) fn directories(&self) -> impl Iterator<Item = &str> {
+        [self.directory.as_str()].into_iter().chain(self.old_directory.as_deref())
+    }
+}
+
+/// Returns the region that the host name of a known store has in it.
+pub(super) fn region_of_host(host: &str) -> Option<&str> {
+    if host.ends_with(".r2.cloudflarestorage.com") {
+        return Some("auto");
+    }
+    let label = REGIONAL_DOMAINS.iter().find_map(|domain| host.strip_suffix(domain))?.rsplit('.').next()?;
+    Some(label.trim_start_matches("s3-")).filter(|region| !["s3", "accelerate", "external-1", "vpce"].contains(region))
+}
+
+/// Returns the host of AWS that serves a bucket in `region`, if `host` is that of another region.
+pub(super) fn aws_host_in_region(host: &str, region: &str) -> Option<String> {
+    let labels: Vec<&str> = host.strip_suffix(".amazonaws.com")?.split('.').collect();
+    let service = labels.iter().rposition(|label| *label == "s3" || label.starts_with("s3-"))?;
+    let is_special = labels[service..].iter().any(|label| *label == "vpce" || label.contains("accelerate"));
+    if is_special || region_of_host(host).unwrap_or("us-east-1") == region {
+        return None;
+    }
+    let bucket: String = labels[..service].iter().flat_map(|label| [*label, "."]).collect();
+    Some(format!("{bucket}s3.{region}.amazonaws.com"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_directory_is_decoded_and_its_old_name_remembered() {
+        for url in ["https://host:9000/bucket/my dir/ü/", "https://host:9000/bucket/my%20dir/%C3%BC"] {
+            let [in_path, in_host] = readings(&url.parse().unwrap(), false).unwrap().try_into().unwrap();
+            assert_eq!(in_path.bucket_url, "https://host:9000/bucket");
+            assert_eq!(in_path.directories().collect::<Vec<_>>(), ["my dir/ü/", "my%20dir/%C3%BC/"]);
+            assert_eq!((&*in_host.bucket_url, &*in_host.directory), ("https://host:9000", "bucket/my dir/ü/"));
+        }
+        let plain = readings(&"https://b.s3.example/daily".parse().unwrap(), true).unwrap();
+        assert_eq!(plain[0].directories().collect::<Vec<_>>(), ["daily/"]);
+    }
+
+    #[test]
+    fn the_region_is_taken_from_the_hosts_of_known_stores() {
+        for (host, region) in [
+            ("b.s3.eu-central-1.amazonaws.com", Some("eu-central-1")),
+            ("s3-eu-west-1.amazonaws.com", Some("eu-west-1")),
+            ("s3.us-west-004.backblazeb2.com", Some("us-west-004")),
+            ("b.fsn1.your-objectstorage.com", Some("fsn1")),
+            ("b.s3.amazonaws.com", None),
+            ("s3.example.com", None),
+        ] {
+            assert_eq!(region_of_host(host), region, "{host}");
+        }
+    }
+
+    #[test]
+    fn only_aws_is_asked_at_another_host_for_another_region() {
+        let moved = |host| aws_host_in_region(host, "eu-west-1");
+        assert_eq!(moved("my.b.s3.amazonaws.com").unwrap(), "my.b.s3.eu-west-1.amazonaws.com");
+        assert_eq!(moved("s3.us-east-2.amazonaws.com").unwrap(), "s3.eu-west-1.amazonaws.com");
+        assert_eq!(moved("s3.dualstack.eu-west-1.amazonaws.com"), None);
+        assert_eq!(moved("s3.example.com"), None);
+    }
+}

@@ -1,0 +1,184 @@
+//! A directory in a bucket of an S3-compatible store.
+//!
+//! `object_store` uploads, lists, deletes and retries. It has no calls for versions and unfinished uploads, so those
+//! are plain requests over the same transport.
+
+mod cleanup;
+mod keys;
+mod location;
+#[cfg(test)]
+mod tests;
+mod transport;
+mod upload;
+
+use bytes::Bytes;
+use http::{Method, Request};
+use location::Location;
+use object_store::aws::{AmazonS3, AmazonS3Builder};
+use object_store::path::Path;
+use object_store::{BackoffConfig, RetryConfig};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use skep_manager::BackupPlan;
+use skep_model::secret::SecretSpec;
+use skep_model::{Error, Result};
+use skep_recurring::Backoff;
+use std::time::Duration;
+use transport::{Failure, Transport};
+pub(crate) use upload::Upload;
+use url::Url;
+
+const DEFAULT_REGION: &str = "us-east-1";
+const RETRY_DELAY_MIN: Duration = Duration::from_millis(250);
+const RETRY_DELAY_MAX: Duration = Duration::from_secs(10);
+/// Time after which a request is not retried any more.
+const RETRY_TIME_MAX: Duration = Duration::from_secs(15 * 60);
+const PLAIN_RETRY_TIME_MAX: Duration = Duration::from_secs(90);
+/// What S3 encodes in a key or a query.
+const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+
+/// How long a store that is busy or away is waited for.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Patience {
+    /// About a second for each request.
+    Check,
+    /// About half a minute for each request.
+    Backup,
+}
+
+#[derive(Clone)]
+pub(crate) struct Bucket {
+    store: AmazonS3,
+    plain: PlainClient,
+    location: Location,
+    /// Name of the secret with the keys.
+    secret: String,
+    /// What the names of the service's backups begin with.
+    prefix: String,
+}
+
+impl Bucket {
+    /// Connects to the bucket of a plan. Keys that may not list it are accepted.
+    pub(crate) async fn open(
+        plan: &BackupPlan,
+        secret: &SecretSpec,
+        service: &str,
+        patience: Patience,
+    ) -> Result<Self> {
+        let url =
+            Url::parse(&plan.to).map_err(|error| Error::invalid(format!("the bucket's URL is wrong: {error}")))?;
+        let readings = location::readings(&url, plan.host_names_bucket())?;
+        let (credential, region) = keys::read(secret)?;
+        let region = region.as_deref().or_else(|| location::region_of_host(url.host_str()?)).unwrap_or(DEFAULT_REGION);
+        // With keys of its own the library never looks for others, in the environment or in instance metadata.
+        let builder = AmazonS3Builder::new()
+            .with_access_key_id(&credential.key_id)
+            .with_secret_access_key(&credential.secret_key);
+        let transport = Transport::new(credential, region.to_owned())?;
+        let (plain_retries, max_retries) = match patience {
+            Patience::Check => (2, 2),
+            Patience::Backup => (7, 14),
+        };
+        let plain = PlainClient { transport: transport.clone(), retries: plain_retries };
+        let prefix = format!("{service}.");
+        let location = plain.locate(&readings, &prefix).await;
+        let location = location.map_err(|failure| explain(&readings[0], &secret.name, &failure))?;
+        let backoff = BackoffConfig { init_backoff: RETRY_DELAY_MIN, max_backoff: RETRY_DELAY_MAX, base: 3.0 };
+        let store = builder
+            .with_bucket_name(&location.name)
+            .with_endpoint(&location.bucket_url)
+            .with_virtual_hosted_style_request(true)
+            .with_http_connector(transport)
+            // The transport signs, because only it learns the region.
+            .with_skip_signature(true)
+            .with_disable_bulk_delete(true)
+            .with_retry(RetryConfig { backoff, max_retries, retry_timeout: RETRY_TIME_MAX })
+            .build()
+            .map_err(|error| Error::internal(error.to_string()))?;
+        Ok(Self { store, plain, location, secret: secret.name.clone(), prefix })
+    }
+
+    /// Tests the right to write, without creating an object.
+    pub(crate) async fn check_writing(&self) -> Result<()> {
+        self.begin_upload(&format!("{}check", self.prefix)).await?.abort().await;
+        Ok(())
+    }
+
+    fn path(&self, name: &str) -> Result<Path> {
+        let key = format!("{}{name}", self.location.directory);
+        Path::parse(&key).map_err(|_| Error::invalid(format!("{key:?} cannot be a key: choose another directory")))
+    }
+
+    fn failed(&self, failure: &Failure) -> Error {
+        explain(&self.location, &self.secret, failure)
+    }
+
+    fn library_failed(&self, error: &object_store::Error) -> Error {
+        self.failed(&Failure::of(error))
+    }
+}
+
+fn explain(location: &Location, secret: &str, failure: &Failure) -> Error {
+    let advice = match failure.code.as_str() {
+        "NoSuchBucket" => " (create the bucket, or correct the URL)".to_owned(),
+        "RequestTimeTooSkewed" => " (set the clocks of the managers)".to_owned(),
+        _ if failure.is_denied() => format!(" (check the keys in secret {secret} and their permissions)"),
+        _ if failure.status.is_none() => format!(" (check that the managers can reach {})", location.bucket_url),
+        _ => String::new(),
+    };
+    Error::unavailable(format!("bucket {}: {failure}{advice}", location.name))
+}
+
+/// Sends the requests that the library has no call for.
+#[derive(Clone)]
+struct PlainClient {
+    transport: Transport,
+    retries: u32,
+}
+
+impl PlainClient {
+    /// Finds the reading of the URL by which the store lists a bucket.
+    async fn locate(&self, readings: &[Location], prefix: &str) -> Result<Location, Failure> {
+        for location in readings {
+            let prefix = format!("{}{prefix}", location.directory);
+            let query = [("list-type", "2"), ("max-keys", "1"), ("prefix", &prefix)];
+            match self.request(Method::GET, location, "", &query).await {
+                Ok(text) if text.contains("<ListBucketResult") => return Ok(location.clone()),
+                // The keys may be meant for writing only. If they are wrong, the upload says so.
+                Err(failure) if failure.is_denied() => return Ok(location.clone()),
+                Err(failure) if failure.code != "NoSuchKey" => return Err(failure),
+                Ok(_) | Err(_) => {}
+            }
+        }
+        Err(Failure::other("the server does not respond as an S3 store does"))
+    }
+
+    /// Returns the text of the response. An empty `key` means the bucket itself.
+    async fn request(
+        &self,
+        method: Method,
+        location: &Location,
+        key: &str,
+        query: &[(&str, &str)],
+    ) -> Result<String, Failure> {
+        let encode = |text: &str| utf8_percent_encode(text, RESERVED).to_string();
+        let path: String =
+            key.split('/').filter(|_| !key.is_empty()).map(|part| format!("/{}", encode(part))).collect();
+        let query: Vec<String> = query.iter().map(|(name, value)| format!("{name}={}", encode(value))).collect();
+        let url = Url::parse(&format!("{}{path}?{}", location.bucket_url, query.join("&"))).map_err(Failure::other)?;
+        let request = Request::builder().method(method).uri(url.as_str()).body(Bytes::new()).map_err(Failure::other)?;
+        let started = std::time::Instant::now();
+        let mut retries = 0;
+        loop {
+            match self.transport.send(&request).await {
+                Ok(response) => return Ok(String::from_utf8_lossy(response.body()).into_owned()),
+                Err(failure)
+                    if failure.is_transient() && retries < self.retries && started.elapsed() < PLAIN_RETRY_TIME_MAX =>
+                {
+                    tokio::time::sleep(Backoff::new(RETRY_DELAY_MIN, RETRY_DELAY_MAX).after(retries)).await;
+                }
+                Err(failure) => return Err(failure),
+            }
+            retries += 1;
+        }
+    }
+}

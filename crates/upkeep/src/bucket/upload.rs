@@ -1,0 +1,128 @@
+//! Multipart uploads. An object exists only once its upload is published.
+
+use super::Bucket;
+use object_store::multipart::{MultipartStore, PartId};
+use object_store::path::Path;
+use object_store::{MultipartId, ObjectStoreExt};
+use skep_model::{Error, Result};
+
+const PART_BYTES_MIN: u64 = 8 << 20;
+/// Size of the parts when the size of the content is unknown: enough for 625 GiB.
+const PART_BYTES_DEFAULT: usize = 64 << 20;
+const PARTS_MAX: u64 = 10_000;
+/// An archive can be larger than its volume, which may also grow while it is read.
+const SIZE_MARGIN_FACTOR: u64 = 2;
+
+/// An upload under way. It is aborted when it is dropped.
+pub(crate) struct Upload {
+    bucket: Bucket,
+    path: Path,
+    id: MultipartId,
+    is_open: bool,
+    /// All parts but the last have this size, as some stores demand.
+    part_bytes: usize,
+    parts: Vec<PartId>,
+    buffer: Vec<u8>,
+}
+
+impl Bucket {
+    pub(crate) async fn begin_upload(&self, name: &str) -> Result<Upload> {
+        let path = self.path(name)?;
+        let id = self.store.create_multipart(&path).await.map_err(|error| self.library_failed(&error))?;
+        Ok(Upload {
+            bucket: self.clone(),
+            path,
+            id,
+            is_open: true,
+            part_bytes: PART_BYTES_DEFAULT,
+            parts: Vec::new(),
+            buffer: Vec::new(),
+        })
+    }
+
+    /// Turns flushed uploads into objects: all of them, or none if the keys may delete.
+    pub(crate) async fn publish(&self, uploads: Vec<Upload>) -> Result<()> {
+        let mut published = Vec::new();
+        for mut upload in uploads {
+            let parts = std::mem::take(&mut upload.parts);
+            if let Err(error) = self.store.complete_multipart(&upload.path, &upload.id, parts).await {
+                self.withdraw(&published).await;
+                return Err(self.library_failed(&error));
+            }
+            upload.is_open = false;
+            published.push(upload.path.clone());
+        }
+        Ok(())
+    }
+
+    async fn withdraw(&self, paths: &[Path]) {
+        for path in paths {
+            if let Err(error) = self.store.delete(path).await {
+                tracing::warn!(key = %path, error = %self.library_failed(&error), "a part of a failed backup stays");
+            }
+        }
+    }
+
+    async fn abort(&self, path: &Path, id: &MultipartId) {
+        if let Err(error) = self.store.abort_multipart(path, id).await {
+            tracing::warn!(key = %path, error = %self.library_failed(&error), "cannot abort an upload");
+        }
+    }
+}
+
+impl Upload {
+    /// Chooses the size of the parts for an archive of a volume of about that size. Call it before the first write.
+    pub(crate) fn expect_bytes(&mut self, bytes: u64) {
+        self.part_bytes = part_bytes(bytes);
+    }
+
+    pub(crate) async fn write(&mut self, mut data: &[u8]) -> Result<()> {
+        while !data.is_empty() {
+            let (taken, rest) = data.split_at(data.len().min(self.part_bytes - self.buffer.len()));
+            self.buffer.extend_from_slice(taken);
+            data = rest;
+            if self.buffer.len() == self.part_bytes {
+                self.flush().await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Uploads what has been written as a part. Only the last part may be short, so call it only at the end.
+    pub(crate) async fn flush(&mut self) -> Result<()> {
+        if self.buffer.is_empty() {
+            return Ok(());
+        }
+        if self.parts.len() as u64 == PARTS_MAX {
+            return Err(Error::invalid(format!(
+                "{} needs more than {PARTS_MAX} parts: back up to a directory",
+                self.path
+            )));
+        }
+        let content = std::mem::take(&mut self.buffer).into();
+        let part = self.bucket.store.put_part(&self.path, &self.id, self.parts.len(), content).await;
+        self.parts.push(part.map_err(|error| self.bucket.library_failed(&error))?);
+        Ok(())
+    }
+
+    pub(super) async fn abort(mut self) {
+        self.bucket.abort(&self.path, &self.id).await;
+        self.is_open = false;
+    }
+}
+
+impl Drop for Upload {
+    /// Also covers a backup that is cancelled with the leadership. If the daemon ends, the next backup aborts it.
+    fn drop(&mut self) {
+        let Some(runtime) = tokio::runtime::Handle::try_current().ok().filter(|_| self.is_open) else { return };
+        let bucket = self.bucket.clone();
+        let path = self.path.clone();
+        let id = self.id.clone();
+        runtime.spawn(async move { bucket.abort(&path, &id).await });
+    }
+}
+
+pub(super) fn part_bytes(content_bytes: u64) -> usize {
+    let needed = content_bytes.saturating_mul(SIZE_MARGIN_FACTOR).div_ceil(PARTS_MAX);
+    usize::try_from(needed.max(PART_BYTES_MIN).next_multiple_of(1 << 20)).unwrap_or(usize::MAX)
+}

@@ -1,0 +1,43 @@
+//! Requests to nodes, with errors that name the node.
+
+use axum::body::Body;
+use http::Method;
+use serde::de::DeserializeOwned;
+use skep_api::ask_node;
+use skep_manager::Control;
+use skep_model::id::NodeId;
+use skep_model::level::Level;
+use skep_model::{Error, Result};
+
+const RESPONSE_BYTES_MAX: usize = 1 << 20;
+
+pub(crate) fn hostname(control: &Control, node: &NodeId) -> String {
+    control.node(node.as_str()).map_or_else(|_| node.to_string(), |node| node.description.hostname.clone())
+}
+
+/// Whether a node has the endpoints for sizes, and for backups of several volumes. Version 0.3 has not.
+pub(crate) fn is_current(control: &Control, node: &NodeId) -> bool {
+    control.node(node.as_str()).is_ok_and(|node| node.level() >= Some(Level::VOLUME_COPIES))
+}
+
+pub(crate) async fn ask(control: &Control, node: &NodeId, method: Method, path: &str, body: Body) -> Result<Body> {
+    Box::pin(ask_node(control, node, method, path, body)).await.map_err(|error| on_node(control, node, error))
+}
+
+/// As [`ask`], for a request whose response has nothing to read.
+pub(crate) async fn tell(control: &Control, node: &NodeId, method: Method, path: &str, body: Body) -> Result<()> {
+    ask(control, node, method, path, body).await.map(|_response| ())
+}
+
+/// Adds the node's name to an error that does not begin with it.
+pub(crate) fn on_node(control: &Control, node: &NodeId, error: Error) -> Error {
+    let name = format!("node {}", hostname(control, node));
+    if error.message.starts_with(&format!("{name} ")) { error } else { error.context(name) }
+}
+
+pub(crate) async fn read_json<T: DeserializeOwned>(response: Body) -> Result<T> {
+    let unreadable = |reason: String| Error::unavailable(format!("cannot read the response of a node: {reason}"));
+    let bytes =
+        axum::body::to_bytes(response, RESPONSE_BYTES_MAX).await.map_err(|error| unreadable(error.to_string()))?;
+    serde_json::from_slice(&bytes).map_err(|error| unreadable(error.to_string()))
+}

@@ -1,0 +1,234 @@
+//! Backups are consistent and happen; a restore is complete or changes nothing.
+
+use super::common::{becomes, form, holds, own, refused, run, shell};
+use crate::swarm::{leader, settled};
+use anyhow::{Context, Result, ensure};
+use skep_conformance::trials::Skipped;
+use skep_conformance::{Ending, Lab, Node, wait};
+use std::io::{self, Read};
+use std::process::Stdio;
+
+const VOLUMES: &str = "/var/lib/skep/volumes";
+/// Appends to a file in each of two volumes, so that at any instant they differ by one line at most.
+const WRITER: &str = "while :; do echo >>/data/log; echo >>/wal/log; usleep 1000; done";
+const MINIO_KEYS: &str = "tester:minio-password";
+
+/// Creates the service `db` on a node, and returns the warnings.
+fn database(manager: &Node, node: &Node, flags: &[&str]) -> Result<String> {
+    let line = format!(
+        "service create -d --name db --stop-grace-period 100ms --constraint node.hostname=={} \
+         --mount src=data,dst=/data --mount src=wal,dst=/wal --backup @yearly",
+        node.name()
+    );
+    let words: Vec<&str> = line.split_whitespace().collect();
+    let warnings = warnings(manager, &[&words, flags, &["busybox", "sh", "-c", WRITER]].concat())?;
+    settled(manager, "db", 1)?;
+    wait::until("its files", || shell(node, &format!("ls {VOLUMES}/wal/_data/log")))?;
+    wait::until("its volumes", || {
+        let listed = run(&own(manager), "volume ls --swarm --format {{.Name}}")?;
+        holds(listed.contains("data") && listed.contains("wal"))
+    })?;
+    Ok(warnings)
+}
+
+/// Returns the standard error of a command that succeeds.
+fn warnings(manager: &Node, words: &[&str]) -> Result<String> {
+    let output = own(manager).command(words).output()?;
+    ensure!(output.status.success(), "{output:?}");
+    Ok(String::from_utf8(output.stderr)?)
+}
+
+fn check_one_instant(node: &Node, data: &str, wal: &str) -> Result<()> {
+    let lines = |file| anyhow::Ok(shell(node, &format!("tar -xOf {file} log | wc -l"))?.parse::<i64>()?);
+    let counts = [lines(data)?, lines(wal)?];
+    ensure!(counts[1] > 0 && [0, 1].contains(&(counts[0] - counts[1])), "{counts:?}");
+    Ok(())
+}
+
+/// Begins a backup that goes on only when it is read.
+fn stalled_backup(node: &Node) -> Result<Ending> {
+    let mut command = own(node).command(&["volume", "backup", "data", "-"]);
+    let mut backup = Ending(command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn()?);
+    backup.0.stdout.as_mut().context("no output")?.read_exact(&mut [0])?;
+    Ok(backup)
+}
+
+/// Reads a backup to its end, and returns whether it has succeeded.
+fn finish(mut backup: Ending) -> Result<bool> {
+    io::copy(backup.0.stdout.as_mut().context("no output")?, &mut io::sink())?;
+    Ok(backup.0.wait()?.success())
+}
+
+pub(super) fn beside_containers(lab: &Lab) -> Result<()> {
+    let node = lab.node(1);
+    node.import_busybox()?;
+    run(node, "run -d --name user -v data:/data busybox sleep 1000")?;
+    run(node, "create --name late -v data:/data busybox touch /data/zz-late")?;
+    shell(node, &format!("head -c 24000000 /dev/urandom >{VOLUMES}/data/_data/large"))?;
+    let status = |name: &str| run(node, &format!("inspect --format {{{{.State.Status}}}} {name}"));
+
+    let first = stalled_backup(node)?;
+    let second = stalled_backup(node)?;
+    let mut start = Ending(node.command(&["start", "late"]).stdout(Stdio::null()).spawn()?);
+    ensure!(finish(first)?);
+    ensure!(status("user")? == "paused" && status("late")? == "created");
+    ensure!(finish(second)? && start.0.wait()?.success());
+    becomes("running", || status("user"))?;
+
+    let backup = stalled_backup(node)?;
+    run(node, "unpause user")?;
+    ensure!(!finish(backup)?, "a backup succeeded although its container ran");
+
+    // The start waits until the backup has ended its pauses.
+    let backup = stalled_backup(node)?;
+    run(node, "pause user")?;
+    ensure!(finish(backup)? && finish(stalled_backup(node)?)?);
+    run(node, "start -a late")?;
+    ensure!(status("user")? == "paused");
+    run(node, "unpause user")?;
+
+    // The daemon dies while a backup has the container paused.
+    let _backup = stalled_backup(node)?;
+    node.kill_daemon()?;
+    node.start_daemon()?;
+    ensure!(status("user")? == "running");
+    let file = node.scratch().join("data.tar.zst").display().to_string();
+    refused(&own(node), &format!("volume backup --command false data {file}"), "exit code 1")?;
+    run(node, "kill user")?;
+    run(&own(node), &format!("volume backup --command false data {file}")).map(drop)
+}
+
+pub(super) fn restores(lab: &Lab) -> Result<()> {
+    let node = lab.node(1);
+    let skep = own(node);
+    let scratch = node.scratch().display().to_string();
+    run(node, "volume create data")?;
+    let created = run(node, "volume inspect --format {{.CreatedAt}} data")?;
+    shell(node, &format!("cd {VOLUMES}/data/_data; echo 1 >old; chown 999:999 .; chmod 700 ."))?;
+    shell(node, &format!("cd {scratch}; echo 2 >a; echo 3 >b; tar cf new.tar a b; head -c 1024 new.tar >cut.tar"))?;
+
+    refused(&skep, &format!("volume restore data {scratch}/new.tar"), "is not empty")?;
+    refused(&skep, &format!("volume restore --force data {scratch}/cut.tar"), "truncated")?;
+    ensure!(shell(node, &format!("cd {VOLUMES}; echo */_data/*"))? == "data/_data/old");
+
+    run(&skep, &format!("volume restore --force data {scratch}/new.tar"))?;
+    node.kill_daemon()?;
+    node.start_daemon()?;
+    let kept = run(node, "volume ls -q --filter name=data-replaced-")?;
+    let found = shell(node, &format!("cd {VOLUMES}; cat data/_data/* {kept}/_data/old; stat -c '%u %a' data/_data"))?;
+    ensure!(found == "2\n3\n1\n999 700", "{found}");
+    ensure!(run(node, "volume inspect --format {{.CreatedAt}} data")? == created);
+    Ok(())
+}
+
+pub(super) fn in_a_directory(lab: &Lab) -> Result<()> {
+    form(lab, 3)?;
+    let first_leader = leader(lab, lab.node(1))?;
+    let home = lab.node(first_leader.number() % 3 + 1);
+    let skep = own(home);
+    let warned = database(home, home, &["--backup-to", "/var/lib/backups", "--backup-keep", "2"])?;
+    let missing = format!("node {}: /var/lib/backups: No such file", home.name());
+    ensure!(warned.contains(&missing), "{warned}");
+    becomes(&missing, || run(&skep, "service why db"))?;
+    refused(&skep, "service update -d --backup-to https://store.test db", "names no bucket")?;
+
+    // The next leader retries what has failed.
+    refused(&skep, "service backup db", &missing)?;
+    first_leader.kill_daemon()?;
+    let others = "db.1.data@20000101T000000Z.tar.zst db.1.data@mine.tar.zst";
+    shell(home, &format!("mkdir /var/lib/new; cd /var/lib/new; touch {others}; mv /var/lib/new /var/lib/backups"))?;
+    becomes("nothing is waited for", || run(&skep, "service why db"))?;
+    shell(home, "ls /var/lib/backups/db.1.wal@*.zst")?;
+
+    shell(home, &format!("head -c 8000000 /dev/urandom >{VOLUMES}/data/_data/slow"))?;
+    let written = run(&skep, "service backup db")?.replace(&format!("{}:", home.name()), "");
+    let (data, wal) = written.split_once('\n').context("not two files")?;
+    ensure!(data.replace("data@", "wal@") == wal, "{written}");
+    check_one_instant(home, data, wal)?;
+    let files = shell(home, "ls -A /var/lib/backups")?;
+    ensure!(files.lines().count() == 5 && !files.contains("@2000") && files.contains("@mine"), "{files}");
+
+    skep.ok(&["service", "update", "-d", "--backup-command", "echo once >>/data/dump", "db"])?;
+    run(&skep, "service backup db")?;
+    ensure!(shell(home, "tar -xOf $(ls /var/lib/backups/db.1.data@2* | tail -1) dump")? == "once");
+    Ok(())
+}
+
+/// Sends a signed request to MinIO. `rest` is a path, and further arguments of curl.
+fn minio(store: &Node, service: &str, rest: &str) -> Result<String> {
+    let signed = format!("--aws-sigv4 aws:amz:eu-test-1:{service} -u {MINIO_KEYS}");
+    let unsigned_body = if service == "s3" { "-H x-amz-content-sha256:UNSIGNED-PAYLOAD" } else { "" };
+    shell(
+        store,
+        &format!("curl -sS --fail-with-body --noproxy '*' {signed} {unsigned_body} http://localhost:9000{rest}"),
+    )
+}
+
+fn elements<'a>(xml: &'a str, name: &str) -> Vec<&'a str> {
+    xml.split(&format!("<{name}>")).skip(1).filter_map(|rest| rest.split('<').next()).collect()
+}
+
+/// Creates the secrets `wrong`, `right`, and `writer` with temporary keys that may only write.
+fn create_secrets(manager: &Node, store: &Node) -> Result<()> {
+    let policy = r#"{"Version":"2012-10-17","Statement":[{"Effect":"Allow","Action":["s3:PutObject"],"Resource":["arn:aws:s3:::*"]}]}"#;
+    let role = minio(
+        store,
+        "sts",
+        &format!("/ -d Action=AssumeRole -d Version=2011-06-15 --data-urlencode 'Policy={policy}'"),
+    )?;
+    let [id, key, token] =
+        ["AccessKeyId", "SecretAccessKey", "SessionToken"].map(|name| elements(&role, name).concat());
+    let (user, password) = MINIO_KEYS.split_once(':').context("no password")?;
+    for (name, id, key, token) in
+        [("wrong", user, "guessed", ""), ("right", user, password, ""), ("writer", &id, &key, &token)]
+    {
+        let keys = format!("AWS_ACCESS_KEY_ID={id}\nAWS_SECRET_ACCESS_KEY={key}\nAWS_SESSION_TOKEN={token}\n");
+        manager.ok_with_input(&["secret", "create", name, "-"], &keys)?;
+    }
+    Ok(())
+}
+
+pub(super) fn in_a_bucket(lab: &Lab) -> Result<()> {
+    let program = std::env::var("SKEP_TEST_MINIO").map_err(|_| Skipped("needs MinIO: install micromamba"))?;
+    let (manager, store) = (lab.node(1), lab.node(2));
+    let skep = own(manager);
+    let (user, password) = MINIO_KEYS.split_once(':').context("no password")?;
+    let server = format!(
+        "MINIO_ROOT_USER={user} MINIO_ROOT_PASSWORD={password} MINIO_REGION=eu-test-1 MINIO_DOMAIN=store.test \
+         MINIO_UPDATE=off MINIO_BROWSER=off HOME=/var/lib/minio-home exec {program} server /var/lib/minio >/var/lib/minio.log 2>&1"
+    );
+    let _minio = Ending(store.spawn_inside(&["sh", "-ec", &server])?);
+    form(lab, 1)?;
+    // Object Lock brings versions with it.
+    wait::until("a bucket", || minio(store, "s3", "/backups -X PUT -H x-amz-bucket-object-lock-enabled:true"))?;
+    minio(store, "s3", "/backups/my%2520dir/db.1.data%4020000101T000000Z.tar.zst -X PUT -d old")?;
+    create_secrets(manager, store)?;
+
+    let to = format!("http://{}:9000/backups/my dir", store.address());
+    let warned = database(manager, store, &["--backup-to", &to, "--backup-keep", "1", "--backup-secret", "wrong"])?;
+    ensure!(warned.contains("SignatureDoesNotMatch: The request signature"), "{warned}");
+    refused(&skep, "service backup db", "bucket backups: 403 Forbidden SignatureDoesNotMatch")?;
+
+    let warned = warnings(manager, &["service", "update", "-d", "--backup-secret", "writer", "db"])?;
+    ensure!(warned.is_empty(), "{warned}");
+    let warned = warnings(manager, &["service", "backup", "db"])?;
+    ensure!(warned.contains("old ones are not removed"), "{warned}");
+
+    // Three parts, by the bucket's own host name.
+    shell(store, &format!("head -c 20000000 /dev/urandom >{VOLUMES}/data/_data/large"))?;
+    shell(manager, &format!("echo {} backups.store.test >>/etc/hosts", store.address()))?;
+    run(&skep, "service update -d --backup-secret right --backup-to http://backups.store.test:9000/my%20dir db")?;
+    let written = run(&skep, "service backup db")?;
+    let names: Vec<&str> = written.lines().filter_map(|url| url.rsplit('/').next()).collect();
+    let versions = minio(store, "s3", "/backups?versions=")?;
+    let expected: Vec<String> = names.iter().map(|name| format!("my dir/{name}")).collect();
+    ensure!(names.len() == 2 && elements(&versions, "Key") == expected, "{written}: {versions}");
+    for (name, file) in names.iter().zip(["data", "wal"]) {
+        minio(store, "s3", &format!("/backups/my%20dir/{} -o /var/lib/{file}.zst", name.replace('@', "%40")))?;
+    }
+    check_one_instant(store, "/var/lib/data.zst", "/var/lib/wal.zst")?;
+    shell(store, &format!("tar -xOf /var/lib/data.zst large | cmp - {VOLUMES}/data/_data/large"))?;
+    becomes("nothing is waited for", || run(&skep, "service why db"))?;
+    ensure!(["X-Amz-", "guessed", password].iter().all(|secret| !lab.logs().contains(secret)));
+    Ok(())
+}
