@@ -127,7 +127,9 @@ pub(crate) fn clusters(filter: Option<&str>, all: bool) -> Result<()> {
     }
     let mut more = Vec::new();
     for (version, commit) in released::RELEASES {
-        if UPGRADE_ORDERS.iter().any(|order| is_run(&format!("docker_20_10::upgraded_from_{version}_{order}"))) {
+        let is_upgraded =
+            UPGRADE_ORDERS.iter().any(|order| is_run(&format!("docker_20_10::upgraded_from_{version}_{order}")));
+        if is_upgraded || (version == "0_3" && is_run("docker_20_10::everyday_backups_beside_0_3")) {
             more.push((format!("SKEP_TEST_RELEASED_{version}"), released::program(commit)?.display().to_string()));
         }
     }

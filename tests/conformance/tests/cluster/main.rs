@@ -63,6 +63,7 @@ const LONG: &[&str] = &[
     "course_8_services_stacks_secrets",
     "dual_stack",
     "either_of_two_managers_may_move",
+    "everyday_backups_beside_0_3",
     "everyday_backups_in_a_bucket",
     "everyday_https_through_faults",
     "everyday_images_through_faults",

@@ -1,10 +1,10 @@
 //! Backups are consistent and happen; a restore is complete or changes nothing.
 
 use super::common::{becomes, form, holds, own, refused, run, shell};
-use crate::swarm::{leader, settled};
+use crate::swarm::{all_ready, leader, settled};
 use anyhow::{Context, Result, ensure};
 use skep_conformance::trials::Skipped;
-use skep_conformance::{Ending, Lab, Node, wait};
+use skep_conformance::{Ending, Lab, Node, client, wait};
 use std::io::{self, Read};
 use std::process::Stdio;
 
@@ -111,10 +111,14 @@ pub(super) fn restores(lab: &Lab) -> Result<()> {
     refused(&skep, &format!("volume restore --force data {scratch}/cut.tar"), "truncated")?;
     ensure!(shell(node, &format!("cd {VOLUMES}; echo */_data/*"))? == "data/_data/old");
 
-    run(&skep, &format!("volume restore --force data {scratch}/new.tar"))?;
+    let socket = node.socket().replace("unix://", "");
+    let url = "http://localhost/skep/volumes/data/backup?force=1";
+    let response = shell(node, &format!("curl -si --noproxy '*' --unix-socket {socket} -T {scratch}/new.tar '{url}'"))?;
     node.kill_daemon()?;
     node.start_daemon()?;
     let kept = run(node, "volume ls -q --filter name=data-replaced-")?;
+    let header = format!("skep-replaced-volume: {kept}").to_lowercase();
+    ensure!(response.contains(" 204 ") && response.to_lowercase().contains(&header), "{response}");
     let found = shell(node, &format!("cd {VOLUMES}; cat data/_data/* {kept}/_data/old; stat -c '%u %a' data/_data"))?;
     ensure!(found == "2\n3\n1\n999 700", "{found}");
     ensure!(run(node, "volume inspect --format {{.CreatedAt}} data")? == created);
@@ -130,7 +134,7 @@ pub(super) fn in_a_directory(lab: &Lab) -> Result<()> {
     let missing = format!("node {}: /var/lib/backups: No such file", home.name());
     ensure!(warned.contains(&missing), "{warned}");
     becomes(&missing, || run(&skep, "service why db"))?;
-    refused(&skep, "service update -d --backup-to https://store.test db", "names no bucket")?;
+    ensure!(skep.refused(&["service", "update", "-d", "--backup", "0 0 31 2 *", "db"])?.contains("never comes"));
 
     // The next leader retries what has failed.
     refused(&skep, "service backup db", &missing)?;
@@ -152,6 +156,40 @@ pub(super) fn in_a_directory(lab: &Lab) -> Result<()> {
     run(&skep, "service backup db")?;
     ensure!(shell(home, "tar -xOf $(ls /var/lib/backups/db.1.data@2* | tail -1) dump")? == "once");
     Ok(())
+}
+
+fn restart_with(node: &Node, variable: &str) -> Result<()> {
+    node.set_program(&client::environment(variable));
+    node.stop_daemon()?;
+    node.start_daemon()
+}
+
+pub(super) fn beside_version_0_3(lab: &Lab) -> Result<()> {
+    let (manager, upgraded, old) = (lab.node(1), lab.node(2), lab.node(3));
+    let skep = own(manager);
+    for node in lab.nodes() {
+        shell(node, "mkdir /var/lib/saved")?;
+    }
+    restart_with(manager, "SKEP_TEST_RELEASED_0_3")?;
+    restart_with(old, "SKEP_TEST_RELEASED_0_3")?;
+    form(lab, 1)?;
+    database(manager, upgraded, &["--backup-to", "/var/lib/saved"])?;
+    skep.ok(&["service", "update", "-d", "--backup", "* * * * * *", "db"])?;
+    wait::until("a backup for the old leader", || shell(upgraded, "ls /var/lib/saved/db.1.wal@*.zst"))?;
+    run(&skep, "service update -d --backup @yearly --constraint-rm node.hostname==h2 db")?;
+
+    restart_with(manager, "SKEP_TEST_SKEP")?;
+    all_ready(lab, 1)?;
+    settled(manager, "db", 1)?;
+    shell(upgraded, &format!("cd {VOLUMES}/data/_data; truncate -s 1G sparse; echo end >>sparse"))?;
+    run(&skep, "volume move data h3")?;
+    let sparse = shell(old, &format!("cd {VOLUMES}/data/_data; tail -c 4 sparse; du -m sparse"))?;
+    ensure!(sparse == "end\n1\tsparse", "{sparse}");
+    shell(old, &format!("rm {VOLUMES}/data/_data/sparse"))?;
+    settled(manager, "db", 1)?;
+    let warned = warnings(manager, &["service", "backup", "db"])?;
+    ensure!(warned.contains("node h3 backs up volumes one after the other"), "{warned}");
+    shell(old, "ls /var/lib/saved/db.1.data@*.zst /var/lib/saved/db.1.wal@*.zst").map(drop)
 }
 
 /// Sends a signed request to MinIO. `rest` is a path, and further arguments of curl.

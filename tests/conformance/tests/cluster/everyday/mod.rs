@@ -38,6 +38,7 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
     scenario("everyday_backups_restored", || Options::for_test(1), |lab| backups::restores(lab)),
     scenario("everyday_backups_in_a_directory", || Options::for_test(3), |lab| backups::in_a_directory(lab)),
     scenario("everyday_backups_in_a_bucket", || Options::for_test(2), |lab| backups::in_a_bucket(lab)),
+    scenario("everyday_backups_beside_0_3", || Options::for_test(3), |lab| backups::beside_version_0_3(lab)),
     scenario("everyday_jobs", || Options::for_test(3).images(256), |lab| jobs::by_the_clock(lab)),
     scenario("everyday_host_access", || Options::for_test(2), |lab| jobs::host_access(lab)),
     scenario("everyday_renewed_logins", || Options::for_test(2), |lab| upkeep::renewed_logins(lab)),
