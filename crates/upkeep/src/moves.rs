@@ -1,14 +1,19 @@
 //! Carries out the phases of a volume's move. Each may be repeated, by this leader or the next.
 
 use crate::context::{Context, TICK, path};
+use crate::nodes::{self, read_json};
 use axum::body::Body;
 use http::Method;
+use serde::Deserialize;
 use skep_api::ask_node;
+use skep_engine::sys::disk_space::DiskSpace;
+use skep_manager::volumes::CopyStatus;
 use skep_manager::{Control, volumes};
 use skep_model::id::NodeId;
 use skep_model::node::NodeState;
 use skep_model::volume::{MovePhase, VolumeMove};
 use skep_model::{Error, ErrorKind, Result};
+use skep_units::size::binary;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -27,7 +32,7 @@ pub(crate) async fn advance(context: &Context, from: &NodeId, id: &str) {
         return;
     };
     let outcome = match moving.phase {
-        MovePhase::Copying => copy(control, from, &moving, false).await.map(|()| Some(MovePhase::Stopping)),
+        MovePhase::Copying => begin(control, from, &moving).await.map(|()| Some(MovePhase::Stopping)),
         MovePhase::Stopping => finish(control, from, &moving).await.map(|()| Some(MovePhase::Removing)),
         MovePhase::Removing => {
             let removed = clean(control, from, &moving, (Method::POST, "moved")).await;
@@ -48,6 +53,50 @@ pub(crate) async fn advance(context: &Context, from: &NodeId, id: &str) {
     }
 }
 
+async fn begin(control: &Control, from: &NodeId, moving: &VolumeMove) -> Result<()> {
+    if nodes::is_current(control, from) && nodes::is_current(control, &moving.to) {
+        with_retries(|| check_space(control, from, moving)).await?;
+    }
+    copy(control, from, moving, false).await
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct Size {
+    bytes: u64,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct Space {
+    free_bytes: u64,
+    reserve_bytes: u64,
+}
+
+/// Fails if the volumes would take the reserve of the target's disk.
+async fn check_space(control: &Control, from: &NodeId, moving: &VolumeMove) -> Result<()> {
+    let Some(first) = moving.volumes.first() else { return Ok(()) };
+    let mut bytes = 0;
+    for volume in &moving.volumes {
+        let path = format!("/skep/volumes/{volume}/size");
+        let size: Size = read_json(nodes::ask(control, from, Method::GET, &path, Body::empty()).await?).await?;
+        bytes += size.bytes;
+    }
+    let others: Vec<_> = moving.volumes.iter().skip(1).map(|volume| ("with", volume.as_str())).collect();
+    let path = path(&format!("/skep/volumes/{first}/space"), &others);
+    let Space { free_bytes, reserve_bytes } =
+        read_json(nodes::ask(control, &moving.to, Method::GET, &path, Body::empty()).await?).await?;
+    if (DiskSpace { free_bytes, reserve_bytes }).has_room_for(bytes) {
+        return Ok(());
+    }
+    let [needed, free, reserve] = [bytes, free_bytes, reserve_bytes].map(|bytes| binary(bytes as f64));
+    Err(Error::conflict(format!(
+        "node {} has too little disk space: the move needs {needed}, and {free} are free, of which {reserve} must stay \
+         free: free some space there, or choose another node",
+        nodes::hostname(control, &moving.to)
+    )))
+}
+
 async fn finish(control: &Control, from: &NodeId, moving: &VolumeMove) -> Result<()> {
     let have_stopped = || {
         let node = control.node(from.as_str())?;
@@ -56,10 +105,22 @@ async fn finish(control: &Control, from: &NodeId, moving: &VolumeMove) -> Result
             .iter()
             .any(|task| !task.status.state.is_terminal() && volumes::is_leaving(task, &node)))
     };
+    let users = || {
+        let node = control.node(from.as_str())?;
+        let tasks = control.tasks_of_node(from).into_iter().filter(|task| volumes::is_leaving(task, &node));
+        Ok::<BTreeSet<_>, Error>(tasks.map(|task| task.id.clone()).collect())
+    };
     wait(control, &[from, &moving.to], have_stopped).await?;
+    let stopped = users()?;
     copy(control, from, moving, true).await?;
     // The scheduler must know of the new copy before the old one stops counting.
-    wait(control, &[&moving.to], || Ok(moving.volumes.is_subset(&control.node(moving.to.as_str())?.volumes))).await
+    wait(control, &[&moving.to], || Ok(moving.volumes.is_subset(&control.node(moving.to.as_str())?.volumes))).await?;
+    // A plan that was made before this phase began may have been stored after it.
+    if users()?.is_subset(&stopped) {
+        Ok(())
+    } else {
+        Err(Error::conflict("a task started while the rest was being copied"))
+    }
 }
 
 /// Waits for a fact of the store, while none of the `nodes` is down.
@@ -79,30 +140,41 @@ async fn wait(control: &Control, nodes: &[&NodeId], holds: impl Fn() -> Result<b
 
 /// Streams a pass of each volume from one node to the other, through their tunnels.
 async fn copy(control: &Control, from: &NodeId, moving: &VolumeMove, is_last: bool) -> Result<()> {
+    let flag = |is_set| if is_set { "1" } else { "0" };
+    let query = [
+        ("move", moving.id.as_str()),
+        ("last", flag(is_last)),
+        ("sparse", flag(nodes::is_current(control, &moving.to))),
+    ];
     for volume in &moving.volumes {
-        let path = path(
-            &format!("/skep/volumes/{volume}/pass"),
-            &[("move", &moving.id), ("last", if is_last { "1" } else { "0" })],
-        );
-        for attempt in 1..=ATTEMPTS {
-            let pass = async {
-                ask_node(
-                    control,
-                    &moving.to,
-                    Method::PUT,
-                    &path,
-                    ask_node(control, from, Method::GET, &path, Body::empty()).await?,
-                )
-                .await
-            };
-            match Box::pin(pass).await {
-                Ok(_) => break,
-                Err(error) if attempt == ATTEMPTS || error.kind == ErrorKind::Conflict => return Err(error),
-                Err(_) => tokio::time::sleep(TICK * attempt).await,
-            }
-        }
+        let path = path(&format!("/skep/volumes/{volume}/pass"), &query);
+        with_retries(|| pass(control, from, &moving.to, &path)).await?;
     }
     Ok(())
+}
+
+async fn pass(control: &Control, from: &NodeId, to: &NodeId, path: &str) -> Result<()> {
+    let content = nodes::ask(control, from, Method::GET, path, Body::empty()).await?;
+    nodes::tell(control, to, Method::PUT, path, content).await
+}
+
+/// Repeats a step that fails, unless a node has refused it.
+async fn with_retries<F: Future<Output = Result<()>>>(step: impl Fn() -> F) -> Result<()> {
+    let mut attempt = 1;
+    loop {
+        match Box::pin(step()).await {
+            Err(error) if attempt < ATTEMPTS && error.kind != ErrorKind::Conflict => {
+                tokio::time::sleep(TICK * attempt).await;
+            }
+            outcome => return outcome,
+        }
+        attempt += 1;
+    }
+}
+
+fn is_current(control: &Control, node: &NodeId, volume: &str) -> bool {
+    let mut copies = control.volume_copies().into_iter();
+    copies.any(|copy| copy.status == CopyStatus::Current && copy.node_id == *node && copy.name == volume)
 }
 
 /// Has a node remove its copy of each volume, as soon as it can be asked. Returns those that are gone.
@@ -115,7 +187,10 @@ async fn clean(
     let mut removed = moving.volumes.clone();
     for volume in &moving.volumes {
         let path = path(&format!("/skep/volumes/{volume}/{verb}"), &[("move", &moving.id)]);
-        while let Err(error) = ask_node(control, node, method.clone(), &path, Body::empty()).await {
+        // While the node was away, a user may have made this copy the current one.
+        while !is_current(control, node, volume)
+            && let Err(error) = ask_node(control, node, method.clone(), &path, Body::empty()).await
+        {
             if error.kind != ErrorKind::Unavailable || control.node(node.as_str()).is_err() {
                 tracing::warn!(volume, %node, %error, "a copy that a move has left stays");
                 removed.remove(volume);

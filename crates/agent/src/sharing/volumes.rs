@@ -77,7 +77,7 @@ impl VolumeMeter {
             if self.figures().sizes.get(&key).is_some_and(|size| size.due > began) {
                 continue;
             }
-            let measured = match engine.volume_disk_usage(&volume).await {
+            let measured = match engine.volume_size_on_disk(&volume.name).await {
                 Ok(bytes) => bytes,
                 Err(error) => {
                     tracing::debug!(volume = volume.name, %error, "cannot measure a volume");
@@ -90,9 +90,11 @@ impl VolumeMeter {
             has_changed |= before != Some(bytes);
             figures.sizes.insert(key, Size { bytes, due: began + began.elapsed() * MEASURE_COST_SHARE });
         }
-        let mut figures = self.figures();
         // A node that cannot tell is tried like one of an earlier version.
-        let free_bytes = engine.volume_free_space().ok().map(|measured| smoothed(figures.free_bytes, measured));
+        let space = engine.space_for_volumes(Vec::new()).await.ok();
+        let mut figures = self.figures();
+        let free_bytes =
+            space.map(|space| smoothed(figures.free_bytes, space.free_bytes.saturating_sub(space.reserve_bytes)));
         has_changed |= figures.free_bytes != free_bytes;
         figures.free_bytes = free_bytes;
         has_changed

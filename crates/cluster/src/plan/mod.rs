@@ -30,7 +30,7 @@ pub(crate) use allocate::{
     note_last, overlapping, wanted_vni,
 };
 pub use constraint::is_constrained_to_one_node;
-pub(crate) use constraint::parse as parse_constraints;
+pub(crate) use constraint::{matches as meets_constraints, parse as parse_constraints};
 pub use homes::{adopt_volumes, takeover_warnings};
 pub(crate) use homes::{drain_obstacle, records_of_slot, refusal as move_refusal};
 pub(crate) use overlay_keys::encrypts;

@@ -2,13 +2,10 @@
 
 use super::Engine;
 use crate::mutex::lock;
-use crate::own_thread;
-use crate::volume::usage;
 use async_trait::async_trait;
 use skep_model::volume::VolumeInfo;
-use skep_model::{Error, Result, Timestamp};
+use skep_model::{Result, Timestamp};
 use std::collections::BTreeMap;
-use std::path::PathBuf;
 use std::sync::Weak;
 
 /// Is told of a change of a named volume before the user who made it gets a response, so that the user's next request
@@ -96,17 +93,5 @@ impl Engine {
             self.volumes.edit(name, volume.created, |volume| slot.clone_into(&mut volume.used_by))?;
         }
         Ok(())
-    }
-
-    /// Measures the space that a volume in the data root takes on the disk.
-    pub async fn volume_disk_usage(&self, volume: &VolumeInfo) -> Result<u64> {
-        let root = PathBuf::from(&volume.mountpoint);
-        let measuring = own_thread::start("volume", move || usage::disk_usage(&root))?;
-        measuring.await.map_err(|_| Error::internal(format!("measuring volume {} was broken off", volume.name)))
-    }
-
-    /// Returns the space that is left for volumes in the data root.
-    pub fn volume_free_space(&self) -> Result<u64> {
-        self.volumes.free_space()
     }
 }
