@@ -86,7 +86,7 @@ pub trait Swarm: Send + Sync + 'static {
     }
 }
 
-/// What a user can ask of the backup plan of a service.
+/// Users' requests about the backup plan of a service.
 #[async_trait]
 pub trait BackupPlans: Send + Sync {
     /// Tests the destination and the credentials, within a few seconds.

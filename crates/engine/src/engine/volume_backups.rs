@@ -29,7 +29,7 @@ const COMMAND_OUTPUT_MAX: usize = 1024;
 /// Archives are written to the local disk first if it has room for this many times the size of their volumes.
 const SPOOL_ROOM_FACTOR: u64 = 2;
 
-/// What to back up.
+/// The volumes of one backup, and the way to make them consistent.
 #[derive(Debug, Clone, Default)]
 pub struct BackupRequest {
     pub volumes: Vec<String>,

@@ -22,7 +22,7 @@ const MOVE_LABEL: &str = "skep.moved-by";
 /// Label of a volume with the name of the volume whose former content it keeps.
 const REPLACED_LABEL: &str = "skep.replaced";
 
-/// What new content may replace.
+/// The kind of existing volume that new content may replace.
 #[derive(Clone, Copy)]
 enum Replaces<'a> {
     EmptyVolume,

@@ -23,6 +23,7 @@ mod manifest;
 pub(crate) mod meter;
 mod open;
 pub(crate) mod pack;
+mod pack_header;
 mod pack_io;
 mod pack_sparse;
 mod partial;

@@ -9,6 +9,7 @@
 //! and what they write is cut at the length it was announced with.
 
 use super::error::{ImageError, ImageResult};
+use super::pack_header::{described, fill, header, time_of};
 use super::pack_io::{Breakable, Exactly};
 use super::pack_sparse::{self, SparseContent};
 use super::tree::{self, Node};
@@ -457,17 +458,6 @@ fn failed(node: &Node<'_>, why: impl ToString) -> ImageError {
     ImageError::Pack { name: node.path.display().to_string(), why: why.to_string() }
 }
 
-/// Copies what fits; the rest stays zero.
-fn fill(field: &mut [u8], bytes: &[u8]) {
-    let length = bytes.len().min(field.len());
-    field[..length].copy_from_slice(&bytes[..length]);
-}
-
-/// A record for a time before 1970, which a header has no sign for.
-fn time_of(stat: &Stat) -> Vec<(String, Vec<u8>)> {
-    if stat.st_mtime >= 0 { Vec::new() } else { vec![("mtime".to_owned(), stat.st_mtime.to_string().into_bytes())] }
-}
-
 /// Whether a directory is the kernel's or the runtime's, and not of the container's files. Asked for by its own
 /// name, `/dev` is shown.
 fn is_kernels(place: &Path, directory: BorrowedFd<'_>) -> bool {
@@ -492,20 +482,6 @@ pub(crate) fn is_opaque(directory: BorrowedFd<'_>) -> bool {
 fn is_partial(name: &[u8]) -> bool {
     let rest = name.strip_prefix(whiteout::OVERLAY_XATTR_PREFIX);
     rest.is_some_and(|rest| matches!(rest, b"redirect" | b"metacopy"))
-}
-
-fn header(stat: &Stat, kind: EntryType) -> Header {
-    described(Header::new_gnu(), stat, kind)
-}
-
-fn described(mut header: Header, stat: &Stat, kind: EntryType) -> Header {
-    header.set_entry_type(kind);
-    header.set_mode(stat.st_mode & 0o7777);
-    header.set_uid(u64::from(stat.st_uid));
-    header.set_gid(u64::from(stat.st_gid));
-    header.set_mtime(u64::try_from(stat.st_mtime).unwrap_or(0));
-    header.set_size(0);
-    header
 }
 
 #[cfg(test)]

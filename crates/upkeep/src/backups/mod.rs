@@ -37,7 +37,7 @@ enum Occasion {
     Retry,
 }
 
-/// What this leader remembers about one plan.
+/// The state of one plan that only this leader has.
 #[derive(Default)]
 struct Memory {
     /// Slots that a retry leaves out. Otherwise one failing slot would rotate out the history of all others.

@@ -1,4 +1,4 @@
-//! What users ask of a backup plan, on any manager.
+//! Serves users' requests about a backup plan, on any manager.
 
 use super::units::{Unit, units};
 use super::{FAILURE_TOPIC, NOTE_TOPIC, check};

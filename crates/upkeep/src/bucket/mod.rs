@@ -33,7 +33,7 @@ const RETRY_DELAY_MAX: Duration = Duration::from_secs(10);
 /// Time after which a request is not retried any more.
 const RETRY_TIME_MAX: Duration = Duration::from_secs(15 * 60);
 const PLAIN_RETRY_TIME_MAX: Duration = Duration::from_secs(90);
-/// What S3 encodes in a key or a query.
+/// The characters that S3 encodes in a key or a query.
 const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 
 /// How long a store that is busy or away is waited for.
@@ -52,7 +52,7 @@ pub(crate) struct Bucket {
     location: Location,
     /// Name of the secret with the keys.
     secret: String,
-    /// What the names of the service's backups begin with.
+    /// Start of the names of the service's backups.
     prefix: String,
 }
 

@@ -6,7 +6,7 @@ use anyhow::{Context, Result, ensure};
 use skep_conformance::trials::Skipped;
 use skep_conformance::{Ending, Lab, Node, client, wait};
 use std::io::{self, Read};
-use std::process::Stdio;
+use std::process::{Command, Stdio};
 
 const VOLUMES: &str = "/var/lib/skep/volumes";
 /// Appends to a file in each of two volumes, so that at any instant they differ by one line at most.
@@ -113,7 +113,8 @@ pub(super) fn restores(lab: &Lab) -> Result<()> {
 
     let socket = node.socket().replace("unix://", "");
     let url = "http://localhost/skep/volumes/data/backup?force=1";
-    let response = shell(node, &format!("curl -si --noproxy '*' --unix-socket {socket} -T {scratch}/new.tar '{url}'"))?;
+    let upload = ["-si", "--noproxy", "*", "--unix-socket", &socket, "-T", &format!("{scratch}/new.tar"), url];
+    let response = client::success(&Command::new("curl").args(upload).output()?)?;
     node.kill_daemon()?;
     node.start_daemon()?;
     let kept = run(node, "volume ls -q --filter name=data-replaced-")?;
