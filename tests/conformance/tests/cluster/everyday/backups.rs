@@ -177,13 +177,13 @@ pub(super) fn beside_version_0_3(lab: &Lab) -> Result<()> {
     database(manager, upgraded, &["--backup-to", "/var/lib/saved"])?;
     skep.ok(&["service", "update", "-d", "--backup", "* * * * * *", "db"])?;
     wait::until("a backup for the old leader", || shell(upgraded, "ls /var/lib/saved/db.1.wal@*.zst"))?;
-    run(&skep, "service update -d --backup @yearly --constraint-rm node.hostname==h2 db")?;
+    run(&skep, "service update -d --force --backup @yearly --constraint-rm node.hostname==h2 db")?;
 
     restart_with(manager, "SKEP_TEST_SKEP")?;
     all_ready(lab, 1)?;
     settled(manager, "db", 1)?;
     shell(upgraded, &format!("cd {VOLUMES}/data/_data; truncate -s 1G sparse; echo end >>sparse"))?;
-    run(&skep, "volume move data h3")?;
+    wait::until("a move", || run(&skep, "volume move data h3"))?;
     let sparse = shell(old, &format!("cd {VOLUMES}/data/_data; tail -c 4 sparse; du -m sparse"))?;
     ensure!(sparse == "end\n1\tsparse", "{sparse}");
     shell(old, &format!("rm {VOLUMES}/data/_data/sparse"))?;
