@@ -6,7 +6,7 @@ use anyhow::{Context, Result, ensure};
 use skep_conformance::trials::Skipped;
 use skep_conformance::{Ending, Lab, Node, client, wait};
 use std::io::{self, Read};
-use std::process::Stdio;
+use std::process::{Command, Stdio};
 
 const VOLUMES: &str = "/var/lib/skep/volumes";
 /// Appends to a file in each of two volumes, so that at any instant they differ by one line at most.
@@ -113,7 +113,8 @@ pub(super) fn restores(lab: &Lab) -> Result<()> {
 
     let socket = node.socket().replace("unix://", "");
     let url = "http://localhost/skep/volumes/data/backup?force=1";
-    let response = shell(node, &format!("curl -si --noproxy '*' --unix-socket {socket} -T {scratch}/new.tar '{url}'"))?;
+    let upload = ["-si", "--noproxy", "*", "--unix-socket", &socket, "-T", &format!("{scratch}/new.tar"), url];
+    let response = client::success(&Command::new("curl").args(upload).output()?)?;
     node.kill_daemon()?;
     node.start_daemon()?;
     let kept = run(node, "volume ls -q --filter name=data-replaced-")?;
@@ -176,13 +177,13 @@ pub(super) fn beside_version_0_3(lab: &Lab) -> Result<()> {
     database(manager, upgraded, &["--backup-to", "/var/lib/saved"])?;
     skep.ok(&["service", "update", "-d", "--backup", "* * * * * *", "db"])?;
     wait::until("a backup for the old leader", || shell(upgraded, "ls /var/lib/saved/db.1.wal@*.zst"))?;
-    run(&skep, "service update -d --backup @yearly --constraint-rm node.hostname==h2 db")?;
+    run(&skep, "service update -d --force --backup @yearly --constraint-rm node.hostname==h2 db")?;
 
     restart_with(manager, "SKEP_TEST_SKEP")?;
     all_ready(lab, 1)?;
     settled(manager, "db", 1)?;
     shell(upgraded, &format!("cd {VOLUMES}/data/_data; truncate -s 1G sparse; echo end >>sparse"))?;
-    run(&skep, "volume move data h3")?;
+    wait::until("a move", || run(&skep, "volume move data h3"))?;
     let sparse = shell(old, &format!("cd {VOLUMES}/data/_data; tail -c 4 sparse; du -m sparse"))?;
     ensure!(sparse == "end\n1\tsparse", "{sparse}");
     shell(old, &format!("rm {VOLUMES}/data/_data/sparse"))?;
