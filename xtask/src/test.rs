@@ -29,6 +29,9 @@ const SCENARIOS: &str = "skep-conformance";
 /// The endings of the two upgrade scenarios of each released version.
 const UPGRADE_ORDERS: [&str; 2] = ["leader_first", "leader_last"];
 const BROWSER_SCENARIO: &str = "docker_20_10::console_in_chromium";
+/// Further scenarios that need version 0.3.
+const BESIDE_0_3: [&str; 2] =
+    ["docker_20_10::everyday_backups_beside_0_3", "docker_20_10::upgraded_from_0_3_with_volumes"];
 const BUCKET_SCENARIO: &str = "docker_20_10::everyday_backups_in_a_bucket";
 /// Long scenarios, each with the packages that only it needs.
 const OWN_PACKAGES: [(&str, &[(&str, &str)]); 2] = [
@@ -129,7 +132,7 @@ pub(crate) fn clusters(filter: Option<&str>, all: bool) -> Result<()> {
     for (version, commit) in released::RELEASES {
         let is_upgraded =
             UPGRADE_ORDERS.iter().any(|order| is_run(&format!("docker_20_10::upgraded_from_{version}_{order}")));
-        if is_upgraded || (version == "0_3" && is_run("docker_20_10::everyday_backups_beside_0_3")) {
+        if is_upgraded || (version == "0_3" && BESIDE_0_3.into_iter().any(is_run)) {
             more.push((format!("SKEP_TEST_RELEASED_{version}"), released::program(commit)?.display().to_string()));
         }
     }

@@ -7,6 +7,7 @@ use skep_model::id::NodeId;
 use skep_model::node::{Availability, Node, NodeState};
 use skep_model::schedule::BackupStatus;
 use skep_model::service::{Service, ServiceSpec};
+use skep_model::volume_mounts::SlotMounts;
 use skep_model::{Error, Result, Timestamp};
 use std::sync::Arc;
 
@@ -103,7 +104,7 @@ pub fn likely_nodes(store: &Store, spec: &ServiceSpec) -> Vec<NodeId> {
             && node.spec.availability == Availability::Active
             && meets_constraints(&spec.task.placement, node)
     };
-    let names = volumes::of_slot(&spec.task, &spec.name, 1);
+    let names = SlotMounts { spec: &spec.task, service_id: "", service_name: &spec.name, public_slot: 1 }.names();
     let (holders, others): (Vec<_>, Vec<_>) =
         store.nodes().filter(is_eligible).partition(|node| names.iter().any(|name| volumes::holds(node, name)));
     let nodes = if holders.is_empty() { others } else { holders };

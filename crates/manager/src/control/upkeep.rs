@@ -1,7 +1,7 @@
 //! Requests about images and runs, and the notes of the leader's upkeep.
 
 use super::{Control, find_service};
-use skep_cluster::{edit as decide, labels};
+use skep_cluster::{edit as decide, labels, plan};
 use skep_model::id::{NodeId, ServiceId};
 use skep_model::inventory::{Holdings, ImagePin};
 use skep_model::secret::{Secret, SecretSpec};

@@ -88,6 +88,7 @@ const LONG: &[&str] = &[
     "upgraded_from_0_1_leader_last",
     "upgraded_from_0_3_leader_first",
     "upgraded_from_0_3_leader_last",
+    "upgraded_from_0_3_with_volumes",
 ];
 
 /// A scenario: a name, the machines it wants, and what to do on them.

@@ -144,9 +144,10 @@ fn next_try(failed: &VolumeMove, now: Timestamp) -> Timestamp {
     if failed.failed_at.is_set() { failed.failed_at.plus(delay) } else { now.plus(delay) }
 }
 
-/// Says why volumes cannot move between two nodes now.
+/// Says why a user cannot move volumes between two nodes now. Free space is left to the move itself, which measures
+/// it anew: the user may just have freed some.
 pub(crate) fn refusal(store: &Store, from: &Node, to: &Node, volumes: &BTreeSet<String>) -> Option<String> {
-    Needs::of(store, from, volumes, None).refusal(store, &Loads::of(store), to)
+    Needs { size_bytes: 0, ..Needs::of(store, from, volumes, None) }.refusal(store, &Loads::of(store), to)
 }
 
 /// The conditions that a node must meet to take some volumes.

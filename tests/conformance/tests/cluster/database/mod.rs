@@ -9,6 +9,7 @@ mod actions;
 mod cases;
 mod ledger;
 mod shop;
+mod upgraded;
 
 use crate::{Scenario, rounds, say};
 use actions::{Action, Fault};
@@ -32,6 +33,12 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         name: "databases_under_random_operations",
         options: || Options::for_test(3),
         run: |lab| seeded(lab),
+        every_client: false,
+    },
+    Scenario {
+        name: "upgraded_from_0_3_with_volumes",
+        options: || Options::for_test(3),
+        run: |lab| upgraded::from_version_0_3(lab),
         every_client: false,
     },
     Scenario {

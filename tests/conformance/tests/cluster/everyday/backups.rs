@@ -1,6 +1,6 @@
 //! Backups are consistent and happen; a restore is complete or changes nothing.
 
-use super::common::{becomes, form, holds, own, refused, run, shell};
+use super::common::{becomes, form, holds, own, refused, restart_with, run, shell, warnings};
 use crate::swarm::{all_ready, leader, settled};
 use anyhow::{Context, Result, ensure};
 use skep_conformance::trials::Skipped;
@@ -29,13 +29,6 @@ fn database(manager: &Node, node: &Node, flags: &[&str]) -> Result<String> {
         holds(listed.contains("data") && listed.contains("wal"))
     })?;
     Ok(warnings)
-}
-
-/// Returns the standard error of a command that succeeds.
-fn warnings(manager: &Node, words: &[&str]) -> Result<String> {
-    let output = own(manager).command(words).output()?;
-    ensure!(output.status.success(), "{output:?}");
-    Ok(String::from_utf8(output.stderr)?)
 }
 
 fn check_one_instant(node: &Node, data: &str, wal: &str) -> Result<()> {
@@ -157,12 +150,6 @@ pub(super) fn in_a_directory(lab: &Lab) -> Result<()> {
     run(&skep, "service backup db")?;
     ensure!(shell(home, "tar -xOf $(ls /var/lib/backups/db.1.data@2* | tail -1) dump")? == "once");
     Ok(())
-}
-
-fn restart_with(node: &Node, variable: &str) -> Result<()> {
-    node.set_program(&client::environment(variable));
-    node.stop_daemon()?;
-    node.start_daemon()
 }
 
 pub(super) fn beside_version_0_3(lab: &Lab) -> Result<()> {

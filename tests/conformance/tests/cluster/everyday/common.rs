@@ -2,7 +2,7 @@
 
 use crate::swarm::all_ready;
 use anyhow::{Result, ensure};
-use skep_conformance::{Cli, Client, Lab, Node, wait};
+use skep_conformance::{Cli, Client, Lab, Node, client, wait};
 use std::fs;
 
 /// Returns a machine's `skep`, whichever client the trial has.
@@ -81,4 +81,18 @@ pub(crate) fn free_disk(node: &Node) -> Result<()> {
 pub(crate) fn holds(condition: bool) -> Result<()> {
     ensure!(condition, "it is not so");
     Ok(())
+}
+
+/// Runs a command of `skep` that succeeds, and returns its standard error.
+pub(crate) fn warnings(manager: &Node, words: &[&str]) -> Result<String> {
+    let output = own(manager).command(words).output()?;
+    ensure!(output.status.success(), "{output:?}");
+    Ok(String::from_utf8(output.stderr)?)
+}
+
+/// Restarts a machine's daemon with the program that an environment variable names.
+pub(crate) fn restart_with(node: &Node, variable: &str) -> Result<()> {
+    node.set_program(&client::environment(variable));
+    node.stop_daemon()?;
+    node.start_daemon()
 }
