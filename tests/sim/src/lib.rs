@@ -9,7 +9,9 @@ pub mod net;
 pub mod raft;
 pub mod sabotage;
 pub mod trace;
+pub mod workload;
 pub mod world;
 
 pub use sabotage::Sabotage;
-pub use world::{Outcome, Workload, run, run_with};
+pub use workload::Workload;
+pub use world::{Outcome, run, run_with};

@@ -1,7 +1,7 @@
 //! Planted bugs. A checker that never failed proves nothing: each of these must be
 //! found within a few seeds.
 
-use crate::world::Workload;
+use crate::workload::Workload;
 use skep_cluster::command::{Key, Kind, Object, Write};
 use skep_cluster::ids::IdSource;
 use skep_cluster::store::Store;

@@ -14,6 +14,7 @@ use crate::net::{Body, Host, Net};
 use crate::raft::Raft;
 use crate::sabotage::Sabotage;
 use crate::trace::Trace;
+use crate::workload::Workload;
 use check::Check;
 use faults::Faults;
 use load::Load;
@@ -88,15 +89,6 @@ pub struct World {
     /// The first thing that was wrong.
     failure: Option<String>,
     pub trace: Trace,
-}
-
-/// The users of a world.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Workload {
-    /// Services, jobs, networks and secrets of every kind.
-    General,
-    /// Databases on volumes.
-    Databases,
 }
 
 /// Runs one seed to its end, with the workload that shows the planted bug, else the general one.

@@ -50,7 +50,7 @@ fn entry(control: &Control, copy: &ListedCopy) -> Value {
         "Size": copy.size_bytes,
         "BackedUpAt": record.and_then(|record| time(record.backed_up_at)),
         "Move": moving,
-        "DrainObstacle": copy.drain_obstacle,
+        "DrainObstacle": record.and_then(|record| control.drain_obstacle(record)),
     })
 }
 

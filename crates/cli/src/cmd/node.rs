@@ -145,6 +145,9 @@ async fn change_role(client: &Client, names: &[String], role: &str) -> Outcome {
 
 async fn update(client: &Client, flags: &NodeUpdate) -> Outcome {
     change(client, &flags.node, |spec| edit(spec, flags)).await?;
+    if flags.availability.as_deref().is_some_and(|availability| availability.eq_ignore_ascii_case("drain")) {
+        super::volume_swarm::warn_of_blocked_drain(client, &flags.node).await?;
+    }
     println!("{}", flags.node);
     Ok(())
 }

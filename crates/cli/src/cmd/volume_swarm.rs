@@ -139,6 +139,21 @@ pub(super) async fn list(client: &Client, flags: &ListFlags) -> Outcome {
     Listing { columns: &columns, rows, id: "Name", formats: raw::NONE }.print(&flags.format, flags.quiet)
 }
 
+/// Names the volumes that cannot leave a node which was just drained, since their tasks keep running there.
+pub(super) async fn warn_of_blocked_drain(client: &Client, node: &str) -> Outcome {
+    let all = copies_if_manager(client).await?.unwrap_or_default();
+    let mut blocked = all.iter().filter_map(|copy| Some((copy, copy.0["DrainObstacle"].as_str()?))).peekable();
+    if blocked.peek().is_none() {
+        return Ok(());
+    }
+    let id = text(&client.get(&format!("/nodes/{}", segment(node))).await?["ID"]);
+    for (copy, obstacle) in blocked.filter(|(copy, _)| copy.node_id() == id) {
+        let (volume, owner, node) = (copy.name(), copy.owner(), copy.node());
+        eprintln!("WARNING: volume {volume} cannot move, so {owner} stays on node {node} for now: {obstacle}");
+    }
+    Ok(())
+}
+
 pub(super) async fn use_copy(client: &Client, flags: &VolumeUse) -> Outcome {
     choose(client, &flags.volume, &flags.node, flags.from.as_deref()).await?;
     println!("{}", flags.volume);

@@ -2,7 +2,7 @@
 //! nodes lack.
 
 use super::constraint;
-use super::schedule::{FAILURES_WINDOW, lacks, name, names};
+use super::fit::{FAILURES_WINDOW, lacks, name, names};
 use super::slots::{Slot, SlotKey, ended_by_itself, slots, takes_new_tasks};
 use crate::store::Store;
 use skep_model::Timestamp;

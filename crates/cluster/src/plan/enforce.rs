@@ -243,7 +243,8 @@ fn displace(draft: &mut Draft<'_>, task: &Task, reason: Reason) {
         return;
     }
     let key: SlotKey = slot_key(task);
-    if after(&service, &key, task, draft.now) == Vacancy::Fill {
+    // A move is no end of the task's work, so it goes on whatever its restart policy.
+    if reason == Reason::VolumesMove || after(&service, &key, task, draft.now) == Vacancy::Fill {
         fill(draft, &service, &key, Some(task));
     }
 }

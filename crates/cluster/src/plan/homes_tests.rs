@@ -4,7 +4,7 @@ use crate::edit;
 use crate::testing::World;
 use crate::testing_volumes::{VOLUME_BYTES, database, labelled, only_on, with_volumes};
 use skep_model::node::{Availability, NodeState};
-use skep_model::service::{ServiceMode, ServiceSpec};
+use skep_model::service::{RestartCondition, ServiceMode, ServiceSpec};
 use skep_model::volume::MovePhase;
 use std::collections::BTreeSet;
 
@@ -105,6 +105,8 @@ fn services_on_different_nodes_may_each_have_a_volume_of_one_name() {
 #[test]
 fn a_drain_copies_first_then_stops_and_starts_at_the_new_home() {
     let (mut world, id) = database();
+    world.update(&id, |spec| spec.task.restart.condition = RestartCondition::None);
+    world.work_with_volumes();
     world.availability("n2", Availability::Drain);
     assert_eq!(world.places(&id), ["n2"]);
     let moving = world.advance("n2", MovePhase::Stopping);

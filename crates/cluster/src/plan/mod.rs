@@ -8,6 +8,7 @@ mod clock;
 mod constraint;
 mod draft;
 mod enforce;
+mod fit;
 mod global;
 mod homes;
 mod job;
@@ -31,8 +32,8 @@ pub(crate) use allocate::{
 };
 pub use constraint::is_constrained_to_one_node;
 pub(crate) use constraint::{matches as meets_constraints, parse as parse_constraints};
-pub use homes::{adopt_volumes, takeover_warnings};
-pub(crate) use homes::{drain_obstacle, records_of_slot, refusal as move_refusal};
+pub(crate) use homes::refusal as move_refusal;
+pub use homes::{adopt_volumes, drain_obstacle, takeover_warnings};
 pub(crate) use overlay_keys::encrypts;
 pub(crate) use predefined::{PREDEFINED, predefined_network};
 pub use rebalance::{Move, Rebalance, rebalance};

@@ -3,7 +3,7 @@
 //! that may have it.
 
 use super::draft::Draft;
-use super::schedule::{Filters, Loads};
+use super::fit::{Filters, Loads, NodeLoad};
 use super::slots::{SlotKey, new_task};
 use super::update;
 use crate::command::{Object, WRITES_PER_COMMAND_MAX, Write};
@@ -144,7 +144,7 @@ impl Share {
         }
         movable.values_mut().for_each(|tasks| tasks.sort_by_key(|task| (task.created_index, task.id.clone())));
         let spread = &service.spec.task.placement.spread;
-        let path = |load| spread.iter().map(|key| super::schedule::NodeLoad::label(load, key).to_owned()).collect();
+        let path = |load| spread.iter().map(|key| NodeLoad::label(load, key).to_owned()).collect();
         Ok(Some(Self {
             counts: loads.counts(store, service.id.as_str()),
             suits: loads.0.iter().map(|load| filters.suits(&load.node)).collect(),

@@ -2,7 +2,7 @@
 
 use super::causes::causes;
 use super::slots::{Slot, SlotKey, Vacancy, iteration, slots, vacancy, wanted};
-use super::{Plan, plan};
+use super::{Plan, homes, plan};
 use crate::command::{Key, Kind};
 use crate::ids::IdSource;
 use crate::store::Store;
@@ -69,7 +69,7 @@ pub fn why(store: &Store, service: &Service, now: Timestamp) -> Why {
     Why {
         service: service.spec.name.clone(),
         summary: summary(service, &tasks),
-        causes: [crate::volumes::advice(store, service), causes(store, service, now)].concat(),
+        causes: [homes::advice(store, service), causes(store, service, now)].concat(),
         waiting,
         tasks: reasons,
     }

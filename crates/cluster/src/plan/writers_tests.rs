@@ -87,6 +87,18 @@ fn a_node_that_comes_back_stops_its_task_before_it_gets_the_next() {
 }
 
 #[test]
+fn scaling_up_warns_once_of_replicas_that_may_share_a_volume() {
+    let (mut world, id) = database();
+    let warns = |world: &World, spec: &ServiceSpec| {
+        !writer_warnings(&world.store, spec, world.store.service(id.as_str()).map(|service| &**service)).is_empty()
+    };
+    assert!(warns(&world, &with_volumes("db", 2, &["data"])));
+    assert!(!warns(&world, &with_volumes("db", 2, &["data-{{.Task.Slot}}"])));
+    world.scale(&id, 2);
+    assert!(!warns(&world, &with_volumes("db", 3, &["data"])));
+}
+
+#[test]
 fn different_services_may_use_one_volume_at_once() {
     let (mut world, _) = database();
     let other = world.create(with_volumes("exporter", 1, &["data"]));

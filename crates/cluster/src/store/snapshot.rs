@@ -50,7 +50,7 @@ impl Serialize for Store {
         for object in self.tables.unknown.values() {
             unknown.entry(&object.kind).or_default().push(object);
         }
-        let mut map = serializer.serialize_map(Some(Tables::COUNT + unknown.len() + 2))?;
+        let mut map = serializer.serialize_map(Some(self.tables.written_count() + unknown.len() + 2))?;
         map.serialize_entry("index", &self.index)?;
         self.tables.write(&mut map)?;
         for (kind, objects) in unknown {

@@ -16,8 +16,15 @@ macro_rules! tables {
         }
 
         impl Tables {
-            /// Number of known kinds.
-            pub(super) const COUNT: usize = [$(Kind::$kind),*].len();
+            /// Counts the entries that [`Self::write`] writes.
+            pub(super) fn written_count(&self) -> usize {
+                [$(Kind::$kind),*].into_iter().filter(|kind| self.is_written(*kind)).count()
+            }
+
+            /// A swarm without records of volumes has the snapshot that earlier versions would write.
+            fn is_written(&self, kind: Kind) -> bool {
+                kind != Kind::Volume || self.volumes.len() > 0
+            }
 
             pub(super) fn get(&self, key: &Key) -> Option<Object> {
                 match key.kind {
@@ -53,7 +60,7 @@ macro_rules! tables {
             pub(super) fn write<M: SerializeMap>(&self, map: &mut M) -> Result<(), M::Error> {
                 $(if const { matches!(Kind::$kind, Kind::Cluster) } {
                     map.serialize_entry(stringify!($name), &self.$table.values().next())?;
-                } else {
+                } else if self.is_written(Kind::$kind) {
                     map.serialize_entry(stringify!($table), &self.$table.values().collect::<Vec<_>>())?;
                 })*
                 Ok(())

@@ -1,7 +1,6 @@
 //! Views of the volumes for the API and for the leader's upkeep.
 
 use super::{Presence, binds, holds, is_arriving, is_current, is_stale, live_users, move_of, presence, record_on};
-use crate::plan::drain_obstacle;
 use crate::store::Store;
 use skep_model::Timestamp;
 use skep_model::id::NodeId;
@@ -56,8 +55,6 @@ pub struct ListedCopy {
     pub services: BTreeSet<String>,
     pub size_bytes: Option<u64>,
     pub moving: Option<VolumeMove>,
-    /// Why it stays on its drained node.
-    pub drain_obstacle: Option<String>,
 }
 
 /// Lists the copies on all nodes, also those that are down, and the records whose copy is not there.
@@ -85,7 +82,6 @@ pub fn list(store: &Store) -> Vec<ListedCopy> {
             services: service_names(store, record),
             size_bytes: record.size_bytes,
             moving: None,
-            drain_obstacle: None,
         });
     }
     listed
@@ -112,7 +108,6 @@ fn listed_copy(store: &Store, node: &Node, name: &str) -> ListedCopy {
         services: record.map(|record| service_names(store, record)).unwrap_or_default(),
         size_bytes: node.copies.get(name).and_then(|copy| copy.size_bytes),
         moving: move_of(node, &names).cloned(),
-        drain_obstacle: record.and_then(|record| drain_obstacle(store, node, record)),
     }
 }
 

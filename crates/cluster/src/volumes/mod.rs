@@ -4,12 +4,10 @@
 //! Nodes report their copies of volumes. The swarm keeps a record ([`Volume`]) of each volume that a service has
 //! used, which says which copy is current. The planners in `plan::homes` place tasks by these records.
 
-mod advice;
 mod listing;
 mod records;
 mod writers;
 
-pub(crate) use advice::advice;
 pub use listing::{BackupUnit, CopyStatus, ListedCopy, StaleMark, backup_units, list, stale_marks};
 pub(crate) use records::{
     Presence, choose_copy, is_current, is_stale, is_used_by, live_users, note_report, presence, record_on, unit,

@@ -3,7 +3,7 @@
 use crate::store::Store;
 use crate::{labels, levels};
 use skep_model::level::Level;
-use skep_model::service::{Service, ServiceSpec, UpdateOrder};
+use skep_model::service::{Service, ServiceMode, ServiceSpec, UpdateOrder};
 use skep_model::task::{Task, TaskState};
 use skep_model::volume_mounts::{SlotMounts, has_named_volume};
 use std::sync::Arc;
@@ -63,8 +63,33 @@ fn overlapped_volume(spec: &ServiceSpec) -> Option<String> {
     written_volume(spec).filter(|_| starts_first)
 }
 
-/// Tells the user how updates treat the volumes of `spec`, where that is not what the order alone says.
+/// Tells the user where two tasks of `spec` would write to one volume, and what is done about it.
 pub fn writer_warnings(store: &Store, spec: &ServiceSpec, before: Option<&Service>) -> Vec<String> {
+    let mut warnings = order_warnings(store, spec, before);
+    if before.is_none_or(|before| volume_of_replicas(&before.spec).is_none()) {
+        warnings.extend(volume_of_replicas(spec).map(|volume| {
+            format!(
+                "service {} has several replicas that name volume {volume}: those on one node write to it at once, \
+                 which corrupts a database, and those on other nodes have separate data. Set --replicas-max-per-node \
+                 1, put {{{{.Task.Slot}}}} in the volume's name, or if it is intended, set the label skep.volumes=shared.",
+                spec.name
+            )
+        }));
+    }
+    warnings
+}
+
+/// Finds a volume that two replicas would write to if they ran on one node, unless the user has said that they may.
+fn volume_of_replicas(spec: &ServiceSpec) -> Option<String> {
+    let has_several = matches!(spec.mode, ServiceMode::Replicated { replicas } if replicas > 1);
+    if !has_several || spec.task.placement.max_replicas_per_node == 1 || is_shared(spec) {
+        return None;
+    }
+    let mounts = |public_slot| SlotMounts { spec: &spec.task, service_id: "ID", service_name: &spec.name, public_slot };
+    mounts(1).written_under(mounts(2))
+}
+
+fn order_warnings(store: &Store, spec: &ServiceSpec, before: Option<&Service>) -> Vec<String> {
     let Some(volume) = overlapped_volume(spec) else { return Vec::new() };
     let has_single_writer = has_single_writer(store, spec, before);
     if !is_exclusive(spec, has_single_writer) {

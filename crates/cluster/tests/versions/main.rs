@@ -91,7 +91,7 @@ fn modernise(value: &mut Value) {
 fn objects_of_a_newer_version_pass_through_log_and_snapshot() {
     let samples = samples();
     let kinds = [("cluster", "Cluster"), ("network", "ClusterNetwork"), ("secret", "Secret"), ("config", "Config")];
-    let more = [("node", "Node"), ("service", "Service"), ("task", "Task"), ("volume", "Secret")];
+    let more = [("node", "Node"), ("service", "Service"), ("task", "Task"), ("volume", "Volume"), ("gadget", "Secret")];
     for (kind, sample) in kinds.into_iter().chain(more) {
         let mut newer = Value::Map(vec![(kind.into(), samples[sample][0].clone())]);
         modernise(&mut newer);

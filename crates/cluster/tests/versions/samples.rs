@@ -18,7 +18,7 @@ macro_rules! with_types {
         use skep_model::netstate::{change::ClusterNetChange, *};
         use skep_model::{cluster::*, container::*, network::*, node::*, secret::*, service::*, shim::*, task::*, volume::*};
         $make!(
-            Cluster Node Service Task ClusterNetwork Secret Config ContainerInfo VolumeInfo NetworkInfo;
+            Cluster Node Service Task ClusterNetwork Secret Config Volume ContainerInfo VolumeInfo NetworkInfo;
             ClusterNetState ClusterNetChange LocalNetState NetdStatus AttachmentWish GrantedAttachments Applied Rejection
             ShimConfig Started ExitRecord Inventory ImageWish ImageSource ProxyTable ProxyStatus
         )
@@ -39,7 +39,7 @@ pub(crate) fn samples() -> Samples {
         };
     }
     let mut samples = with_types!(filled);
-    let objects = ["Cluster", "ClusterNetwork", "Secret", "Config", "Node", "Service", "Task"].map(|name| {
+    let objects = ["Cluster", "ClusterNetwork", "Secret", "Config", "Node", "Service", "Task", "Volume"].map(|name| {
         let kind = name.replace("ClusterNetwork", "Network").to_lowercase();
         sent::<Object>(&BTreeMap::from([(kind, &samples[name][0])]))
     });
@@ -48,7 +48,7 @@ pub(crate) fn samples() -> Samples {
     let command = Command { id: "7".into(), writes, independent: true, ..Command::default() };
     // The objects would not pass `apply`: they all have one address.
     let tables = [("nodes", "Node"), ("services", "Service"), ("tasks", "Task"), ("networks", "ClusterNetwork")];
-    let tables = tables.into_iter().chain([("secrets", "Secret"), ("configs", "Config")]);
+    let tables = tables.into_iter().chain([("secrets", "Secret"), ("configs", "Config"), ("volumes", "Volume")]);
     let mut snapshot: BTreeMap<&str, Value> = tables.map(|(table, name)| (table, sent(&[&samples[name][0]]))).collect();
     let recent = sent(&[("7", &samples["Rejection"][0])]);
     snapshot.extend([("index", 7.into()), ("cluster", samples["Cluster"][0].clone()), ("recent", recent)]);

@@ -5,13 +5,18 @@ use skep_cluster::volumes::{self, BackupUnit, ListedCopy, StaleMark};
 use skep_cluster::{edit as decide, plan};
 use skep_model::id::{NodeId, VolumeId};
 use skep_model::service::{Service, ServiceSpec};
-use skep_model::volume::{MovePhase, VolumeMove};
+use skep_model::volume::{MovePhase, Volume, VolumeMove};
 use skep_model::{Result, Timestamp};
 
 impl Control {
     /// Lists all copies of volumes, with their records.
     pub fn volume_copies(&self) -> Vec<ListedCopy> {
         volumes::list(&self.store())
+    }
+
+    /// See [`plan::drain_obstacle`].
+    pub fn drain_obstacle(&self, record: &Volume) -> Option<String> {
+        plan::drain_obstacle(&self.store(), record)
     }
 
     /// Returns the warnings about the volumes of a service that is created, or takes the place of one of that name.

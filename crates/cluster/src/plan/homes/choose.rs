@@ -1,7 +1,7 @@
 //! Decides which volumes are a slot's, and so on which node its task may run.
 
 use crate::plan::constraint;
-use crate::plan::schedule::{name, names};
+use crate::plan::fit::{name, names};
 use crate::store::Store;
 use crate::volumes::{
     Presence, binds, holds, is_arriving, is_current, is_stale, is_used_by, live_users, presence, record_on,

@@ -3,15 +3,17 @@
 //! [`record`] keeps the swarm's records of volumes up to date, [`choose`] finds the node on which a task may run by
 //! those records, and [`relocate`] moves volumes away from a node that their tasks must leave.
 
+mod advice;
 mod choose;
 mod record;
 mod relocate;
 mod takeover;
 
-pub(crate) use choose::records_of_slot;
+pub(super) use advice::advice;
 pub(super) use choose::{Home, home, is_unusable};
 pub use record::adopt_volumes;
 pub(super) use record::{claim, of_nodes, of_service, preferred_slots, reattach, uses_superseded_copy};
+pub use relocate::drain_obstacle;
+pub(crate) use relocate::refusal;
 pub(super) use relocate::{Relocation, follow_constraint, relocate, tend_moves};
-pub(crate) use relocate::{drain_obstacle, refusal};
 pub use takeover::takeover_warnings;

@@ -3,7 +3,7 @@
 
 use crate::plan::constraint;
 use crate::plan::draft::Draft;
-use crate::plan::schedule::{Filters, Loads, name};
+use crate::plan::fit::{Filters, Loads, name};
 use crate::store::Store;
 use crate::volumes::{binding, binds, is_arriving, is_current, live_users, move_of, of_task_on, unit};
 use skep_model::Timestamp;
@@ -261,10 +261,8 @@ fn arriving_bytes(store: &Store, to: &Node) -> u64 {
 }
 
 /// Says why a volume that a service needs stays on its drained node.
-pub(crate) fn drain_obstacle(store: &Store, node: &Node, record: &Volume) -> Option<String> {
-    if !must_leave(store, node, record) {
-        return None;
-    }
+pub fn drain_obstacle(store: &Store, record: &Volume) -> Option<String> {
+    let node = store.node(record.node.as_str()).filter(|node| must_leave(store, node, record))?;
     let volumes = unit(store, node, BTreeSet::from([record.name.clone()]));
     if move_of(node, &volumes).is_some_and(|moving| moving.phase != MovePhase::Failed) {
         return None;

@@ -2,7 +2,7 @@
 
 use super::choose::{Home, home, records_of_slot};
 use crate::plan::constraint;
-use crate::plan::schedule::name;
+use crate::plan::fit::name;
 use crate::store::Store;
 use crate::volumes::{Presence, is_shared, is_used_by, live_users, of_task_on, presence, spec_binds};
 use skep_model::service::{Service, ServiceMode, ServiceSpec};

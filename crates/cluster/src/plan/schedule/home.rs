@@ -1,11 +1,9 @@
 //! Assigns the tasks that stay with their volumes.
 
-use super::filter::{self, Filters};
-use super::lacks::name;
-use super::load::Loads;
 use super::{assign, awaited_writer, place, refuse};
 use crate::plan::constraint;
 use crate::plan::draft::Draft;
+use crate::plan::fit::{self, Filters, Loads, name};
 use crate::plan::homes::{self, Home, Relocation};
 use crate::plan::slots::is_leaving;
 use crate::store::Store;
@@ -74,7 +72,7 @@ fn place_at(
         true => filters.failing_at_home(load, siblings),
         false => filters.failing(load, siblings),
     };
-    let unfit = failed.map(|failed| filter::text(failed, 1)).or_else(|| overlap(&draft.store, task, node));
+    let unfit = failed.map(|failed| fit::text(failed, 1)).or_else(|| overlap(&draft.store, task, node));
     if unfit.is_none() && !volumes::is_leaving(task, node) {
         let resources = load.take(&filters.reservation);
         assign(draft, task.id.as_str(), load, resources, "scheduler assigned task to the node of its volumes");

@@ -1,21 +1,14 @@
 //! PENDING tasks get a node, or the reason why none suits.
 
-mod filter;
 mod home;
-mod lacks;
-mod load;
 mod tree;
 
-pub(crate) use filter::Filters;
-pub(crate) use lacks::{lacks, name, names};
-pub(crate) use load::{FAILURES_WINDOW, Loads, NodeLoad};
-
 use super::draft::Draft;
+use super::fit::{Filters, Loads, NodeLoad, explain, name};
 use super::homes;
 use super::waiting::{Waiter, Waiters};
 use crate::store::Store;
 use crate::volumes;
-use filter::explain;
 use skep_model::id::NodeId;
 use skep_model::node::Node;
 use skep_model::task::{AssignedResource, Task, TaskState};

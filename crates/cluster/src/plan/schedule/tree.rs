@@ -3,7 +3,7 @@
 //! is next, in a leaf the node with the fewest failures, then tasks of the service, then
 //! tasks at all. What is full is dropped and the rest goes on without it.
 
-use super::load::Loads;
+use crate::plan::fit::Loads;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
 

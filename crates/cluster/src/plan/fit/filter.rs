@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// In the order in which they are tried; the first that fails counts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Failed {
+pub(crate) enum Failed {
     Ready,
     Version,
     Grant,
@@ -28,13 +28,13 @@ pub(super) enum Failed {
 pub(crate) struct Filters {
     pub(crate) reservation: Reservation,
     /// (type, name)
-    pub(super) plugins: BTreeSet<(String, String)>,
+    pub(crate) plugins: BTreeSet<(String, String)>,
     /// `None` when malformed: no node matches.
-    pub(super) constraints: Option<Vec<Constraint>>,
-    pub(super) platforms: Vec<skep_model::node::Platform>,
-    pub(super) max_replicas: u32,
-    pub(super) level: Level,
-    pub(super) grants: BTreeSet<String>,
+    pub(crate) constraints: Option<Vec<Constraint>>,
+    pub(crate) platforms: Vec<skep_model::node::Platform>,
+    pub(crate) max_replicas: u32,
+    pub(crate) level: Level,
+    pub(crate) grants: BTreeSet<String>,
 }
 
 impl Filters {
@@ -53,13 +53,13 @@ impl Filters {
     }
 
     /// The first filter that refuses the node; `of_service` of its tasks are there already.
-    pub(super) fn failing(&self, load: &NodeLoad, of_service: u32) -> Option<Failed> {
+    pub(crate) fn failing(&self, load: &NodeLoad, of_service: u32) -> Option<Failed> {
         self.first_failing(load, of_service, takes_new_tasks(&load.node))
     }
 
     /// The same for the node that has the task's data. A drain does not keep the task off it: the data may be unable
     /// to leave.
-    pub(super) fn failing_at_home(&self, load: &NodeLoad, of_service: u32) -> Option<Failed> {
+    pub(crate) fn failing_at_home(&self, load: &NodeLoad, of_service: u32) -> Option<Failed> {
         let node = &load.node;
         let is_up = node.status.state == NodeState::Ready && !node.description.shutting_down;
         self.first_failing(load, of_service, is_up && node.spec.availability != Availability::Pause)
@@ -144,7 +144,7 @@ fn plugins(store: &Store, task: &Task) -> BTreeSet<(String, String)> {
 }
 
 /// `no suitable node (insufficient resources on 2 nodes; ...)`, most frequent first.
-pub(super) fn explain(failed: &[Failed]) -> String {
+pub(crate) fn explain(failed: &[Failed]) -> String {
     let mut counts: BTreeMap<Failed, usize> = BTreeMap::new();
     for filter in failed {
         *counts.entry(*filter).or_default() += 1;
@@ -158,7 +158,7 @@ pub(super) fn explain(failed: &[Failed]) -> String {
     format!("no suitable node ({})", parts.join("; "))
 }
 
-pub(super) fn text(filter: Failed, count: usize) -> String {
+pub(crate) fn text(filter: Failed, count: usize) -> String {
     let nodes = if count == 1 { "1 node".to_owned() } else { format!("{count} nodes") };
     match filter {
         Failed::Ready => format!("{nodes} not available for new tasks"),

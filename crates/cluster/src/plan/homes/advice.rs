@@ -1,8 +1,8 @@
 //! Tells a user why a service's volumes cannot be used, and the command for each way out.
 
-use super::{Presence, binds, holds, is_current, is_stale, overlap_risk, presence, record_on};
-use crate::plan::records_of_slot;
+use super::choose::records_of_slot;
 use crate::store::Store;
+use crate::volumes::{Presence, binds, holds, is_current, is_stale, overlap_risk, presence, record_on};
 use skep_model::node::{Node, NodeState};
 use skep_model::service::Service;
 use skep_model::task::TaskState;

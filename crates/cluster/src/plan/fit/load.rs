@@ -18,25 +18,25 @@ pub(crate) struct NodeLoad {
     pub(crate) node: Arc<Node>,
     /// Tasks that are to go on running.
     pub(crate) active: u32,
-    pub(super) nano_cpus_left: i64,
-    pub(super) memory_bytes_left: i64,
+    pub(crate) nano_cpus_left: i64,
+    pub(crate) memory_bytes_left: i64,
     counted_left: BTreeMap<String, i64>,
     named_left: BTreeMap<String, BTreeSet<String>>,
-    pub(super) host_ports: BTreeSet<(Protocol, u16)>,
+    pub(crate) host_ports: BTreeSet<(Protocol, u16)>,
     /// It was given a task in this plan.
-    pub(super) is_touched: bool,
+    pub(crate) is_touched: bool,
 }
 
 /// The resources and host ports that a task takes from its node.
 pub(crate) struct Reservation {
-    pub(super) nano_cpus: i64,
-    pub(super) memory_bytes: i64,
-    pub(super) generic: BTreeMap<String, i64>,
-    pub(super) host_ports: BTreeSet<(Protocol, u16)>,
+    pub(crate) nano_cpus: i64,
+    pub(crate) memory_bytes: i64,
+    pub(crate) generic: BTreeMap<String, i64>,
+    pub(crate) host_ports: BTreeSet<(Protocol, u16)>,
 }
 
 impl Reservation {
-    pub(super) fn of(task: &Task) -> Self {
+    pub(crate) fn of(task: &Task) -> Self {
         let resources = &task.spec.resources;
         Self {
             nano_cpus: resources.reserve_nano_cpus,
@@ -66,7 +66,7 @@ impl Loads {
 
     /// The same, and failures per node of tasks made from one spec, where they were many
     /// lately.
-    pub(super) fn history(
+    pub(crate) fn history(
         &self,
         store: &Store,
         service: &str,
@@ -136,7 +136,7 @@ impl NodeLoad {
     }
 
     /// How many of a kind of resource are free.
-    pub(super) fn generic_left(&self, kind: &str) -> i64 {
+    pub(crate) fn generic_left(&self, kind: &str) -> i64 {
         match self.named_left.get(kind) {
             Some(names) => i64::try_from(names.len()).unwrap_or(i64::MAX),
             None => self.counted_left.get(kind).copied().unwrap_or(0),

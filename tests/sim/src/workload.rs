@@ -1,0 +1,9 @@
+//! The kinds of users that a world can have.
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Workload {
+    /// Services, jobs, networks and secrets of every kind.
+    General,
+    /// Databases on volumes.
+    Databases,
+}
