@@ -26,6 +26,9 @@ pub struct VolumeInfo {
     /// The slot whose task used it last, such as `db.1`. By it a worker knows that a volume has a service's data.
     #[stored(sparse)]
     pub used_by: String,
+    /// See [`VolumeCopy::restored_at`].
+    #[stored(sparse)]
+    pub restored_at: Timestamp,
     /// See [`VolumeCopy::stale_since`].
     #[stored(sparse)]
     pub stale_since: Timestamp,
@@ -49,6 +52,8 @@ pub struct VolumeCopy {
     /// Approximate space that it takes on the disk; `None` until it has been measured.
     pub size_bytes: Option<u64>,
     pub has_content: bool,
+    /// When a restore last replaced its content. Earlier backups hold other data.
+    pub restored_at: Timestamp,
     /// When the swarm chose another copy in its place. The node stores this mark with the volume, so that it also
     /// holds in a swarm that is restored from an older backup.
     pub stale_since: Timestamp,

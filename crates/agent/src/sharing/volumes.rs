@@ -46,6 +46,7 @@ impl VolumeMeter {
                 created: volume.created,
                 size_bytes: figures.sizes.get(&(volume.name.clone(), volume.created)).map(|size| size.bytes),
                 has_content: !is_empty,
+                restored_at: volume.restored_at,
                 stale_since: volume.stale_since,
                 ..VolumeCopy::default()
             };

@@ -1,6 +1,6 @@
 //! `volume backup` and `restore`.
 
-use super::volume_swarm::{Copy, choose, copies, copies_if_manager, meant, missing};
+use super::volume_swarm::{Copy, choose, copies, copies_if_manager, meant, missing, recorded};
 use crate::cell::text;
 use crate::client::{Payload, query, segment};
 use crate::flags::network::{VolumeBackup, VolumeRestore};
@@ -50,12 +50,18 @@ impl Place {
 }
 
 async fn default_node(client: &Client, all: &[Copy], volume: &str, own_id: &str) -> Outcome<String> {
-    let recorded: Vec<&Copy> =
-        all.iter().filter(|copy| copy.name() == volume && (copy.is_current() || copy.is_missing())).collect();
+    let recorded = recorded(all, volume);
     let is_here = match recorded.is_empty() {
         true => client.get(&format!("/volumes/{}", segment(volume))).await.is_ok(),
         false => recorded.iter().any(|copy| copy.is_current() && copy.node_id() == own_id),
     };
+    if is_here && recorded.len() > 1 {
+        let nodes: Vec<String> = recorded.iter().map(|copy| copy.node()).collect();
+        eprintln!(
+            "WARNING: the nodes {} each have a volume {volume} of their own. This node's is taken; --node names another.",
+            nodes.join(", ")
+        );
+    }
     if is_here {
         return Ok(own_id.to_owned());
     }

@@ -56,7 +56,8 @@ async fn removable_service_data(client: &Client, labels: &[String]) -> Outcome<V
     let swarm = copies_if_manager(client).await?;
     let facts = |volume: &Value| match &swarm {
         Some(all) => {
-            let is_it = |copy: &&Copy| copy.is_current() && copy.node_id() == own_id && volume["Name"] == copy.name();
+            let is_it =
+                |copy: &&Copy| copy.may_be_newest() && copy.node_id() == own_id && volume["Name"] == copy.name();
             all.iter().find(is_it).map(facts_of)
         }
         // A worker has only what its own tasks and the leader have noted with the volume.
@@ -70,6 +71,9 @@ async fn removable_service_data(client: &Client, labels: &[String]) -> Outcome<V
 }
 
 fn facts_of(copy: &Copy) -> String {
+    if !copy.is_current() {
+        return "the current copy is missing, so this may be the newest".to_owned();
+    }
     let facts = [copy.owner().replace(['(', ')'], ""), copy.size(), format!("last backup: {}", copy.last_backup())];
     facts.into_iter().filter(|fact| !fact.is_empty()).collect::<Vec<_>>().join(", ")
 }
@@ -77,7 +81,7 @@ fn facts_of(copy: &Copy) -> String {
 /// Asks at a terminal, and warns elsewhere, if the nodes have the current copy of a volume.
 pub(super) async fn confirm_node_removal(client: &Client, nodes: &[String], force: bool) -> Outcome {
     let mut current = copies_if_manager(client).await?.unwrap_or_default();
-    current.retain(Copy::is_current);
+    current.retain(Copy::may_be_newest);
     let mut lines = String::new();
     for name in nodes.iter().filter(|_| !current.is_empty()) {
         // The removal itself reports a node that is not found.

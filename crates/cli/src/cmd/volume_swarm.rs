@@ -46,6 +46,11 @@ impl Copy {
         self.0["Copy"] == "stale"
     }
 
+    /// Whether removing it may lose a service's newest data.
+    pub(super) fn may_be_newest(&self) -> bool {
+        self.is_current() || self.0["Copy"] == "unknown"
+    }
+
     /// Whether the row stands for a current copy that is gone.
     pub(super) fn is_missing(&self) -> bool {
         self.0["Copy"] == "missing"
@@ -96,7 +101,7 @@ impl Copy {
             _ if self.is_abandoned() => "abandoned; the next task starts empty".to_owned(),
             (Value::Null, ..) => "its node is not in the swarm".to_owned(),
             (state, ..) if state == "down" => "its node is down".to_owned(),
-            _ if self.is_missing() => "gone from its node".to_owned(),
+            _ if self.is_missing() => "see skep service why".to_owned(),
             (_, Some(obstacle), _) => format!("stays on its drained node: {obstacle}"),
             (_, None, Value::Null) => String::new(),
             (_, None, moving) => move_state(moving),
@@ -154,6 +159,25 @@ pub(super) async fn warn_of_blocked_drain(client: &Client, node: &str) -> Outcom
     Ok(())
 }
 
+/// Tells a compose project that the data of a former stack of its name is on another node.
+pub(super) async fn warn_of_data_elsewhere(client: &Client, project: &str) -> Outcome {
+    // A proxy in front of the daemon may refuse the path, and the project must start all the same.
+    let Ok(mut all) = copies(client).await else { return Ok(()) };
+    all.retain(|copy| copy.is_current() && copy.name().starts_with(&format!("{project}_")));
+    if all.is_empty() {
+        return Ok(());
+    }
+    let info = client.get("/info").await?;
+    for copy in all.iter().filter(|copy| info["Swarm"]["NodeID"] != copy.node_id()) {
+        let (volume, node, here) = (copy.name(), copy.node(), text(&info["Name"]));
+        eprintln!(
+            "WARNING: the swarm's volume {volume} is on node {node}, and this project gets a separate one without that \
+             data. To use that data here, first run skep volume move {volume} {here}"
+        );
+    }
+    Ok(())
+}
+
 pub(super) async fn use_copy(client: &Client, flags: &VolumeUse) -> Outcome {
     choose(client, &flags.volume, &flags.node, flags.from.as_deref()).await?;
     println!("{}", flags.volume);
@@ -171,17 +195,36 @@ pub(super) async fn abandon(client: &Client, flags: &VolumeAbandon) -> Outcome {
     let options = &query(&[("from", flags.from.as_deref().unwrap_or_default())]);
     for_each(&flags.volumes, |volume| async move {
         client.post(&format!("/skep/volumes/{}/abandon{options}", segment(volume)), Value::Null).await?;
+        let all = copies(client).await?;
+        let left: Vec<String> =
+            all.iter().filter(|copy| copy.name() == volume && copy.is_stale()).map(Copy::node).collect();
+        if !left.is_empty() {
+            eprintln!(
+                "The old data of volume {volume} is still on {}. No task starts empty there until you remove it with \
+                 skep volume rm {volume}.",
+                left.join(", ")
+            );
+        }
         Ok(Some(volume.to_owned()))
     })
     .await
 }
 
+/// Lists the current copies of that name, present or missing. If services use some of them, the others are left out.
+pub(super) fn recorded<'a>(all: &'a [Copy], volume: &str) -> Vec<&'a Copy> {
+    let mut found: Vec<&Copy> =
+        all.iter().filter(|copy| copy.name() == volume && (copy.is_current() || copy.is_missing())).collect();
+    if found.iter().any(|copy| !copy.services().is_empty()) {
+        found.retain(|copy| !copy.services().is_empty());
+    }
+    found
+}
+
 /// Picks the copy that a user means by a volume's name: the current one, else the only one. `flag` names a node.
 pub(super) fn meant<'a>(all: &'a [Copy], volume: &str, flag: &str) -> Outcome<Option<&'a Copy>> {
-    let named = || all.iter().filter(|copy| copy.name() == volume);
-    let mut found: Vec<&Copy> = named().filter(|copy| copy.is_current() || copy.is_missing()).collect();
+    let mut found = recorded(all, volume);
     if found.is_empty() {
-        found = named().filter(|copy| copy.exists()).collect();
+        found = all.iter().filter(|copy| copy.name() == volume && copy.exists()).collect();
     }
     if found.len() > 1 {
         let nodes: Vec<String> = found.iter().map(|copy| copy.node()).collect();
@@ -263,6 +306,15 @@ mod tests {
         let copy = |(node, role): &(&str, &str)| Copy(json!({"Name": "pg", "Node": node, "Copy": role}));
         let all: Vec<Copy> = rows.iter().map(copy).collect();
         meant(&all, "pg", "--node").map(|found| found.map(Copy::node)).map_err(|failure| failure.to_string())
+    }
+
+    #[test]
+    fn a_copy_that_a_service_uses_comes_before_that_of_a_former_replica() {
+        let copy = |node: &str, services: &[&str]| {
+            Copy(json!({"Name": "pg", "Node": node, "Copy": "current", "Services": services}))
+        };
+        let all = [copy("one", &[]), copy("two", &["db"])];
+        assert_eq!(recorded(&all, "pg").into_iter().map(Copy::node).collect::<Vec<_>>(), ["two"]);
     }
 
     #[test]

@@ -17,7 +17,7 @@ fn overlapping_writers(service: &Value) -> Option<Finding> {
         &format!("service {name}"),
         "is updated start-first, so two tasks write to its volume at once",
         "an update can corrupt a database",
-        &format!("skep service update --volumes exclusive {name}; if several writers are fine, --volumes shared"),
+        format!("skep service update --volumes exclusive {name}; if several writers are fine, --volumes shared"),
     ))
 }
 

@@ -69,6 +69,8 @@ fn new_services_of_a_stack_meet_on_the_node_of_their_volume() {
     let ids = ["web", "worker", "clock"].map(|name| world.create(in_stack(with_volumes(name, 1, &["uploads"]))));
     let places: BTreeSet<Vec<String>> = ids.iter().map(|id| world.places(id)).collect();
     assert_eq!(places.len(), 1, "{places:?}");
+    let readers = world.create(labelled(in_stack(with_volumes("front", 3, &["uploads"])), "skep.volumes", "shared"));
+    assert_eq!(world.places(&readers).into_iter().collect::<BTreeSet<_>>().len(), 1);
     assert_eq!(world.store.volumes().count(), 1);
 }
 

@@ -4,7 +4,7 @@ use crate::command::{Key, Kind, Object, Write};
 use crate::edit;
 use crate::testing::World;
 use crate::testing_volumes::{database, only_on, with_volumes};
-use crate::volumes::CopyStatus::{Current, Missing, Stale};
+use crate::volumes::CopyStatus::{Current, Missing, Stale, Unknown};
 use crate::volumes::backup_units;
 use skep_model::id::ServiceId;
 use skep_model::node::{Node, NodeState};
@@ -75,7 +75,7 @@ fn a_volume_that_was_removed_or_replaced_makes_its_task_wait() {
     world.create_volumes("n2", &["data"]);
     world.scale(&id, 1);
     assert!(world.waits_with(&id).contains("volume data is gone from node n2"));
-    assert_eq!(world.copies("data"), [("n2".into(), Stale), ("n2".into(), Missing)]);
+    assert_eq!(world.copies("data"), [("n2".into(), Unknown), ("n2".into(), Missing)]);
     let why = world.why(&id);
     for command in ["skep volume use data n2", "skep volume restore --node NODE data FILE", "skep volume abandon data"]
     {
@@ -123,6 +123,16 @@ fn an_abandoned_volume_starts_empty_with_a_new_identity_and_series_of_backups() 
     assert_eq!(world.places(&id), ["n1"], "n3 has an old copy");
     let after = world.store.volumes_named("data").next().unwrap();
     assert!(after.id != before.id && after.backups_since > before.backups_since);
+}
+
+#[test]
+fn a_restore_begins_a_new_series_of_backups() {
+    let (mut world, _) = database();
+    world.pass(100);
+    let now = world.now;
+    world.change_disk("n2", |disk| disk.copies.get_mut("data").unwrap().restored_at = now);
+    world.settle();
+    assert_eq!(world.store.volumes_named("data").next().unwrap().backups_since, now);
 }
 
 #[test]

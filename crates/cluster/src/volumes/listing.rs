@@ -17,6 +17,8 @@ pub enum CopyStatus {
     Current,
     /// Services use another copy of that name, or none.
     Stale,
+    /// The current copy is missing, and the swarm does not know whether this one is older or newer.
+    Unknown,
     /// No service has used a volume of that name.
     Unused,
     /// A move is creating it.
@@ -32,6 +34,7 @@ impl CopyStatus {
         match self {
             Self::Current => "current",
             Self::Stale => "stale",
+            Self::Unknown => "unknown",
             Self::Unused => "unused",
             Self::Arriving => "arriving",
             Self::Missing => "missing",
@@ -89,13 +92,20 @@ pub fn list(store: &Store) -> Vec<ListedCopy> {
 
 fn listed_copy(store: &Store, node: &Node, name: &str) -> ListedCopy {
     let names = BTreeSet::from([name.to_owned()]);
-    let record = record_on(store, node, name)
-        .filter(|record| is_current(record, node) && presence(store, record) != Presence::Superseded);
-    let has_records = || store.volumes_named(name).any(|other| other.is_binding);
+    let named = record_on(store, node, name).filter(|record| is_current(record, node));
+    let is_superseded = named.is_some_and(|record| presence(store, record) == Presence::Superseded);
+    let record = named.filter(|_| !is_superseded);
+    let binding = || store.volumes_named(name).filter(|other| other.is_binding);
+    let is_lost = |other: &Arc<Volume>| {
+        matches!(presence(store, other), Presence::Missing | Presence::NodeRemoved | Presence::Superseded)
+    };
     let status = match record {
         Some(_) => CopyStatus::Current,
         None if is_arriving(store, node, &names) => CopyStatus::Arriving,
-        None if is_stale(store, node, name) || has_records() => CopyStatus::Stale,
+        None if is_stale(store, node, name) || is_superseded => CopyStatus::Stale,
+        // It may be the volume itself, moved after the backup from which the swarm was restored.
+        None if binding().any(is_lost) => CopyStatus::Unknown,
+        None if binding().next().is_some() => CopyStatus::Stale,
         None => CopyStatus::Unused,
     };
     ListedCopy {
@@ -112,7 +122,16 @@ fn listed_copy(store: &Store, node: &Node, name: &str) -> ListedCopy {
 }
 
 fn service_names(store: &Store, record: &Volume) -> BTreeSet<String> {
-    live_users(store, record).map(|(service, _)| service.spec.name.clone()).collect()
+    let users = live_users(store, record).filter(|(service, slot)| is_in_service(store, service, *slot));
+    users.map(|(service, _)| service.spec.name.clone()).collect()
+}
+
+/// Whether a service has a slot, or had it when it was stopped, as opposed to one that was scaled away.
+fn is_in_service(store: &Store, service: &Service, slot: u64) -> bool {
+    !binds(service)
+        || service.homes.is_empty()
+        || service.homes.contains_key(&slot.to_string())
+        || store.tasks_of_service(service.id.as_str()).any(|task| task.slot == slot && task.is_wanted())
 }
 
 /// The volumes of one slot, which are backed up at one instant.
@@ -136,9 +155,7 @@ pub fn backup_units(store: &Store, service: &Service) -> Vec<BackupUnit> {
         }
     }
     // A slot that was scaled away has not changed since its last backup, and its node may be gone for good.
-    let is_in_service =
-        |slot: u64| !binds(service) || service.homes.is_empty() || service.homes.contains_key(&slot.to_string());
-    let slots = by_slot.into_iter().filter(|((slot, _), _)| is_in_service(*slot));
+    let slots = by_slot.into_iter().filter(|((slot, _), _)| is_in_service(store, service, *slot));
     slots.filter_map(|((slot, _), records)| backup_unit(store, service, slot, records)).collect()
 }
 

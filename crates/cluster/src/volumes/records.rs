@@ -145,6 +145,7 @@ pub(crate) fn note_report(record: &mut Volume, node: &Node) {
     record.state = VolumeState::Created;
     if let Some(copy) = copy {
         record.copy = copy.created;
+        record.backups_since = record.backups_since.max(copy.restored_at);
         record.size_bytes = copy.size_bytes.or(record.size_bytes);
     }
 }

@@ -65,7 +65,12 @@ impl Engine {
             if !unpacked.has_root {
                 copies.adopt_root(name, &data)?;
             }
-            self.swap_and_keep(name, &data)
+            // Before the exchange, because a note too many only keeps some backups longer.
+            let created = block_on(self.volume_on_disk(name))?.created;
+            let volume = self.volumes.edit(name, created, |volume| volume.restored_at = skep_os::now())?;
+            let kept = self.swap_and_keep(name, &data)?;
+            block_on(self.announce_volume(&volume));
+            Ok(kept)
         });
         restored.inspect_err(|_| copies.discard(name))
     }

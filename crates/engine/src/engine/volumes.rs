@@ -21,7 +21,7 @@ impl Engine {
         *lock(&self.volume_watcher) = Some(watcher);
     }
 
-    async fn announce_volume(&self, volume: &VolumeInfo) {
+    pub(super) async fn announce_volume(&self, volume: &VolumeInfo) {
         let watcher = lock(&self.volume_watcher).as_ref().and_then(Weak::upgrade);
         if let Some(watcher) = watcher.filter(|_| !volume.anonymous && volume.is_on_this_disk()) {
             watcher.volumes_changed().await;

@@ -62,8 +62,11 @@ pub(super) async fn check(client: &Client, verb: &Verb, name: &str) -> Outcome {
             | Verb::Up(_)
             | Verb::Watch(_)
     );
-    if !starts_containers || Namesake::find(client, name).await?.is_none() {
+    if !starts_containers {
         return Ok(());
+    }
+    if Namesake::find(client, name).await?.is_none() {
+        return crate::cmd::volume_swarm::warn_of_data_elsewhere(client, name).await;
     }
     Err(anyhow!(
         "project {name} has the name of the running stack {name}, and its containers would write to that stack's \

@@ -1,9 +1,9 @@
 //! `stack deploy`: makes what is missing, changes what differs, leaves the rest alone.
 
 use super::resolve::{network_ids, spec};
-use super::{by_name, converge, dependencies, diff, files, objects, remove, same, stack_name};
+use super::{by_name, converge, dependencies, diff, files, objects, remove, same, stack_name, writers};
 use crate::cell::text;
-use crate::client::{Payload, filters, query, segment};
+use crate::client::{Payload, query, segment};
 use crate::cmd::sequence::OUT_OF_SEQUENCE;
 use crate::cmd::service_progress::stopped_update;
 use crate::cmd::{registry, service_answer};
@@ -32,9 +32,11 @@ pub(super) async fn deploy(client: &Client, flags: &Deploy) -> Outcome {
         check_external(client, &stack).await?;
         return diff::show(client, flags, name, &stack).await;
     }
-    check_compose_project(client, name, &stack).await?;
+    writers::check_compose_project(client, name, &stack).await?;
     if flags.prune {
         prune(client, name, &stack).await?;
+    } else {
+        writers::check_renamed(client, name, &stack).await?;
     }
     check_external(client, &stack).await?;
     make_networks(client, name, &stack).await?;
@@ -42,28 +44,6 @@ pub(super) async fn deploy(client: &Client, flags: &Deploy) -> Outcome {
     file_objects(client, "config", &stack.configs).await?;
     services(client, flags, name, &stack).await?;
     if flags.detach { Ok(()) } else { converge::stack(client, name, &stack.services, flags.quiet).await }
-}
-
-/// Refuses a stack whose volumes a compose project of the same name is using on this node.
-async fn check_compose_project(client: &Client, name: &str, stack: &Stack) -> Outcome {
-    let wanted = filters(&[format!("label=com.docker.compose.project={name}")])?;
-    let running = client.get(&format!("/containers/json{}", query(&[("filters", &wanted)]))).await?;
-    let mounts = stack.services.iter().filter_map(|one| one.spec["TaskTemplate"]["ContainerSpec"]["Mounts"].as_array());
-    let volumes: Vec<&Value> = mounts.flatten().map(|mount| &mount["Source"]).filter(|name| name.is_string()).collect();
-    // An image that compose has built passes the project's label on to the containers of tasks.
-    let is_task = |container: &Value| container["Labels"][skep_model::task::SERVICE_ID_LABEL].is_string();
-    for container in running.as_array().into_iter().flatten().filter(|container| !is_task(container)) {
-        let mut used = container["Mounts"].as_array().into_iter().flatten().map(|mount| &mount["Name"]);
-        let Some(volume) = used.find(|volume| volumes.contains(volume)) else { continue };
-        return Err(anyhow!(
-            "stack {name} would write to volume {}, which container {} of the compose project {name} is using. Stop \
-             the project first with skep compose -p {name} down, which keeps its volumes",
-            text(volume),
-            text(&container["Names"][0]).trim_start_matches('/')
-        )
-        .into());
-    }
-    Ok(())
 }
 
 async fn prune(client: &Client, name: &str, stack: &Stack) -> Outcome {

@@ -11,6 +11,7 @@ mod objects;
 mod remove;
 mod resolve;
 pub(crate) mod same;
+mod writers;
 
 use super::{service, task};
 use crate::cell::text;

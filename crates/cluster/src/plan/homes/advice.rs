@@ -1,6 +1,7 @@
 //! Tells a user why a service's volumes cannot be used, and the command for each way out.
 
 use super::choose::records_of_slot;
+use super::takeover::second_writer;
 use crate::store::Store;
 use crate::volumes::{Presence, binds, holds, is_current, is_stale, overlap_risk, presence, record_on};
 use skep_model::node::{Node, NodeState};
@@ -18,6 +19,10 @@ pub(crate) fn advice(store: &Store, service: &Service) -> Vec<String> {
     let mut lines: Vec<String> = overlap_risk(service).into_iter().collect();
     if !binds(service) {
         return lines;
+    }
+    if let Some(task) = store.tasks_of_service(service.id.as_str()).find(|task| task.is_wanted()) {
+        let records = records_of_slot(store, service, task);
+        lines.extend(records.iter().filter_map(|record| second_writer(store, service, task, record)));
     }
     let tasks = store.tasks_of_service(service.id.as_str());
     let waiting = tasks.filter(|task| task.is_wanted() && task.status.state < TaskState::Assigned);
@@ -41,11 +46,13 @@ fn ways_out(store: &Store, record: &Volume) -> Vec<String> {
              again (skep swarm leave --force, then skep swarm join)"
         ),
         Presence::Missing => {
-            format!("volume {name} is gone from node {host}: it was removed there, or the disk was replaced")
+            format!(
+                "volume {name} is gone from node {host}: it was removed there, the disk was replaced, or it was moved after the backup from which the swarm was restored"
+            )
         }
         Presence::Superseded => format!(
-            "volume {name} on node {host} was replaced by another copy after the swarm's backup was made: let the node \
-             with that copy join"
+            "volume {name} on node {host} was replaced by another copy after the swarm's backup was made: choose the \
+             newer copy, once its node is in the swarm"
         ),
     };
     let is_ambiguous = store.volumes_named(name).filter(|other| other.is_binding).count() > 1;

@@ -4,7 +4,7 @@ use crate::plan::constraint;
 use crate::plan::fit::{name, names};
 use crate::store::Store;
 use crate::volumes::{
-    Presence, binds, holds, is_arriving, is_current, is_stale, is_used_by, live_users, presence, record_on,
+    Presence, binds, holds, is_arriving, is_current, is_shared, is_stale, is_used_by, live_users, presence, record_on,
 };
 use skep_model::Timestamp;
 use skep_model::id::NodeId;
@@ -163,7 +163,9 @@ fn to_take<'a>(store: &'a Store, service: &Service, task: &Task, name: &str, has
     };
     let is_candidate = |record: &&Arc<Volume>| {
         // Where all replicas name one volume, each of them has its own.
-        if !record.is_binding || record.users.contains_key(&service.spec.name) {
+        if !record.is_binding
+            || (record.users.contains_key(&service.spec.name) && !is_for_all_replicas(store, record, service))
+        {
             return false;
         }
         let is_orphan = !live_users(store, record).any(|(user, _)| binds(user));
@@ -177,6 +179,17 @@ fn to_take<'a>(store: &'a Store, service: &Service, task: &Task, name: &str, has
         (!is_excluded, !is_single && has_same_slot, last_use(record), has_same_slot)
     };
     store.volumes_named(name).filter(is_candidate).max_by_key(rank)
+}
+
+/// Whether all replicas of `service` belong on a volume that it has in common with another service of its stack. They do
+/// if they only read it or may all write to it, and if they may run on one node.
+fn is_for_all_replicas(store: &Store, record: &Volume, service: &Service) -> bool {
+    let is_safe =
+        is_shared(&service.spec) || !SlotMounts::of_service(service, 1).written_names().contains(&record.name);
+    is_safe
+        && service.spec.task.placement.max_replicas_per_node == 0
+        && belongs_to_stack(store, record, service)
+        && live_users(store, record).any(|(user, _)| user.id != service.id)
 }
 
 /// Orders records by their last use; those in use come last.

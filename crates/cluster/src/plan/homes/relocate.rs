@@ -204,7 +204,7 @@ impl<'a> Needs<'a> {
         if let Some((task, _)) =
             self.users.iter().find(|(task, is_active)| !can_run(store, loads, task, to, *is_active))
         {
-            return Some(format!("task {} uses it and cannot run on node {}", task.slot_name(), name(to)));
+            return Some(format!("{} uses it and cannot run on node {}", user_name(task), name(to)));
         }
         if let Some(record) = store.volumes_of_node(to.id.as_str()).find(|record| self.volumes.contains(&record.name)) {
             return Some(format!(
@@ -221,6 +221,14 @@ impl<'a> Needs<'a> {
             let (free, needed) = (decimal(free_bytes as f64), decimal(self.size_bytes as f64));
             format!("node {} has {free} of free space, and the volumes take {needed}", name(to))
         })
+    }
+}
+
+/// The name of a job's first slot has the id of its node, which a task that is yet to be made lacks.
+fn user_name(task: &Task) -> String {
+    match task.public_slot() {
+        0 => format!("job {}", task.service_name),
+        _ => format!("task {}", task.slot_name()),
     }
 }
 

@@ -101,7 +101,7 @@ fn slot_warnings(store: &Store, service: &Service, task: &Task) -> Vec<String> {
 }
 
 /// Warns of another service that writes to a volume which `task` is going to write to as well.
-fn second_writer(store: &Store, service: &Service, task: &Task, record: &Volume) -> Option<String> {
+pub(super) fn second_writer(store: &Store, service: &Service, task: &Task, record: &Volume) -> Option<String> {
     if is_shared(&service.spec) || !SlotMounts::of_task(task).written_names().contains(&record.name) {
         return None;
     }
@@ -112,7 +112,7 @@ fn second_writer(store: &Store, service: &Service, task: &Task, record: &Volume)
     };
     let (other, _) = live_users(store, record).find(writes)?;
     Some(format!(
-        "volume {} on node {} is also written by service {}, and both services will run on it at once. That corrupts \
+        "volume {} on node {} is also written by service {}, and both services run on it at once. That corrupts \
          a database. If it is intended, set the label skep.volumes=shared.",
         record.name, record.hostname, other.spec.name
     ))

@@ -126,7 +126,9 @@ async fn volumes_of(client: Client, wanted: String) -> Attempt<BTreeSet<String>>
     let mut document = manifest::parse(&client.manifest(&wanted).await?.body)?;
     if let Document::List(list) = &document {
         let platform = manifest::Platform::parse("")?;
-        let Some(chosen) = list.choose(&platform).or(list.manifests.first()) else { return Ok(BTreeSet::new()) };
+        let Some(chosen) = list.choose(&platform).or_else(|| list.manifests.first()) else {
+            return Ok(BTreeSet::new());
+        };
         let digest = chosen.digest.to_string();
         document = manifest::parse(&client.manifest(&digest).await?.body)?;
     }

@@ -170,7 +170,8 @@ fn give_up(
             || (copy.status == CopyStatus::Current && copy.node_state == Some(NodeState::Down))
     };
     let name = &copies.iter().find(is_lost)?.name;
-    let other = copies.iter().find(|copy| copy.name == *name && copy.status == CopyStatus::Stale);
+    let other =
+        copies.iter().find(|copy| copy.name == *name && matches!(copy.status, CopyStatus::Stale | CopyStatus::Unknown));
     let now = world.clock(leader);
     let writes = match other.filter(|_| dice.chance(500)) {
         Some(other) => edit::use_copy(store, (name, None), &other.node_id, now, &mut world.ids),
