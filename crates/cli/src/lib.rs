@@ -21,6 +21,7 @@ pub mod fuzzing;
 mod human;
 mod long_query;
 mod manifest;
+mod output_file;
 mod pack;
 mod parse;
 mod raw;

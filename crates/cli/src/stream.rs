@@ -290,6 +290,16 @@ pub(crate) async fn download(response: Response<Incoming>, mut to: impl AsyncWri
     Ok(count)
 }
 
+/// Writes a body to the file that a user has named.
+///
+/// # Errors
+/// The file cannot be written, or the body broke off.
+pub(crate) async fn save(response: Response<Incoming>, path: &str) -> Outcome {
+    let mut output = crate::output_file::OutputFile::create(path, 0o666).await?;
+    download(response, &mut output.file).await?;
+    Ok(output.finish(false).await?)
+}
+
 /// Gives a body to a blocking function on a thread of its own; returns how long the body was.
 ///
 /// # Errors

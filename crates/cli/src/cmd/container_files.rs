@@ -4,7 +4,7 @@ use crate::cell::text;
 use crate::client::{add_parameter, query, segment};
 use crate::flags::container_files::{Commit, Diff, Export};
 use crate::{Client, Outcome, stream};
-use anyhow::{Context, anyhow};
+use anyhow::anyhow;
 use serde_json::Value;
 
 pub(crate) async fn diff(client: &Client, flags: &Diff) -> Outcome {
@@ -28,11 +28,7 @@ pub(crate) async fn export(client: &Client, flags: &Export) -> Outcome {
     let Some(path) = &flags.output else {
         return stream::print_body(answer).await;
     };
-    // A download that breaks off must not look like an archive.
-    let partial = format!("{path}.partial");
-    let file = tokio::fs::File::create(&partial).await.with_context(|| partial.clone())?;
-    stream::download(answer, file).await?;
-    Ok(tokio::fs::rename(&partial, path).await?)
+    stream::save(answer, path).await
 }
 
 pub(crate) async fn commit(client: &Client, flags: &Commit) -> Outcome {

@@ -197,13 +197,7 @@ pub(crate) async fn save(client: &Client, flags: &Save) -> Outcome {
     let answer = stream::get_stream(client, &format!("/images/get?{}", names.join("&"))).await?;
     match &flags.output {
         None => stream::print_body(answer).await,
-        Some(path) => {
-            // A download that breaks off must not look like an archive.
-            let partial = format!("{path}.partial");
-            let file = tokio::fs::File::create(&partial).await.with_context(|| partial.clone())?;
-            stream::download(answer, file).await?;
-            Ok(tokio::fs::rename(&partial, path).await?)
-        }
+        Some(path) => stream::save(answer, path).await,
     }
 }
 

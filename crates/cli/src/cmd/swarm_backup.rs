@@ -5,6 +5,7 @@ use super::swarm_lock::ask;
 use crate::cell::text;
 use crate::client::{Payload, query};
 use crate::flags::swarm::{Backup, Restore};
+use crate::output_file::OutputFile;
 use crate::{Client, Outcome, terminal};
 use anyhow::{Context, anyhow};
 use base64::Engine as _;
@@ -12,9 +13,9 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
 use http_body_util::BodyExt;
 use hyper::Method;
-use skep_os::{AtomicFile, Durability};
 use std::io::{Cursor, Read as _};
 use std::path::Path;
+use tokio::io::AsyncWriteExt;
 
 const SECRET_HEADER: &str = "X-Skep-Secret";
 const FILE_MODE: u32 = 0o600;
@@ -44,7 +45,9 @@ pub(crate) async fn backup(client: &Client, flags: &Backup) -> Outcome {
         eprintln!("{said}");
         return Ok(());
     }
-    write_file(&flags.file, &bytes).with_context(|| place)?;
+    let mut output = OutputFile::create(&flags.file, FILE_MODE).await?;
+    output.file.write_all(&bytes).await.with_context(|| place)?;
+    output.finish(true).await?;
     println!("{said}");
     Ok(())
 }
@@ -108,9 +111,4 @@ fn read_file(path: &Path) -> std::io::Result<Bytes> {
         std::fs::File::open(path)?.read_to_end(&mut bytes)?;
     }
     Ok(bytes.into())
-}
-
-/// Whole or not at all, and for its owner's eyes only.
-fn write_file(path: &Path, bytes: &[u8]) -> std::io::Result<()> {
-    AtomicFile::new(path).mode(FILE_MODE).durability(Durability::Whole).write(bytes)
 }

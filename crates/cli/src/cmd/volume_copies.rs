@@ -4,6 +4,7 @@ use super::volume_swarm::{Copy, choose, copies, copies_if_manager, meant, missin
 use crate::cell::text;
 use crate::client::{Payload, query, segment};
 use crate::flags::network::{VolumeBackup, VolumeRestore};
+use crate::output_file::OutputFile;
 use crate::{Client, Failure, Outcome, stream, terminal};
 use anyhow::{Context, anyhow};
 use hyper::Method;
@@ -155,27 +156,9 @@ async fn download(client: &Client, path: &str, flags: &VolumeBackup) -> Outcome 
         }
         return stream::print_body(stream::get_stream(client, path).await?).await;
     }
-    // A backup that breaks off must not look like one, nor cost the one before.
-    let partial = format!("{}.partial", flags.file);
-    let mut options = tokio::fs::OpenOptions::new();
-    let mut file = options
-        .write(true)
-        .create(true)
-        .truncate(true)
-        .mode(0o600)
-        .open(&partial)
-        .await
-        .with_context(|| partial.clone())?;
-    let written = async {
-        stream::download(stream::get_stream(client, path).await?, meter().wrap_async_write(&mut file)).await?;
-        file.sync_all().await?;
-        Ok(tokio::fs::rename(&partial, &flags.file).await?)
-    };
-    let written: Outcome = written.await;
-    if written.is_err() {
-        tokio::fs::remove_file(&partial).await?;
-    }
-    written
+    let mut output = OutputFile::create(&flags.file, 0o600).await?;
+    stream::download(stream::get_stream(client, path).await?, meter().wrap_async_write(&mut output.file)).await?;
+    Ok(output.finish(true).await?)
 }
 
 pub(super) async fn restore(client: &Client, flags: &VolumeRestore) -> Outcome {
@@ -194,6 +177,11 @@ pub(super) async fn restore(client: &Client, flags: &VolumeRestore) -> Outcome {
         client.send(Method::PUT, &path, &[], Payload::Stream { reader, content_type: "application/x-tar" }).await?;
     if let Some(kept) = response.headers().get(REPLACED_HEADER).and_then(|name| name.to_str().ok()) {
         eprintln!("The previous content is kept as volume {kept} on the same node, until you remove it.");
+    }
+    // With --force the user expects a volume, so its name may be mistyped.
+    let is_named = |copy: &Copy| copy.name() == flags.volume;
+    if flags.force && place.swarm.as_ref().is_some_and(|all| !all.iter().any(is_named)) {
+        eprintln!("WARNING: there was no volume {}, so it was created.", flags.volume);
     }
     if place.swarm.is_some() {
         settle_restored(client, &place, flags).await?;

@@ -116,7 +116,7 @@ fn listed_copy(store: &Store, node: &Node, name: &str) -> ListedCopy {
         node_state: Some(node.status.state),
         record: record.cloned(),
         services: record.map(|record| service_names(store, record)).unwrap_or_default(),
-        size_bytes: node.copies.get(name).and_then(|copy| copy.size_bytes),
+        size_bytes: node.copies.get(name).and_then(|copy| copy.size_bytes).or_else(|| record?.size_bytes),
         moving: move_of(node, &names).cloned(),
     }
 }

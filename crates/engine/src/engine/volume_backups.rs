@@ -172,6 +172,7 @@ impl Engine {
             Ok(Ok(0)) => Ok(()),
             Ok(Ok(code)) => {
                 let output = String::from_utf8_lossy(&crate::mutex::lock(&output)).trim().to_owned();
+                let output = if output.is_empty() { "it printed nothing" } else { &output };
                 Err(Error::conflict(format!("{what} ended with exit code {code}: {output}")))
             }
         }
