@@ -59,13 +59,9 @@ fn plan_of(spec: &ServiceSpec) -> Option<BackupPlan> {
 
 /// Refuses a plan that can never work. What `before` has already is let through, so that such a service can still be
 /// updated.
-pub(crate) fn check_new(spec: &ServiceSpec, before: Option<&ServiceSpec>, now: Timestamp) -> Result<()> {
+pub(crate) fn check_new(spec: &ServiceSpec, before: Option<&ServiceSpec>) -> Result<()> {
     let Some(plan) = plan_of(spec) else { return Ok(()) };
     let before = before.and_then(plan_of);
-    if plan.timetable.after(now).is_none() && before.as_ref().is_none_or(|before| before.schedule != plan.schedule) {
-        let schedule = &plan.schedule;
-        return Err(Error::invalid(format!("label skep.backup: {schedule:?} never comes: give a date that exists")));
-    }
     if !plan.is_to_directory() && !plan.names_bucket() && before.is_none_or(|before| before.to != plan.to) {
         return Err(Error::invalid(
             "label skep.backup-to: the URL names no bucket: give https://HOST/BUCKET[/DIRECTORY] or \
@@ -126,15 +122,14 @@ mod tests {
     fn a_plan_that_cannot_work_is_refused_only_when_it_is_new() {
         let good = spec("@daily", "/mnt");
         for (bad, reason) in [
-            (spec("0 0 31 2 *", "/mnt"), "never comes"),
             (spec("@daily", "https://s3.eu-west-1.amazonaws.com/"), "names no bucket"),
             (spec("@daily", "http://10.0.0.2:9000"), "names no bucket"),
             (spec("@daily", "https://fsn1.your-objectstorage.com/?x=/y"), "names no bucket"),
             (spec("@daily", "https:///bucket"), "names no bucket"),
         ] {
-            assert!(check_new(&bad, None, NOW).unwrap_err().message.contains(reason));
-            assert!(check_new(&bad, Some(&good), NOW).is_err());
-            check_new(&bad, Some(&bad), NOW).unwrap();
+            assert!(check_new(&bad, None).unwrap_err().message.contains(reason));
+            assert!(check_new(&bad, Some(&good)).is_err());
+            check_new(&bad, Some(&bad)).unwrap();
         }
     }
 
@@ -151,7 +146,7 @@ mod tests {
             ("bucket.vpce-1a.s3.us-east-1.vpce.amazonaws.com", false),
             ("s3.example.com:9000", false),
         ] {
-            let checked = check_new(&spec("@daily", &format!("https://{host}")), None, NOW);
+            let checked = check_new(&spec("@daily", &format!("https://{host}")), None);
             assert_eq!(checked.is_ok(), names_bucket, "{host}");
         }
     }

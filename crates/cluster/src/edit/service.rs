@@ -32,7 +32,7 @@ pub fn create_service(
 ) -> Result<(ServiceId, Vec<Write>)> {
     let spec = service_labels::derive(store, spec, None)?;
     check(store, &spec)?;
-    backups::check_new(&spec, None, now)?;
+    backups::check_new(&spec, None)?;
     let spec = with_network_ids(store, spec)?;
     check_host_network(store, &spec)?;
     check_ports(store, &spec.endpoint, None)?;
@@ -86,7 +86,7 @@ pub fn update_service(
         let spec = service_labels::derive(store, spec, Some(present))?;
         check(store, &spec)?;
         check_change(&before, &spec)?;
-        backups::check_new(&spec, Some(&before), now)?;
+        backups::check_new(&spec, Some(&before))?;
         service.spec = with_network_ids(store, spec)?;
         // A service that is stored with such a port can still be changed.
         if check_host_network(store, &before).is_ok() {

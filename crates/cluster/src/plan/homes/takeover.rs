@@ -130,10 +130,9 @@ fn left_behind(store: &Store, service: &Service, task: &Task, volume: &str) -> O
     let is_excluded =
         store.node(record.node.as_str()).is_some_and(|node| !constraint::matches(&task.spec.placement, node));
     Some(format!(
-        "volume {volume} of service {} is on node {}, and service {} runs elsewhere because of its {}: it gets a separate \
+        "volume {volume} of service {} is on a node that service {} cannot use because of its {}: it gets a separate \
          volume of that name, without that data.",
         other.spec.name,
-        record.hostname,
         service.spec.name,
         if is_excluded { "constraints" } else { "other volumes" }
     ))

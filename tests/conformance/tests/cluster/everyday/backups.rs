@@ -128,7 +128,9 @@ pub(super) fn in_a_directory(lab: &Lab) -> Result<()> {
     let missing = format!("node {}: /var/lib/backups: No such file", home.name());
     ensure!(warned.contains(&missing), "{warned}");
     becomes(&missing, || run(&skep, "service why db"))?;
-    ensure!(skep.refused(&["service", "update", "-d", "--backup", "0 0 31 2 *", "db"])?.contains("never comes"));
+    ensure!(
+        skep.refused(&["service", "update", "-d", "--backup", "0 0 31 2 *", "db"])?.contains("no time that will come")
+    );
 
     // The next leader retries what has failed.
     refused(&skep, "service backup db", &missing)?;
@@ -143,12 +145,13 @@ pub(super) fn in_a_directory(lab: &Lab) -> Result<()> {
     let (data, wal) = written.split_once('\n').context("not two files")?;
     ensure!(data.replace("data@", "wal@") == wal, "{written}");
     check_one_instant(home, data, wal)?;
-    let files = shell(home, "ls -A /var/lib/backups")?;
-    ensure!(files.lines().count() == 5 && !files.contains("@2000") && files.contains("@mine"), "{files}");
 
     skep.ok(&["service", "update", "-d", "--backup-command", "echo once >>/data/dump", "db"])?;
     run(&skep, "service backup db")?;
     ensure!(shell(home, "tar -xOf $(ls /var/lib/backups/db.1.data@2* | tail -1) dump")? == "once");
+    // Two of three runs are left. A backup that is older than the volume is another volume's.
+    let files = shell(home, "ls -A /var/lib/backups")?;
+    ensure!(files.lines().count() == 6 && files.contains("@2000") && files.contains("@mine"), "{files}");
     Ok(())
 }
 
@@ -227,13 +230,15 @@ pub(super) fn in_a_bucket(lab: &Lab) -> Result<()> {
     form(lab, 1)?;
     // Object Lock brings versions with it.
     wait::until("a bucket", || minio(store, "s3", "/backups -X PUT -H x-amz-bucket-object-lock-enabled:true"))?;
-    minio(store, "s3", "/backups/my%2520dir/db.1.data%4020000101T000000Z.tar.zst -X PUT -d old")?;
     create_secrets(manager, store)?;
 
     let to = format!("http://{}:9000/backups/my dir", store.address());
     let warned = database(manager, store, &["--backup-to", &to, "--backup-keep", "1", "--backup-secret", "wrong"])?;
     ensure!(warned.contains("SignatureDoesNotMatch: The request signature"), "{warned}");
     refused(&skep, "service backup db", "bucket backups: 403 Forbidden SignatureDoesNotMatch")?;
+    // A backup of this volume under the key that version 0.3 made of the directory's name.
+    let time = shell(store, "date -u +%Y%m%dT%H%M%SZ")?;
+    minio(store, "s3", &format!("/backups/my%2520dir/db.1.data%40{time}.tar.zst -X PUT -d old"))?;
 
     let warned = warnings(manager, &["service", "update", "-d", "--backup-secret", "writer", "db"])?;
     ensure!(warned.is_empty(), "{warned}");
