@@ -173,6 +173,18 @@ fn the_volumes_of_a_stopped_service_or_an_idle_job_move_as_one() {
 }
 
 #[test]
+fn a_stopped_service_may_be_moved_first_and_constrained_then() {
+    let mut world = World::current(2);
+    let id = world.create(only_on(with_volumes("db", 1, &["data"]), "n1"));
+    world.work_with_volumes();
+    world.scale(&id, 0);
+    begin_move(&mut world, "data", "n1", "n2").unwrap();
+    world.finish_move("n1");
+    world.update(&id, |spec| *spec = only_on(spec.clone(), "n2"));
+    assert_eq!(world.scale(&id, 1), ["n2"]);
+}
+
+#[test]
 fn a_change_of_constraint_moves_the_data_and_so_does_its_rollback() {
     let (mut world, id) = database();
     for (from, to) in [("n2", "n3"), ("n3", "n2")] {

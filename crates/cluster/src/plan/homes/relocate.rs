@@ -145,9 +145,12 @@ fn next_try(failed: &VolumeMove, now: Timestamp) -> Timestamp {
 }
 
 /// Says why a user cannot move volumes between two nodes now. Free space is left to the move itself, which measures
-/// it anew: the user may just have freed some.
+/// it anew: the user may just have freed some. A service that has no task may get other constraints before its next
+/// start; if not, that start moves the volumes back.
 pub(crate) fn refusal(store: &Store, from: &Node, to: &Node, volumes: &BTreeSet<String>) -> Option<String> {
-    Needs { size_bytes: 0, ..Needs::of(store, from, volumes, None) }.refusal(store, &Loads::of(store), to)
+    let mut needs = Needs { size_bytes: 0, ..Needs::of(store, from, volumes, None) };
+    needs.users.retain(|(_, is_active)| *is_active);
+    needs.refusal(store, &Loads::of(store), to)
 }
 
 /// The conditions that a node must meet to take some volumes.

@@ -18,7 +18,7 @@ pub(super) fn from_version_0_3(lab: &Lab) -> Result<()> {
         run(second, &format!("run --rm -v {name}:/v busybox touch /v/kept"))?;
         becomes(name, || run(&skep, "volume ls --swarm --quiet"))?;
         create(first, name, &format!("{flags} --mount src={name},dst=/v busybox sleep 100000"))?;
-        becomes("VolumeNodes", || run(first, &format!("service inspect {name}")))?;
+        becomes("VolumeNodes", || run(&skep, &format!("service inspect {name}")))?;
         run(third, &format!("volume create {name}"))?;
     }
     run(first, "service scale --detach idle=0")?;
