@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::time::Duration;
 
-/// A move that a fault has broken off is tried again after half a minute.
+/// A move that a fault has broken off is tried again after half a minute, and a new database needs time to be made.
 const SETTLE_MAX: Duration = Duration::from_secs(180);
 const BACKUPS: &str = "/var/lib/backups";
 
@@ -159,7 +159,7 @@ impl<'a> Shop<'a> {
         for database in Database::BOTH {
             let node = self.node_of(database)?;
             let before = self.ledger.owed(self.lab, database)?.len();
-            let owed = wait::until("a new row", || {
+            let owed = wait::within(SETTLE_MAX, "a new row", || {
                 let owed = self.ledger.owed(self.lab, database)?;
                 ensure!(owed.len() > before, "{}", run(node, "ps --all")?);
                 Ok(owed)
