@@ -22,6 +22,7 @@ impl Visit {
     pub fn begin(hierarchies: &[Hierarchy], path: &Path) -> Result<Self> {
         let mut visit = Self { origin: Vec::new() };
         let here = fs::read_to_string("/proc/self/cgroup")?;
+        create_unified_parent(hierarchies, path)?;
         for hierarchy in hierarchies.iter().filter(|hierarchy| !hierarchy.is_managed()) {
             let Some(group) = hierarchy.group(path) else { continue };
             match fs::create_dir_all(&group) {
@@ -42,6 +43,19 @@ impl Visit {
     /// The kernel's error, with the group's name.
     pub fn end(self) -> Result<()> {
         self.origin.iter().try_for_each(|group| enter(group))
+    }
+}
+
+/// libcontainer checks for a parent group and then creates it, so of two containers that start first after a boot, one
+/// can fail with "File exists". On version 1 it tolerates an existing directory.
+fn create_unified_parent(hierarchies: &[Hierarchy], path: &Path) -> Result<()> {
+    let unified = hierarchies.iter().find(|hierarchy| hierarchy.is_managed() && !hierarchy.is_version_1());
+    let group = unified.and_then(|hierarchy| hierarchy.group(path));
+    let Some(parent) = group.as_deref().and_then(Path::parent) else { return Ok(()) };
+    match fs::create_dir_all(parent) {
+        // libcontainer reports that itself.
+        Err(error) if error.kind() == ErrorKind::ReadOnlyFilesystem => Ok(()),
+        created => created.map_err(|error| named(parent, &error)),
     }
 }
 
