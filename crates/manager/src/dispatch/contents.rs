@@ -47,7 +47,12 @@ impl Sending {
         self.inner.check_leader()?;
         let session = self.inner.session_of(&self.node, &self.caller, &request.session_id)?;
         // Who takes pieces lives, though its heartbeats may wait behind them.
-        self.inner.sessions.beat(&self.node, &session.id, self.inner.heartbeat_period(), Instant::now())?;
+        self.inner.sessions.beat(
+            &self.node,
+            &session.id,
+            super::heartbeat::period(&self.inner.replicator),
+            Instant::now(),
+        )?;
         if request.offset == 0 {
             let Some(whole) = self.find(request.wanted.as_ref()) else {
                 return Ok(ContentPiece { gone: true, ..ContentPiece::default() });

@@ -11,10 +11,18 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+/// Used until the store has the cluster object.
+const PERIOD_DEFAULT: Duration = Duration::from_secs(5);
+
 enum Event {
     Leadership(bool),
     Expired,
     Stop,
+}
+
+/// Returns the heartbeat period that the swarm is configured with.
+pub(super) fn period(replicator: &Replicator) -> Duration {
+    replicator.store().snapshot().cluster().map_or(PERIOD_DEFAULT, |cluster| cluster.spec.heartbeat_period)
 }
 
 /// Runs until `stop`, or until Raft fails.
@@ -40,7 +48,7 @@ pub(crate) async fn run(replicator: &Replicator, sessions: &Sessions, stop: &Can
                 }
             }
             Event::Expired => {
-                let expired = sessions.expire(Instant::now());
+                let expired = sessions.expire(period(replicator), Instant::now());
                 if leads {
                     record(replicator, sessions, &expired, NodeState::Down, "heartbeat failure").await;
                 }
@@ -52,9 +60,8 @@ pub(crate) async fn run(replicator: &Replicator, sessions: &Sessions, stop: &Can
 /// All nodes that are not down must show up; until then they are not known to be well.
 async fn expect_nodes(replicator: &Replicator, sessions: &Sessions) {
     let store = replicator.store().snapshot();
-    let period = store.cluster().map_or(Duration::from_secs(5), |cluster| cluster.spec.heartbeat_period);
     let alive = store.nodes().filter(|node| node.status.state != NodeState::Down);
-    let missing = sessions.expect(alive.map(|node| node.id.clone()).collect(), period, Instant::now());
+    let missing = sessions.expect(alive.map(|node| node.id.clone()).collect(), period(replicator), Instant::now());
     record(replicator, sessions, &missing, NodeState::Unknown, "").await;
 }
 

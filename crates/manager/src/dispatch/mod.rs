@@ -127,11 +127,6 @@ impl DispatcherLoop {
 }
 
 impl Inner {
-    fn heartbeat_period(&self) -> Duration {
-        let store = self.replicator.store().snapshot();
-        store.cluster().map_or(Duration::from_secs(5), |cluster| cluster.spec.heartbeat_period)
-    }
-
     async fn mark_ready(
         &self,
         node: &NodeId,
@@ -225,7 +220,7 @@ impl skep_proto::dispatcher::dispatcher_server::Dispatcher for Dispatcher {
         let (node, caller) = caller_of(&request)?;
         let request = request.into_inner();
         let description: NodeDescription = decode_known(&request.description)?;
-        let period = inner.heartbeat_period();
+        let period = heartbeat::period(&inner.replicator);
         if inner.replicator.store().snapshot().node(node.as_str()).is_none() {
             return Err(Status::permission_denied("the node is not a member of this cluster"));
         }
@@ -254,7 +249,7 @@ impl skep_proto::dispatcher::dispatcher_server::Dispatcher for Dispatcher {
         let inner = &self.inner;
         inner.check_leader()?;
         let (node, caller) = caller_of(&request)?;
-        let period = inner.heartbeat_period();
+        let period = heartbeat::period(&inner.replicator);
         let session = inner.session_of(&node, &caller, &request.into_inner().session_id)?;
         inner.sessions.beat(&node, &session.id, period, Instant::now())?;
         heartbeat::put_right(&inner.replicator, &inner.sessions, std::slice::from_ref(&node)).await;

@@ -41,6 +41,7 @@ struct Entry {
     session: Option<Session>,
     /// The agent has closed its stream; it may go on with the session until the deadline.
     is_closed: bool,
+    last_heard: Instant,
     deadline: Instant,
 }
 
@@ -77,7 +78,8 @@ impl Sessions {
         };
         table.opened += 1;
         let session = Session { id, number: table.opened, ..Session::default() };
-        table.nodes.insert(node.clone(), Entry { session: Some(session.clone()), is_closed: false, deadline });
+        let entry = Entry { session: Some(session.clone()), is_closed: false, last_heard: now, deadline };
+        table.nodes.insert(node.clone(), entry);
         let is_earliest = table.is_earliest(deadline);
         drop(table);
         if is_earliest {
@@ -90,6 +92,7 @@ impl Sessions {
     pub(crate) fn beat(&self, node: &NodeId, session_id: &str, period: Duration, now: Instant) -> Result<(), Status> {
         let mut table = self.table();
         let entry = table.nodes.get_mut(node).filter(|entry| entry.is(session_id)).ok_or_else(unknown)?;
+        entry.last_heard = now;
         entry.deadline = now + period * PERIODS_FORGIVEN;
         Ok(())
     }
@@ -124,7 +127,7 @@ impl Sessions {
         let mut table = self.table();
         let missing: Vec<NodeId> = nodes.into_iter().filter(|node| !table.nodes.contains_key(node)).collect();
         for node in &missing {
-            table.nodes.insert(node.clone(), Entry { session: None, is_closed: false, deadline });
+            table.nodes.insert(node.clone(), Entry { session: None, is_closed: false, last_heard: now, deadline });
         }
         let is_earliest = table.is_earliest(deadline);
         drop(table);
@@ -135,8 +138,14 @@ impl Sessions {
     }
 
     /// Takes out the nodes that were silent for too long; their streams end.
-    pub(crate) fn expire(&self, now: Instant) -> Vec<NodeId> {
+    pub(crate) fn expire(&self, period: Duration, now: Instant) -> Vec<NodeId> {
         let mut table = self.table();
+        // A longer period applies at once, because an operator sets it just before an outage. A shorter one applies
+        // only after the next heartbeat, which is when the agent learns of it.
+        for entry in table.nodes.values_mut() {
+            let periods = if entry.session.is_some() { PERIODS_FORGIVEN } else { PERIODS_OF_GRACE };
+            entry.deadline = entry.deadline.max(entry.last_heard + period * periods);
+        }
         let expired: Vec<NodeId> =
             table.nodes.iter().filter(|(_, entry)| entry.deadline <= now).map(|(node, _)| node.clone()).collect();
         for node in &expired {
@@ -223,10 +232,21 @@ mod tests {
         let (sessions, start) = (Sessions::default(), Instant::now());
         let session = sessions.open(&node("a"), "", PERIOD, start);
         sessions.beat(&node("a"), &session.id, PERIOD, after(start, 14)).unwrap();
-        assert!(sessions.expire(after(start, 28)).is_empty());
-        assert_eq!(sessions.expire(after(start, 29)), [node("a")]);
+        assert!(sessions.expire(PERIOD, after(start, 28)).is_empty());
+        assert_eq!(sessions.expire(PERIOD, after(start, 29)), [node("a")]);
         assert!(session.ended.is_cancelled());
         assert!(sessions.beat(&node("a"), &session.id, PERIOD, after(start, 30)).is_err());
+    }
+
+    #[test]
+    fn a_longer_period_applies_at_once_and_a_shorter_one_after_the_next_heartbeat() {
+        let (sessions, start) = (Sessions::default(), Instant::now());
+        sessions.open(&node("a"), "", PERIOD, start);
+        sessions.expect(vec![node("b")], PERIOD, start);
+        assert!(sessions.expire(PERIOD / 5, after(start, 14)).is_empty());
+        assert!(sessions.expire(PERIOD * 2, after(start, 29)).is_empty());
+        assert_eq!(sessions.expire(PERIOD * 2, after(start, 30)), [node("a")]);
+        assert_eq!(sessions.expire(PERIOD * 2, after(start, 60)), [node("b")]);
     }
 
     #[test]
@@ -252,7 +272,7 @@ mod tests {
         let resumed = sessions.open(&node("a"), &first.id, PERIOD, start);
         assert!(!sessions.close(&node("a"), &first) && sessions.is_open(&node("a")));
         assert!(sessions.close(&node("a"), &resumed));
-        assert_eq!(sessions.expire(after(start, 15)), [node("a")]);
+        assert_eq!(sessions.expire(PERIOD, after(start, 15)), [node("a")]);
         assert!(!sessions.close(&node("a"), &resumed));
     }
 
@@ -263,8 +283,8 @@ mod tests {
         let missing = sessions.expect(vec![node("here"), node("away")], PERIOD, start);
         assert_eq!(missing, [node("away")]);
         assert!(sessions.is_open(&node("here")) && !sessions.is_open(&node("away")));
-        assert_eq!(sessions.expire(after(start, 29)), [node("here")]);
-        assert_eq!(sessions.expire(after(start, 30)), [node("away")]);
+        assert_eq!(sessions.expire(PERIOD, after(start, 29)), [node("here")]);
+        assert_eq!(sessions.expire(PERIOD, after(start, 30)), [node("away")]);
     }
 
     #[tokio::test]
@@ -273,6 +293,6 @@ mod tests {
         sessions.open(&node("late"), "", PERIOD, Instant::now());
         sessions.open(&node("early"), "", Duration::from_millis(5), Instant::now());
         tokio::time::timeout(PERIOD, sessions.next_expiry()).await.unwrap();
-        assert_eq!(sessions.expire(Instant::now()), [node("early")]);
+        assert_eq!(sessions.expire(Duration::ZERO, Instant::now()), [node("early")]);
     }
 }
