@@ -9,6 +9,11 @@ use std::time::{Duration, Instant};
 /// time, four for 15 %.
 const SIDE_BY_SIDE: usize = 4;
 
+/// Limit on the reason of a failure in the summary.
+const REASON_CHARS_MAX: usize = 600;
+
+/// The name and the first line of the error of each scenario that has failed.
+static FAILURES: Mutex<Vec<String>> = Mutex::new(Vec::new());
 static TIMES: Mutex<Vec<(Duration, String)>> = Mutex::new(Vec::new());
 
 /// The error of a scenario that cannot run on this machine, with the reason. It is reported as skipped.
@@ -41,7 +46,7 @@ pub fn trial(name: String, long: bool, attempt: impl Fn() -> Result<Completion, 
     let label = name.clone();
     let run = move || {
         let begin = Instant::now();
-        let outcome = with_second_try(&attempt).map_err(Failed::from);
+        let outcome = with_second_try(&attempt).inspect_err(|error| note_failure(&label, error)).map_err(Failed::from);
         let label = match &outcome {
             Ok(Completion::Ignored { reason }) => {
                 format!("{label}: SKIPPED: {}", reason.as_deref().unwrap_or_default())
@@ -66,7 +71,17 @@ pub fn run(trials: Vec<Trial>) -> ! {
     for (time, name) in times {
         println!("{:>7.1} s  {name}", time.as_secs_f64());
     }
+    // The reasons come last, so that the end of a long log says what has failed and why.
+    #[expect(clippy::print_stdout, reason = "part of what a run says")]
+    for failure in FAILURES.lock().unwrap_or_else(PoisonError::into_inner).iter() {
+        println!("FAILED {failure}");
+    }
     conclusion.exit()
+}
+
+fn note_failure(name: &str, error: &str) {
+    let reason: String = error.lines().next().unwrap_or_default().chars().take(REASON_CHARS_MAX).collect();
+    FAILURES.lock().unwrap_or_else(PoisonError::into_inner).push(format!("{name}: {reason}"));
 }
 
 #[cfg(test)]

@@ -2,7 +2,7 @@
 
 use crate::Scenario;
 use crate::swarm::{
-    create, formed, formed_with, ids_beside, nodes, nodes_become, on_all, running, settled, spread, tasks,
+    create, formed, formed_with, ids_beside, nodes, nodes_become, on_all, running, settled, settled_without, spread, tasks,
 };
 use anyhow::{Context, Result, ensure};
 use skep_conformance::{Lab, Options, wait};
@@ -127,8 +127,8 @@ fn availability_moves_tasks(lab: &mut Lab) -> Result<()> {
     ensure!(spread(&paused).get("h2") == Some(&2), "a paused node takes tasks or loses its own: {paused:?}");
 
     ensure!(manager.ok(&["node", "update", "--availability", "drain", "h2"])? == "h2");
-    let drained = settled(manager, "web", 10)?;
-    ensure!(!spread(&drained).contains_key("h2") && spread(&drained).len() == 2, "{drained:?}");
+    let drained = settled_without(manager, "web", 10, "h2")?;
+    ensure!(spread(&drained).len() == 2, "{drained:?}");
     wait::until("the drained node to be empty", || {
         ensure!(lab.node(2).ok(&["ps", "-q"])?.is_empty());
         Ok(())
@@ -240,15 +240,13 @@ fn nodes_leave_and_are_removed(lab: &mut Lab) -> Result<()> {
     ensure!(lab.node(2).ok(&["swarm", "leave"])? == "Node left the swarm.");
     ensure!(lab.node(2).ok(&["ps", "-aq"])?.is_empty(), "a node that left keeps tasks");
     nodes_become(manager, &["h1 Ready Active Leader", "h2 Down Active", "h3 Ready Active"])?;
-    let placed = settled(manager, "web", 3)?;
-    ensure!(!spread(&placed).contains_key("h2"), "{placed:?}");
+    settled_without(manager, "web", 3, "h2")?;
     ensure!(manager.ok(&["node", "rm", "h2"])? == "h2");
 
     // Removed by force while it lives: it is locked out and can come back only by token.
     ensure!(manager.ok(&["node", "rm", "--force", "h3"])? == "h3");
     nodes_become(manager, &["h1 Ready Active Leader"])?;
-    let placed = settled(manager, "web", 3)?;
-    ensure!(spread(&placed).len() == 1, "{placed:?}");
+    settled_without(manager, "web", 3, "h3")?;
     lab.node(3).ok(&["swarm", "leave", "--force"])?;
     let token = manager.ok(&["swarm", "join-token", "--quiet", "worker"])?;
     let remote = format!("{}:2377", manager.address());

@@ -1,7 +1,7 @@
 //! Managers made of workers and workers of managers.
 
 use crate::Scenario;
-use crate::swarm::{all_ready, create, formed, leader, nodes, nodes_become, settled};
+use crate::swarm::{all_ready, create, formed, leader, nodes, nodes_become, settled, settled_without};
 use anyhow::{Result, ensure};
 use skep_conformance::{Client, Lab, Options, wait};
 use skep_lab::client::success;
@@ -145,7 +145,7 @@ fn tasks_move_back_and_say_why_they_wait(lab: &mut Lab) -> Result<()> {
     create(manager, "web", &["--replicas", "6", "busybox", "sleep", "100000"])?;
     settled(manager, "web", 6)?;
     manager.ok(&["node", "update", "--availability", "drain", "h3"])?;
-    settled(manager, "web", 6)?;
+    settled_without(manager, "web", 6, "h3")?;
     manager.ok(&["node", "update", "--availability", "active", "h3"])?;
     let planned = skep.ok(&["service", "rebalance", "--dry-run", "web"])?;
     ensure!(planned.contains("2 tasks would be moved") && planned.matches(" -> h3").count() == 2, "{planned}");

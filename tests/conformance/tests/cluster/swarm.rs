@@ -58,6 +58,19 @@ pub(crate) fn settled_within(deadline: Duration, node: &Node, service: &str, cou
     })
 }
 
+/// Waits until `count` tasks run and none of them is on `host`. [`settled`] alone does not wait for a drain or a node's
+/// removal: the count is also right before the leader has planned the replacements.
+pub(crate) fn settled_without(node: &Node, service: &str, count: usize, host: &str) -> Result<Vec<Task>> {
+    wait::until(&format!("the tasks of {service} to leave {host}"), || {
+        let placed = settled(node, service, count)?;
+        // A task of a removed node is listed with the node's id in place of its host name.
+        let hosts = node.ok(&["node", "ls", "--format", "{{.Hostname}}"])?;
+        let has_left = |task: &Task| task.node != host && hosts.lines().any(|name| name == task.node);
+        ensure!(placed.iter().all(has_left), "{placed:?}");
+        Ok(placed)
+    })
+}
+
 /// How many tasks run on each host.
 pub(crate) fn spread(tasks: &[Task]) -> BTreeMap<String, usize> {
     let mut found = BTreeMap::new();
