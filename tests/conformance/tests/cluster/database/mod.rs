@@ -8,6 +8,7 @@
 mod actions;
 mod cases;
 mod ledger;
+mod mistakes;
 mod shop;
 mod upgraded;
 
@@ -45,6 +46,12 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         name: "volumes_are_never_silently_empty",
         options: || Options::for_test(3),
         run: |lab| cases::never_empty(lab),
+        every_client: false,
+    },
+    Scenario {
+        name: "volumes_survive_ordinary_mistakes",
+        options: || Options::for_test(2),
+        run: |lab| mistakes::ordinary_mistakes(lab),
         every_client: false,
     },
 ];
