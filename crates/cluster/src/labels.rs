@@ -12,6 +12,9 @@ use skep_model::stored::Unknown;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+/// The label that names the stack of a service.
+pub(crate) const STACK_LABEL: &str = "com.docker.stack.namespace";
+
 type Labels = BTreeMap<String, String>;
 
 pub(crate) const SCHEDULE: &str = "skep.schedule";
@@ -297,6 +300,6 @@ pub(crate) fn secrets(labels: &Labels) -> impl Iterator<Item = &str> {
 /// Finds a secret that a label names. In a stack the name may be the one in the compose file.
 pub fn secret<'a>(store: &'a crate::Store, labels: &Labels, name: &str) -> Option<&'a skep_model::secret::Secret> {
     let scoped =
-        get(labels, "com.docker.stack.namespace").and_then(|stack| store.secret_by_name(&format!("{stack}_{name}")));
+        get(labels, STACK_LABEL).and_then(|stack| store.secret_by_name(&format!("{stack}_{name}")));
     scoped.or_else(|| store.secret_by_name(name)).map(|secret| &**secret)
 }

@@ -30,6 +30,14 @@ pub fn start<T: Send + 'static>(
     Ok(result)
 }
 
+/// Runs `work` on a thread of its own and waits for its result. The work continues if the future is dropped.
+///
+/// # Errors
+/// The error of `work`, or the thread cannot be started or panics.
+pub async fn run<T: Send + 'static>(name: &str, work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
+    start(name, work)?.await.map_err(|_| Error::internal(format!("the {name} operation was interrupted")))?
+}
+
 /// Does `work` on a thread of its own, and leaves it to itself after `limit`.
 ///
 /// # Errors

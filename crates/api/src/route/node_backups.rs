@@ -62,7 +62,7 @@ pub(crate) fn paths() -> Router<Backend> {
 /// Tests whether backups can be written to a directory.
 async fn check(query: Query) -> Reply {
     let directory = absolute(Path::new(query.get("directory")))?.to_owned();
-    on_own_thread(move || {
+    own_thread::run("backup", move || {
         let probe = directory.join(format!(".skep-check-{}", skep_os::now().0));
         create(&probe).and_then(|_| fs::remove_file(&probe)).map_err(|error| unusable(&directory, &error))
     })
@@ -72,7 +72,7 @@ async fn check(query: Query) -> Reply {
 
 async fn store(State(backend): State<Backend>, body: Body) -> Reply {
     let backup = read_request(body).await?;
-    ok(&on_own_thread(move || write_and_rotate(&backend.engine, &backup)).await?)
+    ok(&own_thread::run("backup", move || write_and_rotate(&backend.engine, &backup)).await?)
 }
 
 /// Serves a leader of version 0.3, which asks for one volume at a time.
@@ -88,7 +88,7 @@ async fn store_one(State(backend): State<Backend>, Name(volume): Name, query: Qu
         directory: query.get("folder").into(),
         keep: query.integer("keep")?.and_then(|keep| usize::try_from(keep).ok()).unwrap_or(0),
     };
-    match on_own_thread(move || write_and_rotate(&backend.engine, &backup)).await?.rotation_error {
+    match own_thread::run("backup", move || write_and_rotate(&backend.engine, &backup)).await?.rotation_error {
         Some(reason) => Err(Error::internal(reason).into()),
         None => ok(&json!({"Path": path})),
     }
@@ -114,11 +114,6 @@ fn engine_request(backup: &NodeBackup) -> BackupRequest {
         command: backup.command.clone(),
         container_prefix: backup.container_prefix.clone(),
     }
-}
-
-/// The directory may be on a server that does not respond. The work also ends in order if the leader goes away.
-async fn on_own_thread<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
-    own_thread::start("backup", work)?.await.map_err(|_| Error::internal("the backup was interrupted"))?
 }
 
 /// Gives the files their names only when all are complete, and only then removes older ones.

@@ -69,7 +69,7 @@ impl Engine {
     /// Writes the archive of each volume to the file at its position, durably.
     pub async fn volumes_backup_to_files(&self, request: BackupRequest, files: Vec<File>) -> Result<()> {
         let backup = self.begin_backup(request).await?;
-        on_own_thread(move || backup.write_files(&files)).await
+        own_thread::run("volume", move || backup.write_files(&files)).await
     }
 
     /// Streams the archives of the volumes for [`crate::volume::backup_frames::read_frame`]. Also returns the size of
@@ -88,7 +88,7 @@ impl Engine {
             .inspect_err(|error| tracing::warn!(%error, "a backup is sent without a temporary file"));
         let stream: ArchiveStream = match spool {
             // The pause then does not depend on the speed of the upload.
-            Ok(Some(file)) => Box::new(tokio::fs::File::from_std(on_own_thread(move || backup.spool(file)).await?)),
+            Ok(Some(file)) => Box::new(tokio::fs::File::from_std(own_thread::run("volume", move || backup.spool(file)).await?)),
             Ok(None) | Err(_) => archive_stream::stream(move |out| backup.send(out))?,
         };
         Ok((bytes, stream))
@@ -250,10 +250,6 @@ impl Engine {
         };
         self.list().into_iter().filter(uses).collect()
     }
-}
-
-pub(super) async fn on_own_thread<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
-    own_thread::start("volume", work)?.await.map_err(|_| Error::internal("the work on the volume was interrupted"))?
 }
 
 impl Backup {

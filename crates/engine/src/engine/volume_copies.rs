@@ -1,7 +1,7 @@
 //! Verbs that copy a volume's content to this node or away from it: restore, and both ends of a move.
 
 use super::Engine;
-use super::volume_backups::on_own_thread;
+use crate::own_thread;
 use crate::image::archive_stream::{self, ArchiveStream};
 use crate::patient::Patient;
 use crate::sys::disk_space::DiskSpace;
@@ -51,7 +51,7 @@ impl Engine {
         let name = name.to_owned();
         let tar = Patient::new(tar);
         let replaces = if force { Replaces::Anything } else { Replaces::EmptyVolume };
-        on_own_thread(move || engine.volumes.copies.alone(&name, || engine.restore(&name, replaces, tar))).await
+        own_thread::run("volume", move || engine.volumes.copies.alone(&name, || engine.restore(&name, replaces, tar))).await
     }
 
     fn restore(&self, name: &str, replaces: Replaces<'_>, tar: impl Read) -> Result<Option<String>> {
@@ -85,12 +85,12 @@ impl Engine {
         let kept = self.name_for_replaced(name);
         let _lock = block_on(self.volumes.locks.acquire(Purpose::Replace, [kept.clone()].into()));
         let labels = [(REPLACED_LABEL.to_owned(), name.to_owned())].into();
-        let keeper = block_on(self.volume_create(&kept, "local", BTreeMap::new(), labels))
+        let replaced = block_on(self.volume_create(&kept, "local", BTreeMap::new(), labels))
             .map_err(|error| error.context(format!("cannot keep the present content of volume {name}")))?;
         // The new content goes to the keeper first. Then one exchange of two volumes' directories restores the one and
         // fills the other, so a crash never finds the old content among the unpacked files, which a start removes.
-        let keeper_data = Path::new(&keeper.mountpoint);
-        let swapped = copies.swap_in(name, keeper_data).and_then(|()| copies.exchange(keeper_data, data));
+        let replaced_data = Path::new(&replaced.mountpoint);
+        let swapped = copies.swap_in(name, replaced_data).and_then(|()| copies.exchange(replaced_data, data));
         swapped.map_err(|error| Error::from(error).context(format!("volume {name} (see also volume {kept})")))?;
         Ok(Some(kept))
     }
@@ -110,14 +110,14 @@ impl Engine {
     /// Returns the bytes that a volume takes on the disk.
     pub async fn volume_size_on_disk(&self, name: &str) -> Result<u64> {
         let directory = PathBuf::from(self.volume_on_disk(name).await?.mountpoint);
-        on_own_thread(move || Ok(size_on_disk(&directory)?)).await
+        own_thread::run("volume", move || Ok(size_on_disk(&directory)?)).await
     }
 
     /// Returns the space for volumes that are moved here. What an earlier attempt has left of them counts as free.
     pub async fn space_for_volumes(&self, names: Vec<String>) -> Result<DiskSpace> {
         names.iter().try_for_each(|name| check_volume_name(name))?;
         let volumes = self.volumes.clone();
-        on_own_thread(move || Ok(volumes.copies.space_for(&names)?)).await
+        own_thread::run("volume", move || Ok(volumes.copies.space_for(&names)?)).await
     }
 
     /// Streams a pass of a move. The last one needs the volume at rest.
@@ -143,7 +143,7 @@ impl Engine {
         let engine = self.clone();
         let name = name.to_owned();
         let stream = Patient::new(stream);
-        on_own_thread(move || engine.volumes.copies.alone(&name, || engine.receive(&name, &pass, stream))).await
+        own_thread::run("volume", move || engine.volumes.copies.alone(&name, || engine.receive(&name, &pass, stream))).await
     }
 
     fn receive(&self, name: &str, pass: &Pass, stream: impl Read) -> Result<()> {
@@ -171,7 +171,7 @@ impl Engine {
                 Ok(())
             })
         };
-        on_own_thread(discard).await?;
+        own_thread::run("volume", discard).await?;
         match self.volume_on_disk(name).await {
             Ok(volume) if volume.labels.get(MOVE_LABEL).is_some_and(|by| by == id) => {
                 self.volume_remove(name, false).await
@@ -221,7 +221,7 @@ fn is_empty(directory: &Path) -> bool {
     std::fs::read_dir(directory).is_ok_and(|mut files| files.next().is_none())
 }
 
-/// Waits for a future on a thread of [`on_own_thread`].
+/// Waits for a future on a thread of [`own_thread::run`].
 fn block_on<T>(future: impl Future<Output = T>) -> T {
     Handle::current().block_on(future)
 }

@@ -7,6 +7,7 @@ use crate::volumes::{
     Presence, binds, holds, is_arriving, is_current, is_shared, is_stale, is_used_by, live_users, presence, record_on,
 };
 use skep_model::Timestamp;
+use crate::labels::STACK_LABEL;
 use skep_model::id::NodeId;
 use skep_model::node::{Availability, Node, NodeState};
 use skep_model::service::{Service, ServiceMode};
@@ -16,8 +17,6 @@ use skep_model::volume_mounts::SlotMounts;
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::sync::Arc;
-
-const STACK_LABEL: &str = "com.docker.stack.namespace";
 
 /// The place of a task, as far as its volumes decide it.
 #[derive(Debug)]
