@@ -1,6 +1,6 @@
 //! The json-file log: one object a line, as every reader of Docker's logs expects.
 
-use crate::error::ShimError;
+use crate::error::{ShimError, complain};
 use crate::forward::Forwarder;
 use crate::inherited::Inherited;
 use crate::stdio::OutputStream;
@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use skep_model::Timestamp;
 use skep_model::shim::ShimLog;
 use std::fs::{File, OpenOptions};
-use std::io::Write;
+use std::io::{self, ErrorKind, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
@@ -28,6 +28,10 @@ pub struct LogFile {
     forwarder: Option<Forwarder>,
     /// `"attrs":{...},` or nothing: in each entry.
     attributes: String,
+    /// The last write ended in the middle of an entry.
+    is_torn: bool,
+    /// The last write or rotation failed, and that has been reported.
+    is_failing: bool,
 }
 
 impl LogFile {
@@ -52,6 +56,8 @@ impl LogFile {
                 Ok(details) if !config.details.is_empty() => format!("\"attrs\":{details},"),
                 _ => String::new(),
             },
+            is_torn: false,
+            is_failing: false,
         })
     }
 
@@ -115,32 +121,63 @@ impl LogFile {
         if entries.is_empty() {
             return;
         }
-        if self.max_size_bytes > 0 && self.size_bytes >= self.max_size_bytes {
-            // A log that cannot be rotated still takes lines.
-            let _ = self.rotate();
+        let is_full = self.max_size_bytes > 0 && self.size_bytes >= self.max_size_bytes;
+        // A log that cannot be rotated still takes lines.
+        let rotated = if is_full { self.rotate() } else { Ok(()) };
+        let written = write_entries(&mut *self.file, entries, &mut self.is_torn, &mut self.size_bytes);
+        let failure = match (written, rotated) {
+            (Err(error), _) => Some(format!("cannot write {}, so output is lost: {error}", self.path.display())),
+            (Ok(()), Err(error)) => Some(format!("cannot rotate {}: {error}", self.path.display())),
+            (Ok(()), Ok(())) => None,
+        };
+        if let Some(failure) = failure.as_ref().filter(|_| !self.is_failing) {
+            complain(failure);
         }
-        if self.file.write_all(entries).is_ok() {
-            self.size_bytes += entries.len() as u64;
-        }
+        self.is_failing = failure.is_some();
     }
 
     /// `x.log` becomes `x.log.1`, `x.log.1` becomes `x.log.2`, and so on; the oldest goes.
-    fn rotate(&mut self) -> std::io::Result<()> {
+    fn rotate(&mut self) -> io::Result<()> {
         if self.max_files == 1 {
             self.file.set_len(0)?;
         } else {
             for number in (1..self.max_files - 1).rev() {
-                let _ = std::fs::rename(numbered(&self.path, number), numbered(&self.path, number + 1));
+                match std::fs::rename(numbered(&self.path, number), numbered(&self.path, number + 1)) {
+                    Err(error) if error.kind() == ErrorKind::NotFound => {}
+                    renamed => renamed?,
+                }
             }
             std::fs::rename(&self.path, numbered(&self.path, 1))?;
             self.file = open_for_append(&self.path)?;
         }
         self.size_bytes = 0;
+        self.is_torn = false;
         Ok(())
     }
 }
 
-fn open_for_append(path: &Path) -> std::io::Result<Inherited<File>> {
+/// Appends entries. An entry that an earlier write left incomplete gets its newline first, so that readers skip only
+/// that entry and not the next one with it.
+fn write_entries(file: &mut impl Write, entries: &[u8], is_torn: &mut bool, size_bytes: &mut u64) -> io::Result<()> {
+    let separator: &[u8] = if *is_torn { b"\n" } else { b"" };
+    for mut rest in [separator, entries] {
+        while !rest.is_empty() {
+            match file.write(rest) {
+                Ok(0) => return Err(ErrorKind::WriteZero.into()),
+                Ok(count) => {
+                    *is_torn = rest[count - 1] != b'\n';
+                    *size_bytes += count as u64;
+                    rest = &rest[count..];
+                }
+                Err(error) if error.kind() == ErrorKind::Interrupted => {}
+                Err(error) => return Err(error),
+            }
+        }
+    }
+    Ok(())
+}
+
+fn open_for_append(path: &Path) -> io::Result<Inherited<File>> {
     OpenOptions::new().append(true).create(true).mode(0o640).open(path).map(Inherited)
 }
 
@@ -165,6 +202,19 @@ mod tests {
     }
 
     const AT: Timestamp = Timestamp(1_500_000_000_000_000_000);
+
+    #[test]
+    fn an_entry_cut_off_by_a_full_disk_does_not_damage_the_next() {
+        let mut is_torn = false;
+        let mut size_bytes = 0;
+        let mut disk = [0; 6];
+        assert!(write_entries(&mut &mut disk[..], b"one\ntwo\n", &mut is_torn, &mut size_bytes).is_err());
+        let mut file = disk.to_vec();
+        write_entries(&mut file, b"three\n", &mut is_torn, &mut size_bytes).unwrap();
+        write_entries(&mut file, b"four\n", &mut is_torn, &mut size_bytes).unwrap();
+        assert_eq!(file, b"one\ntw\nthree\nfour\n");
+        assert_eq!(size_bytes, file.len() as u64);
+    }
 
     #[test]
     fn lines_are_logged_when_complete_and_the_rest_at_the_end() {
