@@ -16,8 +16,10 @@ use std::os::fd::OwnedFd;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::process::{Child, Command};
+use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
@@ -52,6 +54,8 @@ pub(crate) struct NetdProcess {
     /// This daemon started it, no earlier one.
     started_here: bool,
     stop: CancellationToken,
+    /// Notified each time netd has been restarted.
+    restarted: Arc<Notify>,
     keeper: JoinHandle<Running>,
 }
 
@@ -169,8 +173,14 @@ impl NetdProcess {
         };
         let started_here = matches!(running, Running::Child(_));
         let stop = CancellationToken::new();
-        let keeper = tokio::spawn(keep(running, client.clone(), command, stop.clone()));
-        Ok(Self { client, started_here, stop, keeper })
+        let restarted = Arc::new(Notify::new());
+        let keeper = tokio::spawn(keep(running, client.clone(), command, restarted.clone(), stop.clone()));
+        Ok(Self { client, started_here, stop, restarted, keeper })
+    }
+
+    /// Waits until netd has been restarted. A restart since the previous call counts.
+    pub(crate) async fn restarted(&self) {
+        self.restarted.notified().await;
     }
 
     pub(crate) fn client(&self) -> NetdClient {
@@ -250,7 +260,7 @@ fn describe(ended: std::io::Result<std::process::ExitStatus>) -> String {
 }
 
 /// Starts netd again whenever it ends, until `stop`.
-async fn keep(mut running: Running, client: NetdClient, command: NetdCommand, stop: CancellationToken) -> Running {
+async fn keep(mut running: Running, client: NetdClient, command: NetdCommand, restarted: Arc<Notify>, stop: CancellationToken) -> Running {
     let mut backoff = RESTART_BACKOFF;
     loop {
         let since = tokio::time::Instant::now();
@@ -274,6 +284,7 @@ async fn keep(mut running: Running, client: NetdClient, command: NetdCommand, st
             match launch(&client, &command).await {
                 Ok(again) => {
                     running = again;
+                    restarted.notify_one();
                     break;
                 }
                 Err(error) => tracing::error!(error = format!("{error:#}"), "cannot start the network daemon"),

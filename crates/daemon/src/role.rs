@@ -167,6 +167,14 @@ impl Roles {
         participant.parts.lock().await.as_ref().map(|parts| parts.agent.host_shutdown())
     }
 
+    /// Makes the agent, if one runs, send the swarm's network state to netd again.
+    pub(crate) async fn resync_network(&self) {
+        let State::Participant(participant) = self.shared.state() else { return };
+        if let Some(parts) = participant.parts.lock().await.as_ref() {
+            parts.agent.resync_network();
+        }
+    }
+
     pub(crate) fn is_in_swarm(&self) -> bool {
         !matches!(self.shared.state(), State::Outside)
     }

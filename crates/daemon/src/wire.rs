@@ -157,7 +157,10 @@ async fn serve(
         facts.send_modify(|facts| facts::reload(facts, config));
     };
     if serves {
-        ending.signals.until_end(reloaded).await;
+        tokio::select! {
+            () = ending.signals.until_end(reloaded) => {}
+            () = resync_after_restarts(netd, &roles) => {}
+        }
     }
     // Containers have stop timeouts of their own, which the daemon's limit must not cut short.
     let postponed = ending.asked.postpone();
@@ -177,6 +180,14 @@ async fn serve(
     let needs_netd = take_down(&engine, &roles, netd, &ending.arguments, deadline).await;
     // netd would rebuild the links and mounts that the rest of the shutdown removes.
     Ok(needs_netd && !host_goes_down)
+}
+
+/// Sends the swarm's network state after each restart of netd, whose own copy may be unreadable. Never returns.
+async fn resync_after_restarts(netd: &NetdProcess, roles: &Roles) {
+    loop {
+        netd.restarted().await;
+        roles.resync_network().await;
+    }
 }
 
 /// Ends the swarm's roles and the engine; returns whether netd is still needed.

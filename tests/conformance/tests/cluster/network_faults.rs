@@ -24,6 +24,12 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         run: a_cut_link_and_dead_managers_hurt_nobody_else,
         every_client: false,
     },
+    Scenario {
+        name: "a_restarted_netd_gets_its_damaged_state_again",
+        options: || Options::for_test(1),
+        run: a_restarted_netd_gets_its_damaged_state_again,
+        every_client: false,
+    },
 ];
 
 /// After a link is whole again.
@@ -245,4 +251,21 @@ fn on_workers(lab: &Lab) -> Result<()> {
         }
     }
     Ok(())
+}
+
+fn a_restarted_netd_gets_its_damaged_state_again(lab: &mut Lab) -> Result<()> {
+    formed(lab, 1)?;
+    let node = lab.node(1);
+    create(node, "web", &["--publish", "8080:80", "busybox", "sleep", "100000"])?;
+    settled(node, "web", 1)?;
+    // A late change of the swarm's state would make the agent send it anyway.
+    wait::until("netd to be in step", || verified(node))?;
+    node.inside_ok(&["sh", "-ec", "for file in /run/skep/netd/*.cluster; do test -s $file; echo damaged >$file; done"])?;
+    node.kill_netd()?;
+    wait::until("netd to notice", || node.inside_ok(&["grep", "UNREADABLE", "/run/skep/netd/netd.log"]))?;
+    wait::until("the swarm's state", || {
+        let failing = node.get("/skep/networks/verify")?["Failing"].to_string();
+        ensure!(failing == "[]", "{failing}");
+        Ok(())
+    })
 }
