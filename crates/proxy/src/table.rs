@@ -11,7 +11,8 @@ use skep_model::https::{HTTPS_PORT, PEER_NAME, PEER_SECRET, ProxyTable, Site, no
 use skep_tls::{Own, Trust};
 use std::borrow::Cow;
 use std::collections::{BTreeMap, HashMap};
-use std::hash::{DefaultHasher, Hash, Hasher};
+use std::hash::{Hash, Hasher};
+use siphasher::sip::SipHasher13;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -148,7 +149,8 @@ impl Routed {
         let all_fail = open.clone().all(|backend| backend.has_failed());
         let mut best = open.filter(|backend| all_fail || !backend.has_failed());
         let turn = if self.site.by_source {
-            let mut hasher = DefaultHasher::new();
+            // All nodes must agree, whichever compiler built them, so the algorithm is named.
+            let mut hasher = SipHasher13::new();
             client.hash(&mut hasher);
             // A second proxy must not split by the same bits as the first.
             only_own.hash(&mut hasher);

@@ -3,7 +3,8 @@
 use crate::nft::expression::{Family, Rule};
 use crate::nft::table::Value;
 use std::collections::BTreeMap;
-use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher, Hash};
+use std::hash::{BuildHasher, BuildHasherDefault, Hash};
+use siphasher::sip::SipHasher13;
 
 /// Clients are told apart by as many numbers; more would make the shares of few backends more even.
 const SOURCES: u32 = 512;
@@ -40,7 +41,9 @@ impl<T: Copy + Hash> Spread<T> {
 /// Each number has an order of its own of all backends there may be, and takes the first that is
 /// there: one that goes moves only its own clients, and one that comes only those that it gets.
 fn favourite<T: Copy + Hash>(number: u32, backends: &[T]) -> Option<T> {
-    let (hasher, mut named) = (BuildHasherDefault::<DefaultHasher>::new(), BTreeMap::new());
+    // All nodes must agree, whichever compiler built them, so the algorithm is named.
+    let hasher = BuildHasherDefault::<SipHasher13>::new();
+    let mut named = BTreeMap::new();
     let rank = |backend: &T| {
         let backend = hasher.hash_one(backend);
         let times = named.entry(backend).and_modify(|times| *times += 1).or_insert(0_u32);
@@ -56,6 +59,13 @@ mod tests {
 
     fn places(backends: &[u8]) -> Vec<u8> {
         Spread::over(backends.to_vec(), true).unwrap().places
+    }
+
+    #[test]
+    fn clients_get_the_same_backends_as_in_released_versions() {
+        let backends: Vec<std::net::IpAddr> = ["10.0.0.1", "10.0.0.2", "fd00::3"].map(|text| text.parse().unwrap()).into();
+        let position = |number| backends.iter().position(|backend| Some(*backend) == favourite(number, &backends));
+        assert_eq!((0..12).filter_map(position).collect::<Vec<_>>(), [2, 2, 0, 0, 0, 0, 2, 2, 1, 1, 2, 0]);
     }
 
     #[test]
