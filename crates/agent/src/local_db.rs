@@ -87,7 +87,11 @@ impl LocalDb {
     /// Addresses of the managers last heard of.
     pub(crate) fn managers(&self) -> Result<Vec<String>> {
         let stored = self.records.read_blocking(|view| view.get(META, MANAGERS)).map_err(failed)?;
-        Ok(stored.and_then(|bytes| codec::decode(&bytes).ok()).unwrap_or_default())
+        let Some(bytes) = stored else { return Ok(Vec::new()) };
+        Ok(codec::decode(&bytes).unwrap_or_else(|error| {
+            tracing::warn!(%error, "the stored list of managers is unreadable: using the addresses from the join");
+            Vec::new()
+        }))
     }
 
     pub(crate) async fn put_managers(&self, addresses: &[String]) -> Result<()> {

@@ -14,10 +14,13 @@ use skep_model::level::Level;
 use skep_model::node::{Node, NodeState, Role};
 use skep_model::service::{PullAuth, Service, ServiceSpec};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// A registry that takes longer counts as not knowing the image.
 const REGISTRY_ANSWER_MAX: Duration = Duration::from_secs(3);
+/// An election normally ends within this time. A request without a leader is delayed by it before it fails.
+const LEADER_WAIT_MAX: Duration = Duration::from_secs(1);
+const LEADER_RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// The reason for looking an image up.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -38,6 +41,8 @@ pub enum Pinned {
     Needless,
     /// No node that is up has an image of that name.
     Nowhere,
+    /// The leader could not be asked which nodes have the image.
+    Unknown { reason: String },
 }
 
 /// Looks for the image of `spec` among the nodes' own builds. `present` is the service that `spec` is for, if it
@@ -55,7 +60,10 @@ pub async fn pin_image(
     if image.contains('@') || image.is_empty() || control.level() < Level::INVENTORIES {
         return Pinned::Needless;
     }
-    let mut holdings = Box::pin(control.holdings(image)).await.unwrap_or_default();
+    let mut holdings = match list_builds(control, image).await {
+        Ok(holdings) => holdings,
+        Err(error) => return Pinned::Unknown { reason: format!("cannot look for builds of image {image}: {error}") },
+    };
     // The report of a build that has just ended here may be on its way.
     holdings.insert(control.node_id().clone(), engine.images().inventory_of(image));
     let find = |node: &NodeId| control.node(node.as_str()).ok();
@@ -91,6 +99,17 @@ pub async fn pin_image(
         return Pinned::Refused { pin, reason };
     }
     Pinned::To { pin, worker: (node.role == Role::Worker).then(|| hostname.clone()) }
+}
+
+/// Asks the leader which nodes have `image`, and retries while a new leader is being elected.
+async fn list_builds(control: &Control, image: &str) -> skep_model::Result<Holdings> {
+    let deadline = Instant::now() + LEADER_WAIT_MAX;
+    loop {
+        match Box::pin(control.holdings(image)).await {
+            Err(_) if Instant::now() < deadline => tokio::time::sleep(LEADER_RETRY_PAUSE).await,
+            result => return result,
+        }
+    }
 }
 
 /// Finds the last build on a manager or followed node, else on another worker.
@@ -137,7 +156,7 @@ impl Pinned {
     pub fn after(self, before: Option<&ImagePin>) -> Option<ImagePin> {
         match self {
             Self::To { pin, .. } if before.is_none_or(|before| before.content != pin.content) => Some(pin),
-            Self::To { .. } | Self::Refused { .. } | Self::Nowhere => before.cloned(),
+            Self::To { .. } | Self::Refused { .. } | Self::Nowhere | Self::Unknown { .. } => before.cloned(),
             Self::Needless => None,
         }
     }
@@ -146,7 +165,7 @@ impl Pinned {
     pub(crate) fn worker(&self) -> Option<&str> {
         match self {
             Self::To { worker, .. } => worker.as_deref(),
-            Self::Refused { .. } | Self::Needless | Self::Nowhere => None,
+            Self::Refused { .. } | Self::Needless | Self::Nowhere | Self::Unknown { .. } => None,
         }
     }
 
@@ -159,6 +178,9 @@ impl Pinned {
                 pin.id.get(7..19).unwrap_or(&pin.id)
             )),
             Self::Refused { reason, .. } => Some(format!("{reason}.")),
+            Self::Unknown { reason } => {
+                Some(format!("{reason}. If the image was built in this swarm, roll it out with service update --force."))
+            }
             Self::To { .. } | Self::Needless | Self::Nowhere => None,
         }
     }

@@ -259,11 +259,6 @@ impl ContainerStatus {
         matches!(self, Self::Running | Self::Paused | Self::Restarting)
     }
 
-    /// `start` may be called.
-    pub fn can_start(self) -> bool {
-        matches!(self, Self::Created | Self::Exited)
-    }
-
     /// Lower-case word as the API prints it.
     pub fn as_str(self) -> &'static str {
         match self {

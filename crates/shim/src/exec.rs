@@ -74,9 +74,15 @@ pub(crate) fn start(
 ) -> Result<(Pid, ShimEnds), LaunchError> {
     let started: Started = read_json(&container_root.join("started.json")).map_err(LaunchError::runtime)?;
     let stopped = || LaunchError::runtime("cannot exec in a stopped container");
+    // The kernel reports an init that has exited as ENOENT, ESRCH, EACCES, EINVAL or ENOMEM, depending on the call, so
+    // the process is checked instead of the error code.
+    let failed = |step: &str, error: &dyn std::fmt::Display| match is_running(&started) {
+        true => LaunchError::runtime(format!("{step}: {error}")),
+        false => stopped(),
+    };
     // Opened first, compared after: the descriptors then are the init's, not a successor's.
-    let process_namespace = open_namespace(started.pid, "pid").map_err(|_| stopped())?;
-    let namespaces = foreign_namespaces(started.pid).map_err(|_| stopped())?;
+    let process_namespace = open_namespace(started.pid, "pid").map_err(|error| failed("cannot open the PID namespace", &error))?;
+    let namespaces = foreign_namespaces(started.pid).map_err(|error| failed("cannot open the namespaces", &error))?;
     if start_ticks(started.pid) != Some(started.pid_start_ticks) {
         return Err(stopped());
     }
@@ -89,13 +95,13 @@ pub(crate) fn start(
         Plan { namespaces, groups, birthplace, process, confinement, apparmor_profile, streams, status, console_size };
     // Affects only children, and this process has just one.
     if let Some(namespace) = process_namespace {
-        setns(&namespace, CloneFlags::CLONE_NEWPID).map_err(|_| stopped())?;
+        setns(&namespace, CloneFlags::CLONE_NEWPID).map_err(|error| failed("cannot enter the PID namespace", &error))?;
     }
     // No process of the container may look into ours on the way.
     let _ = nix::sys::prctl::set_dumpable(false);
     let born = plan.birthplace.as_ref().and_then(|place| sys::fork_into(&place.directory).ok());
     let is_placed = born.is_some();
-    let pid = match born.map_or_else(sys::fork_single_threaded, Ok).map_err(|_| stopped())? {
+    let pid = match born.map_or_else(sys::fork_single_threaded, Ok).map_err(|error| failed("cannot fork", &error))? {
         ForkResult::Child => become_process(plan, is_placed),
         ForkResult::Parent { child } => child,
     };
@@ -112,6 +118,13 @@ pub(crate) fn start(
             Err(failure)
         }
     }
+}
+
+/// Whether the container's init still runs. A process that has begun to exit has already left its namespaces.
+fn is_running(started: &Started) -> bool {
+    // `read_link` needs no file descriptor, so it also works when they have run out.
+    std::fs::read_link(format!("/proc/{}/ns/mnt", started.pid)).is_ok()
+        && start_ticks(started.pid).is_none_or(|ticks| ticks == started.pid_start_ticks)
 }
 
 fn runtime<E: std::fmt::Display>(step: &'static str) -> impl FnOnce(E) -> LaunchError {

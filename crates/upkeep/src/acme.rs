@@ -61,8 +61,11 @@ async fn account(context: &Context) -> Result<Account> {
     let builder = Account::builder_with_http(Box::new(Client(http_client(settings.ca.as_deref())?)));
     let stored = context.control.secret_for_upkeep(ACCOUNT_SECRET, None);
     let stored = stored.filter(|secret| secret.spec.labels.get(DIRECTORY_LABEL) == Some(&settings.directory));
-    if let Some(credentials) = stored.and_then(|secret| serde_json::from_slice(&secret.spec.data).ok()) {
-        return builder.from_credentials(credentials).await.map_err(failed);
+    match stored.map(|secret| serde_json::from_slice(&secret.spec.data)) {
+        Some(Ok(credentials)) => return builder.from_credentials(credentials).await.map_err(failed),
+        // The parser's message could quote the account's key.
+        Some(Err(_)) => tracing::warn!(secret = ACCOUNT_SECRET, "the stored ACME account is unreadable: creating a new one"),
+        None => {}
     }
     let address = format!("mailto:{}", settings.email);
     let contact = if settings.email.is_empty() { Vec::new() } else { vec![address.as_str()] };

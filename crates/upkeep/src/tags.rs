@@ -71,6 +71,7 @@ async fn look(context: &Context, service: &Service) -> Result<()> {
             let digest = registry_digest(context, service, &tag).await;
             next.image = format!("{tag}@{}", digest.map_err(|error| error.context(reason))?);
         }
+        (Pinned::Unknown { reason }, _) => return Err(Error::unavailable(reason)),
         (Pinned::Needless | Pinned::Nowhere, _) => {
             next.image = format!("{tag}@{}", registry_digest(context, service, &tag).await?);
         }

@@ -157,6 +157,8 @@ fn auth(registry: &str) -> Result<RegistryAuth> {
 fn certificates(registry: &str) -> Vec<Certificate> {
     let entries = std::fs::read_dir(Path::new(CERTIFICATES).join(registry)).into_iter().flatten().flatten();
     let authorities = entries.map(|entry| entry.path()).filter(|path| path.extension().is_some_and(|end| end == "crt"));
-    let read = |path: std::path::PathBuf| std::fs::read(path).ok();
+    let read = |path: std::path::PathBuf| {
+        std::fs::read(&path).inspect_err(|error| eprintln!("WARNING: cannot read {}: {error}", path.display())).ok()
+    };
     authorities.filter_map(read).map(|data| Certificate { encoding: CertificateEncoding::Pem, data }).collect()
 }

@@ -307,9 +307,9 @@ mod random {
         #![proptest_config(ProptestConfig { cases: 64, ..ProptestConfig::default() })]
 
         #[test]
-        fn random_bytes_never_panic(bytes in proptest::collection::vec(any::<u8>(), 0..4096)) {
+        fn a_random_header_is_refused(bytes in proptest::collection::vec(any::<u8>(), 512..4096)) {
             let scratch = Scratch::new();
-            let _ = unpack(&bytes[..], &scratch.at(""));
+            prop_assert!(unpack(&bytes[..], &scratch.at("")).is_err());
         }
 
         #[test]

@@ -7,6 +7,7 @@
 use crate::sys::mounts::fd_path;
 use crate::sys::resolve::openat2;
 use rustix::fs::{AtFlags, CWD, FileType, Gid, Mode, OFlags, ResolveFlags, Timespec, Timestamps, Uid, XattrFlags};
+use rustix::io::Errno;
 use std::collections::HashMap;
 use std::ffi::OsStr;
 use std::fs::{self, File, Metadata};
@@ -84,7 +85,7 @@ fn copy_metadata(from: &Path, to: &OwnedFd, metadata: &Metadata) -> io::Result<(
     let to = fd_path(to);
     // After the owner: changing that clears set-user-id.
     fs::set_permissions(&to, fs::Permissions::from_mode(metadata.mode() & 0o7777))?;
-    copy_attributes(from, &to);
+    copy_attributes(from, &to)?;
     let times = Timestamps {
         last_access: Timespec { tv_sec: metadata.atime(), tv_nsec: metadata.atime_nsec() },
         last_modification: Timespec { tv_sec: metadata.mtime(), tv_nsec: metadata.mtime_nsec() },
@@ -93,14 +94,30 @@ fn copy_metadata(from: &Path, to: &OwnedFd, metadata: &Metadata) -> io::Result<(
 }
 
 /// Attributes that the destination's file system does not support are left out.
-fn copy_attributes(from: &Path, to: &Path) {
-    for name in xattr::list(from).into_iter().flatten() {
-        if let Ok(Some(value)) = xattr::get(from, &name)
-            && let Err(error) = rustix::fs::setxattr(to, &name, &value, XattrFlags::empty())
-        {
-            tracing::debug!(path = %from.display(), name = %name.display(), %error, "extended attribute left out");
+fn copy_attributes(from: &Path, to: &Path) -> io::Result<()> {
+    let names = match xattr::list(from) {
+        Err(error) if Errno::from_io_error(&error) == Some(Errno::NOTSUP) => return Ok(()),
+        names => names?,
+    };
+    for name in names {
+        let Some(value) = xattr::get(from, &name)? else { continue };
+        match rustix::fs::setxattr(to, &name, &value, XattrFlags::empty()) {
+            Ok(()) => {}
+            Err(Errno::NOTSUP) => {
+                tracing::debug!(path = %from.display(), name = %name.display(), "unsupported extended attribute left out");
+            }
+            // An NFS export with root squashing refuses attributes outside the `user` namespace, and a volume on it
+            // must stay usable.
+            Err(error @ (Errno::PERM | Errno::ACCESS)) => {
+                tracing::warn!(path = %from.display(), name = %name.display(), %error, "extended attribute left out");
+            }
+            Err(error) => {
+                let text = format!("cannot copy the extended attribute {} of {}: {error}", name.display(), from.display());
+                return Err(io::Error::new(error.kind(), text));
+            }
         }
     }
+    Ok(())
 }
 
 #[cfg(test)]

@@ -134,7 +134,9 @@ impl Containers {
         let waiting = container.info().state.status == ContainerStatus::Restarting;
         if waiting {
             let info = container.change(|info| info.state.status = ContainerStatus::Exited);
-            let _ = record::save(&self.paths.container_dir(&info.id), &info, false);
+            if let Err(error) = record::save(&self.paths.container_dir(&info.id), &info, false) {
+                tracing::error!(id = %info.id, %error, "cannot record a stop");
+            }
         }
         drop(owned);
         true

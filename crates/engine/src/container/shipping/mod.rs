@@ -130,9 +130,10 @@ impl Shipment {
             known.count = if is_known { known.count - 1 } else { 0 };
             !is_known
         };
+        let save_failures = Recurring::default();
         while let Some(first) = lines.recv().await {
             let mut batch = vec![first];
-            while let Some(line) = Some(()).filter(|()| batch.len() < BATCH_MAX).and_then(|()| lines.try_recv().ok()) {
+            while batch.len() < BATCH_MAX && let Ok(line) = lines.try_recv() {
                 batch.push(line);
             }
             batch.retain(&mut is_new);
@@ -146,7 +147,12 @@ impl Shipment {
             let (dir, bytes) = (self.dir.clone(), serde_json::to_vec(&position).unwrap_or_default());
             // Without its folder the container is removed, and nobody reads on.
             let save = move || state_file::write(&dir.join(POSITION_FILE), &bytes, Durability::Whole);
-            let _ = tokio::task::spawn_blocking(save).await;
+            if let Ok(Err(error)) = tokio::task::spawn_blocking(save).await
+                && self.dir.exists()
+                && save_failures.failed(&error, std::time::Instant::now()).is_some()
+            {
+                tracing::warn!(container = self.info.name, %error, "cannot save the log position: lines may be sent twice");
+            }
         }
     }
 
