@@ -97,7 +97,7 @@ done
 [ "$verb" = install ] || { uninstall; exit 0; }
 [ "$purge" = no ] || die "--purge goes with --uninstall"
 if [ -z "$binary" ]; then
-    for candidate in "$here/skep" "$here/../target/release/skep"; do
+    for candidate in "$here/skep" "$here/../target/release/skep" "$here/../target/dist/skep"; do
         if [ -x "$candidate" ]; then binary=$candidate; break; fi
     done
 fi

@@ -65,7 +65,7 @@ pub(crate) fn up() -> Result<()> {
     println!("`cargo xtask demo --down` removes every trace.");
     setup::packages_to_build()?;
     say("building skep");
-    run(&mut cmd("cargo", ["build", "--locked", "--package", "skep-daemon"]))?;
+    run(&mut cmd("cargo", ["build", "--locked", "--package", "skep"]))?;
     let demo = Demo::new();
 
     start_daemon(&demo)?;

@@ -75,7 +75,7 @@ pub(crate) fn run(command: &Command) -> Result<ExitCode> {
 fn build() -> Result<PathBuf> {
     setup::packages()?;
     say("building skep (release; the first time takes a few minutes)");
-    run_command(&mut cmd("cargo", ["build", "--release", "--locked", "--package", "skep-daemon"]))?;
+    run_command(&mut cmd("cargo", ["build", "--release", "--locked", "--package", "skep"]))?;
     Ok(target().join("release/skep"))
 }
 

@@ -14,8 +14,6 @@ mod images;
 mod lab;
 mod lint;
 mod nightly;
-#[cfg(target_arch = "x86_64")]
-mod order;
 mod programs;
 mod release;
 mod released;
@@ -111,12 +109,6 @@ enum Command {
     },
     /// Measure skep, and Docker beside it when dockerd is present
     Bench(bench::Options),
-    /// Renew the list of functions that the linker puts side by side because they run at the start
-    #[cfg(target_arch = "x86_64")]
-    Order {
-        /// A release build with symbols, instead of building one
-        built: Option<std::path::PathBuf>,
-    },
     /// Run the fuzzers of everything that parses foreign bytes
     Fuzz {
         /// Only this one
@@ -188,8 +180,6 @@ fn run(command: Command) -> Result<ExitCode> {
         Command::Nightly => nightly::run(),
         Command::Turmoil { words } => test::turmoil(&words.iter().map(String::as_str).collect::<Vec<_>>()),
         Command::Bench(options) => bench::run(&options),
-        #[cfg(target_arch = "x86_64")]
-        Command::Order { built } => order::write(built.as_deref()),
         Command::Fuzz { target, seconds } => fuzz::run_all(target.as_deref(), seconds),
         Command::Setup { images: false } => setup::packages(),
         Command::Setup { images: true } => fixtures::prepare().map(drop),

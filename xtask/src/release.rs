@@ -47,8 +47,8 @@ pub(crate) fn for_tests(binary: &Path) -> Result<PathBuf> {
 pub(crate) fn build() -> Result<PathBuf> {
     setup::packages_to_build()?;
     say("building skep: 20 minutes on two processors");
-    run(&mut cmd("cargo", ["build", "--release", "--locked", "--package", "skep-daemon"]))?;
-    Ok(target().join("release/skep"))
+    run(&mut cmd("cargo", ["build", "--profile=dist", "--locked", "--package", "skep"]))?;
+    Ok(target().join("dist/skep"))
 }
 
 /// Packs `binary` into `folder`: the archive, the package and their checksums. `level` is gzip's.

@@ -5,7 +5,6 @@
 mod circles;
 mod defaults;
 mod imports;
-mod words;
 
 use crate::sh::{cmd, output, root};
 use anyhow::{Context, Result, bail};
@@ -18,16 +17,15 @@ use std::path::{Path, PathBuf};
 const FILE_LINES_MAX: usize = 500;
 
 /// Crates that decide and do no IO.
-const PURE: [&str; 6] = ["skep-json", "skep-model", "skep-cluster", "skep-compose", "skep-gotemplate", "skep-units"];
+const PURE: [&str; 5] = ["skep-model", "skep-cluster", "skep-compose", "skep-gotemplate", "skep-units"];
 /// Helpers that need no entry in [`ALLOWED`]; a pure crate may use pure ones only.
-const HELPERS: [&str; 4] = ["skep-json", "skep-os", "skep-recurring", "skep-units"];
+const HELPERS: [&str; 3] = ["skep-os", "skep-recurring", "skep-units"];
 
 /// Dependencies between our own crates; everything not listed is refused.
-const ALLOWED: [(&str, &[&str]); 35] = [
+const ALLOWED: [(&str, &[&str]); 34] = [
     ("skep-derive", &[]),
     ("skep-os", &["skep-model"]),
     ("skep-units", &[]),
-    ("skep-json", &[]),
     ("base2histogram", &[]),
     ("netlink-packet-route", &[]),
     ("rust-criu", &[]),
@@ -135,7 +133,7 @@ fn crate_graph(ours: &[&Package]) -> Vec<String> {
     let allowed: BTreeMap<&str, &[&str]> = ALLOWED.into_iter().collect();
     let mut problems = Vec::new();
     // `daemon` is the one crate that wires everything together.
-    for package in ours.iter().filter(|p| p.name != "skep-daemon") {
+    for package in ours.iter().filter(|p| p.name != "skep") {
         let Some(may_use) = allowed.get(package.name.as_str()) else {
             problems.push(format!("{}: not in the crate graph of xtask/src/tidy.rs", package.name));
             continue;
@@ -222,12 +220,11 @@ fn sources(package: &Package) -> Result<Vec<String>> {
     for path in rust_files(&folder.join("src"))? {
         let text = fs::read_to_string(&path)?;
         let shown = path.strip_prefix(root()).unwrap_or(&path).display().to_string();
+        if let Some(warning) = length_warning(&shown, &text) {
+            eprintln!("warning: {warning}");
+        }
         problems.extend(defaults::problems(&shown, &text)?);
         problems.extend(source_problems(&shown, &text, pure, package.name == "xtask"));
-    }
-    for path in rust_files(folder)? {
-        let shown = path.strip_prefix(root()).unwrap_or(&path).display().to_string();
-        problems.extend(words::problems(&shown, &fs::read_to_string(&path)?));
     }
     Ok(problems)
 }
@@ -249,14 +246,22 @@ fn unused_dependencies(package: &Package) -> Result<Vec<String>> {
     Ok(unused.map(|found| format!("{}: nothing in src uses {}", package.name, found.name)).collect())
 }
 
+fn without_tests(text: &str) -> &str {
+    text.split("\n#[cfg(test)]\n").next().unwrap_or(text)
+}
+
+/// A long file is only a warning, so that there is no reason to compress code to stay under the limit.
+fn length_warning(shown: &str, text: &str) -> Option<String> {
+    let lines = without_tests(text).lines().count();
+    (lines > FILE_LINES_MAX && !shown.ends_with("tests.rs"))
+        .then(|| format!("{shown} has {lines} lines of code: check whether it still has one job"))
+}
+
 fn source_problems(shown: &str, text: &str, pure: bool, is_tidy: bool) -> Vec<String> {
     let mut problems = Vec::new();
-    let code = text.split("\n#[cfg(test)]\n").next().unwrap_or(text);
-    let lines = code.lines().count();
-    if lines > FILE_LINES_MAX && !shown.ends_with("tests.rs") {
-        problems.push(format!("{shown}: {lines} lines of code, at most {FILE_LINES_MAX}; split it by concern"));
-    }
-    for (number, line) in code.lines().enumerate().filter(|(_, line)| !line.trim_start().starts_with("//")) {
+    for (number, line) in
+        without_tests(text).lines().enumerate().filter(|(_, line)| !line.trim_start().starts_with("//"))
+    {
         let at = number + 1;
         if pure {
             let found = BANNED_IN_PURE.iter().filter(|(word, _)| line.contains(word));
@@ -299,6 +304,7 @@ mod tests {
     #[test]
     fn unfinished_work_and_long_files_are_found() {
         assert_eq!(source_problems("x.rs", "todo!()", false, false).len(), 1);
-        assert_eq!(source_problems("x.rs", &"x\n".repeat(501), false, false).len(), 1);
+        assert!(length_warning("x.rs", &"x\n".repeat(501)).is_some());
+        assert!(length_warning("x.rs", &"x\n".repeat(500)).is_none());
     }
 }

@@ -2,7 +2,7 @@
 
 use axum::response::{IntoResponse, Response};
 use http::{StatusCode, header};
-use skep_json::json;
+use serde_json::json;
 use skep_model::{Error, ErrorKind};
 
 /// A handler's error: `{"message": ...}` and the status of the error's kind.

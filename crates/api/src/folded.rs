@@ -103,7 +103,7 @@ fn with_field_names(map: Map<String, Value>, fields: &[&'static str]) -> Map<Str
 mod tests {
     use super::*;
     use serde::Deserialize;
-    use skep_json::json;
+    use serde_json::json;
     use std::collections::BTreeMap;
 
     #[derive(Debug, PartialEq, Default, Deserialize)]

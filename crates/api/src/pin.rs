@@ -178,9 +178,9 @@ impl Pinned {
                 pin.id.get(7..19).unwrap_or(&pin.id)
             )),
             Self::Refused { reason, .. } => Some(format!("{reason}.")),
-            Self::Unknown { reason } => {
-                Some(format!("{reason}. If the image was built in this swarm, roll it out with service update --force."))
-            }
+            Self::Unknown { reason } => Some(format!(
+                "{reason}. If the image was built in this swarm, roll it out with service update --force."
+            )),
             Self::To { .. } | Self::Needless | Self::Nowhere => None,
         }
     }

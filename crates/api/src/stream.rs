@@ -241,12 +241,12 @@ async fn forward_input(
 /// A progress report as its JSON line.
 pub(crate) fn progress_line(progress: &Progress) -> Bytes {
     let value = match progress {
-        Progress::Stream(text) => skep_json::json!({ "stream": text }),
+        Progress::Stream(text) => serde_json::json!({ "stream": text }),
         Progress::Status { id, status, current, total } => status_line(id.as_deref(), status, *current, *total),
-        Progress::ImageId(id) => skep_json::json!({ "aux": { "ID": id } }),
-        Progress::Images(ids) => skep_json::json!({ "aux": { "Images": ids } }),
+        Progress::ImageId(id) => serde_json::json!({ "aux": { "ID": id } }),
+        Progress::Images(ids) => serde_json::json!({ "aux": { "Images": ids } }),
         Progress::Pushed { tag, digest, size } => {
-            skep_json::json!({ "progressDetail": {}, "aux": { "Tag": tag, "Digest": digest, "Size": size } })
+            serde_json::json!({ "progressDetail": {}, "aux": { "Tag": tag, "Digest": digest, "Size": size } })
         }
         Progress::Build(event) => crate::json::build_event::line(event),
     };
@@ -282,12 +282,12 @@ fn progress_bar(current: u64, total: u64) -> String {
 
 /// An error after the 200: `errorDetail` and `error` in the stream.
 pub(crate) fn error_line(error: &Error) -> Bytes {
-    let mut detail = skep_json::json!({ "message": error.message });
+    let mut detail = serde_json::json!({ "message": error.message });
     if let Some(code) = error.exit_code {
         // The client ends with it.
         detail["code"] = code.into();
     }
-    json_line(&skep_json::json!({ "errorDetail": detail, "error": error.message }))
+    json_line(&serde_json::json!({ "errorDetail": detail, "error": error.message }))
 }
 
 /// One JSON value and CR LF, as progress streams separate theirs.

@@ -138,7 +138,7 @@ fn put_common_headers(response: &mut Response<Body>) {
 
 /// The answer to a path nobody serves.
 pub(crate) async fn page_not_found() -> Response {
-    json_reply(StatusCode::NOT_FOUND, &skep_json::json!({ "message": "page not found" }))
+    json_reply(StatusCode::NOT_FOUND, &serde_json::json!({ "message": "page not found" }))
 }
 
 #[cfg(test)]

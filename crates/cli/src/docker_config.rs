@@ -4,8 +4,7 @@
 use anyhow::{Context, anyhow};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use serde_json::{Map, Value};
-use skep_json::json;
+use serde_json::{Map, Value, json};
 use skep_os::{AtomicFile, Durability};
 use std::collections::BTreeSet;
 use std::io::{ErrorKind, Write};

@@ -13,8 +13,7 @@ pub(crate) use pairs::{environment, labels, options, with_files};
 pub(crate) use path::mount_source;
 
 use anyhow::{Context, Result, anyhow, bail};
-use serde_json::Value;
-use skep_json::json;
+use serde_json::{Value, json};
 use skep_units::{duration, size};
 
 /// `64m`, `1.5g`, `512` bytes; binary units as in docker.

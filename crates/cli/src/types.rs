@@ -43,7 +43,7 @@ fn method(of: impl Fn(&str) -> String + Send + Sync + 'static) -> Value {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use skep_json::json;
+    use serde_json::json;
 
     #[test]
     fn every_type_that_is_named_is_declared() {

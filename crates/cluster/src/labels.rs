@@ -299,7 +299,6 @@ pub(crate) fn secrets(labels: &Labels) -> impl Iterator<Item = &str> {
 
 /// Finds a secret that a label names. In a stack the name may be the one in the compose file.
 pub fn secret<'a>(store: &'a crate::Store, labels: &Labels, name: &str) -> Option<&'a skep_model::secret::Secret> {
-    let scoped =
-        get(labels, STACK_LABEL).and_then(|stack| store.secret_by_name(&format!("{stack}_{name}")));
+    let scoped = get(labels, STACK_LABEL).and_then(|stack| store.secret_by_name(&format!("{stack}_{name}")));
     scoped.or_else(|| store.secret_by_name(name)).map(|secret| &**secret)
 }

@@ -200,7 +200,7 @@ mod tests {
     use super::*;
     use crate::canonical::{Base, rewrite};
     use serde_json::Value as Json;
-    use skep_json::json;
+    use serde_json::json;
 
     fn merged(base: &str, over: &str) -> std::result::Result<Json, String> {
         let load = |text: &str| {

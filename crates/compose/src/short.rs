@@ -199,7 +199,7 @@ pub(crate) fn table(at: &Position, fields: Vec<(&str, Value)>) -> Node {
 mod tests {
     use super::*;
     use serde_json::Value as Json;
-    use skep_json::json;
+    use serde_json::json;
 
     fn node(text: &str) -> Node {
         Node::text(&Position { file: "f".into(), line: 1, column: 1 }, text)

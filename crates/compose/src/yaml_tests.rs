@@ -1,6 +1,6 @@
 use super::*;
 use serde_json::Value as Json;
-use skep_json::json;
+use serde_json::json;
 
 fn check(text: &str, expect: Json) {
     let documents = parse("f.yml", text).unwrap_or_else(|error| panic!("{text}: {error}"));

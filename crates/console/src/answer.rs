@@ -6,8 +6,7 @@ use http::{HeaderValue, Response, StatusCode, header};
 use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt, Full, Limited, StreamBody};
 use hyper::body::{Frame, Incoming};
-use serde_json::Value;
-use skep_json::json;
+use serde_json::{Value, json};
 use std::io;
 use std::time::Duration;
 

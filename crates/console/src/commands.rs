@@ -3,8 +3,7 @@
 use crate::answer::{Refusal, Reply, refuse};
 use crate::users::Role;
 use http::StatusCode;
-use serde_json::Value;
-use skep_json::json;
+use serde_json::{Value, json};
 use std::ffi::OsString;
 use std::path::PathBuf;
 use std::process::Stdio;

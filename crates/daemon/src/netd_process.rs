@@ -260,7 +260,13 @@ fn describe(ended: std::io::Result<std::process::ExitStatus>) -> String {
 }
 
 /// Starts netd again whenever it ends, until `stop`.
-async fn keep(mut running: Running, client: NetdClient, command: NetdCommand, restarted: Arc<Notify>, stop: CancellationToken) -> Running {
+async fn keep(
+    mut running: Running,
+    client: NetdClient,
+    command: NetdCommand,
+    restarted: Arc<Notify>,
+    stop: CancellationToken,
+) -> Running {
     let mut backoff = RESTART_BACKOFF;
     loop {
         let since = tokio::time::Instant::now();

@@ -1,8 +1,8 @@
 //! The metrics of managers. Only the leader tells the swarm's state, so that a sum counts nothing twice.
 
 use crate::page::Page;
+use serde_json::json;
 use skep_identity::chain_validity;
-use skep_json::json;
 use skep_manager::{Control, routes, timings};
 use skep_model::Timestamp;
 use skep_model::https::{SECRET_LABEL, certificate_secret};

@@ -81,7 +81,8 @@ pub(crate) fn start(
         false => stopped(),
     };
     // Opened first, compared after: the descriptors then are the init's, not a successor's.
-    let process_namespace = open_namespace(started.pid, "pid").map_err(|error| failed("cannot open the PID namespace", &error))?;
+    let process_namespace =
+        open_namespace(started.pid, "pid").map_err(|error| failed("cannot open the PID namespace", &error))?;
     let namespaces = foreign_namespaces(started.pid).map_err(|error| failed("cannot open the namespaces", &error))?;
     if start_ticks(started.pid) != Some(started.pid_start_ticks) {
         return Err(stopped());
@@ -95,7 +96,8 @@ pub(crate) fn start(
         Plan { namespaces, groups, birthplace, process, confinement, apparmor_profile, streams, status, console_size };
     // Affects only children, and this process has just one.
     if let Some(namespace) = process_namespace {
-        setns(&namespace, CloneFlags::CLONE_NEWPID).map_err(|error| failed("cannot enter the PID namespace", &error))?;
+        setns(&namespace, CloneFlags::CLONE_NEWPID)
+            .map_err(|error| failed("cannot enter the PID namespace", &error))?;
     }
     // No process of the container may look into ours on the way.
     let _ = nix::sys::prctl::set_dumpable(false);

@@ -64,7 +64,9 @@ async fn account(context: &Context) -> Result<Account> {
     match stored.map(|secret| serde_json::from_slice(&secret.spec.data)) {
         Some(Ok(credentials)) => return builder.from_credentials(credentials).await.map_err(failed),
         // The parser's message could quote the account's key.
-        Some(Err(_)) => tracing::warn!(secret = ACCOUNT_SECRET, "the stored ACME account is unreadable: creating a new one"),
+        Some(Err(_)) => {
+            tracing::warn!(secret = ACCOUNT_SECRET, "the stored ACME account is unreadable: creating a new one")
+        }
         None => {}
     }
     let address = format!("mailto:{}", settings.email);

@@ -58,8 +58,8 @@ struct Row {
 
 pub(crate) fn measure(skep: &Path, cli: &Path, build: bool) -> Result<String> {
     if build {
-        say("building the agents' example (release)");
-        let args = ["build", "--release", "--locked", "--package", "skep-manager", "--example", "many_agents"];
+        say("building the agents' example (profile dist)");
+        let args = ["build", "--profile=dist", "--locked", "--package", "skep-manager", "--example", "many_agents"];
         run(&mut cmd("cargo", args))?;
     }
     let engine = Skep { program: skep.to_owned(), core: Some(0) };
@@ -194,7 +194,7 @@ impl Agents {
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
         let others = if cores > 1 { format!("1-{}", cores - 1) } else { "0".into() };
         let mut command = Command::new("taskset");
-        command.args(["-c", &others]).arg(target().join("release/examples/many_agents"));
+        command.args(["-c", &others]).arg(target().join("dist/examples/many_agents"));
         command.args(["10.98.0.1:2377", token]);
         let mut process = bed.inside(&command).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
         let lines = BufReader::new(process.stdout.take().context("a piped output")?).lines();

@@ -21,12 +21,12 @@ struct Told {
 
 pub(crate) fn measure(skep: &Path, build: bool) -> Result<String> {
     if build {
-        say("building the endpoints' example (release)");
-        let args = ["build", "--release", "--locked", "--package", "skep-netd", "--example", "endpoint_table"];
+        say("building the endpoints' example (profile dist)");
+        let args = ["build", "--profile=dist", "--locked", "--package", "skep-netd", "--example", "endpoint_table"];
         run(&mut cmd("cargo", args))?;
     }
     say("one changed endpoint among many");
-    let example = target().join("release/examples/endpoint_table");
+    let example = target().join("dist/examples/endpoint_table");
     let text = output(cmd("unshare", ["--net", "--mount"]).arg(example).arg(skep).arg("--json"))?;
     println!("{text}");
     let lines = text.lines().filter(|line| line.starts_with('{'));

@@ -68,7 +68,7 @@ pub(crate) struct Options {
     /// Groups to run; all when none is named
     #[arg(long, value_enum, value_delimiter = ',')]
     only: Vec<Group>,
-    /// Use what is built already, in release, instead of building
+    /// Use what is built already, with the profile dist, instead of building
     #[arg(long)]
     no_build: bool,
     /// Leave Docker out
@@ -120,10 +120,10 @@ impl<'a> Run<'a> {
             Docker::unpack().map_err(|reason| say(&format!("Docker is left out: {reason:#}"))).ok()
         };
         if !options.no_build && groups.iter().any(|group| *group != Group::Plan) {
-            say("building skep (release)");
-            run_command(&mut cmd("cargo", ["build", "--release", "--locked", "--package", "skep-daemon"]))?;
+            say("building skep (profile dist)");
+            run_command(&mut cmd("cargo", ["build", "--profile=dist", "--locked", "--package", "skep"]))?;
         }
-        let skep = Skep { program: target().join("release/skep"), core: None };
+        let skep = Skep { program: target().join("dist/skep"), core: None };
         Ok(Self { options, cli, skep, docker })
     }
 

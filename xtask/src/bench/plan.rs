@@ -22,12 +22,12 @@ const FLOOR: f64 = 100_000.0;
 
 pub(crate) fn measure(build: bool) -> Result<String> {
     if build {
-        say("building the planner's example (release)");
-        let args = ["build", "--release", "--locked", "--package", "skep-cluster", "--example", "plan_speed"];
+        say("building the planner's example (profile dist)");
+        let args = ["build", "--profile=dist", "--locked", "--package", "skep-cluster", "--example", "plan_speed"];
         run(&mut cmd("cargo", args))?;
     }
     say("planning");
-    let text = output(cmd("taskset", ["-c", "0"]).arg(target().join("release/examples/plan_speed")).arg("--json"))?;
+    let text = output(cmd("taskset", ["-c", "0"]).arg(target().join("dist/examples/plan_speed")).arg("--json"))?;
     println!("{text}");
     let lines = text.lines().filter(|line| line.starts_with('{'));
     let sizes: Vec<Planned> = lines.map(serde_json::from_str).collect::<Result<_, _>>().context("plan_speed")?;

@@ -2,9 +2,8 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use serde_json::Value;
+use serde_json::{Value, json};
 use skep_engine::build::BuildEvent;
-use skep_json::json;
 
 /// Tells these lines from others of the stream.
 const ID: &str = "skep.build.step";

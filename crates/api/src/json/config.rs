@@ -214,7 +214,7 @@ pub(crate) fn check_env(env: &[String]) -> Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use skep_json::json;
+    use serde_json::json;
 
     fn read(value: serde_json::Value) -> Result<ContainerConfig> {
         serde_json::from_value::<Config>(value).unwrap().into_model()

@@ -120,10 +120,10 @@ fn statuses_read_like_dockers() {
 #[test]
 fn a_summary_has_dockers_fields() {
     let wire = serde_json::to_value(Summary::of(&some()[0], None, NOW)).unwrap();
-    assert_eq!(wire["Names"], skep_json::json!(["/web"]));
+    assert_eq!(wire["Names"], serde_json::json!(["/web"]));
     assert_eq!(
         wire["Ports"],
-        skep_json::json!([
+        serde_json::json!([
             {"PrivatePort": 443, "Type": "tcp"},
             {"IP": "0.0.0.0", "PrivatePort": 80, "PublicPort": 8080, "Type": "tcp"}
         ])

@@ -1,6 +1,6 @@
 use super::*;
 use crate::version::API_VERSION;
-use skep_json::json;
+use serde_json::json;
 use skep_model::Timestamp;
 use skep_model::container::EndpointInfo;
 

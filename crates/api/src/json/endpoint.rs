@@ -121,7 +121,7 @@ pub(crate) fn check_mac(text: &str) -> Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use skep_json::json;
+    use serde_json::json;
 
     fn read(value: serde_json::Value) -> Result<EndpointConfig> {
         serde_json::from_value::<EndpointSettings>(value).unwrap().into_model()

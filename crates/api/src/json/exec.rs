@@ -126,7 +126,7 @@ impl ExecInspect {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use skep_json::json;
+    use serde_json::json;
 
     #[test]
     fn create_needs_a_command() {

@@ -1,5 +1,5 @@
 use super::*;
-use skep_json::json;
+use serde_json::json;
 
 fn read(value: Value) -> Result<(Model, Vec<String>)> {
     let mut warnings = vec![];

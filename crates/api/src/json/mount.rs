@@ -273,7 +273,7 @@ impl MountPoint {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use skep_json::json;
+    use serde_json::json;
 
     fn read(value: serde_json::Value) -> Result<ModelMount> {
         serde_json::from_value::<Mount>(value).unwrap().into_model()

@@ -99,7 +99,7 @@ impl Why {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use skep_json::json;
+    use serde_json::json;
 
     #[test]
     fn nodes_go_by_their_host_names_where_they_are_known() {

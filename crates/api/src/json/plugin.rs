@@ -1,9 +1,8 @@
 //! Managed plugins.
 
 use crate::filters::Filters;
-use serde_json::Value;
+use serde_json::{Value, json};
 use skep_engine::plugin::PluginInfo;
-use skep_json::json;
 use skep_model::Result;
 
 pub(crate) const FILTERS: [&str; 2] = ["capability", "enabled"];

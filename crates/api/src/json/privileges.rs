@@ -5,8 +5,7 @@ use super::service::{PrivilegeMode, Privileges};
 use super::swarm::base64;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use serde_json::Value;
-use skep_json::json;
+use serde_json::{Value, json};
 use skep_model::{Error, Result};
 
 const NO_NEW_PRIVILEGES: &str = "no-new-privileges";

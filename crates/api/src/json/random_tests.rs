@@ -7,8 +7,7 @@ use crate::filters::Filters;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
-use serde_json::{Map, Value};
-use skep_json::json;
+use serde_json::{Map, Value, json};
 
 const ROUNDS: u64 = 3000;
 const NAMES: &str = "Name Labels TaskTemplate ContainerSpec Image Env Mounts Mode Replicated Replicas Global UpdateConfig \

@@ -130,7 +130,7 @@ pub(crate) fn matches(id: &str, name: &str, labels: &BTreeMap<String, String>, f
 #[cfg(test)]
 mod tests {
     use super::*;
-    use skep_json::json;
+    use serde_json::json;
 
     fn body(value: serde_json::Value) -> Body {
         serde_json::from_value(value).unwrap()

@@ -1,7 +1,6 @@
 //! The field `Skep` of a service: the state behind its `skep.*` labels.
 
-use serde_json::{Map, Value};
-use skep_json::json;
+use serde_json::{Map, Value, json};
 use skep_model::Timestamp;
 use skep_model::schedule::{Run, Schedule};
 use skep_model::service::Service;

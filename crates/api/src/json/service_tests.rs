@@ -1,6 +1,5 @@
 use super::*;
-use serde_json::Value;
-use skep_json::json;
+use serde_json::{Value, json};
 use skep_model::{ErrorKind, Result};
 
 fn read(value: Value) -> Result<model::ServiceSpec> {

@@ -2,9 +2,8 @@
 
 use super::zero;
 use serde::Serialize;
-use serde_json::Value;
+use serde_json::{Value, json};
 use skep_engine::container::{CpuCounters, Stats as Counters};
-use skep_json::json;
 use skep_model::container::ContainerInfo;
 use std::collections::BTreeMap;
 

@@ -388,8 +388,7 @@ pub(crate) fn only_driver(field: &str, driver: Option<&Driver>, allowed: &[&str]
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::Value;
-    use skep_json::json;
+    use serde_json::{Value, json};
 
     fn sample_spec() -> Value {
         json!({

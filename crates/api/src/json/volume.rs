@@ -103,7 +103,7 @@ fn status(volume: &VolumeInfo) -> BTreeMap<&'static str, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use skep_json::json;
+    use serde_json::json;
     use skep_model::Timestamp;
 
     #[test]

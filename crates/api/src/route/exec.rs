@@ -14,8 +14,8 @@ use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use http::StatusCode;
 use http_body_util::{BodyExt, Limited};
+use serde_json::json;
 use skep_engine::container::{Attached, Chunk, Stream};
-use skep_json::json;
 use skep_model::Error;
 use tokio::sync::mpsc;
 

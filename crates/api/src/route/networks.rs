@@ -8,7 +8,7 @@ use crate::route::containers::until;
 use axum::extract::State;
 use axum::response::IntoResponse;
 use http::StatusCode;
-use skep_json::json;
+use serde_json::json;
 use skep_model::network::{NetworkInfo, NetworkScope};
 use skep_model::service::ClusterNetwork;
 use skep_model::{Error, Result};

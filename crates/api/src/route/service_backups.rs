@@ -4,7 +4,7 @@ use crate::backend::Backend;
 use crate::error::{Reply, ok};
 use crate::request::Name;
 use axum::extract::State;
-use skep_json::json;
+use serde_json::json;
 use skep_manager::backup_plan;
 use skep_model::service::ServiceSpec;
 

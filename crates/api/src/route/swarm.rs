@@ -8,7 +8,7 @@ use crate::request::{Json, Name, Query};
 use axum::extract::State;
 use axum::response::IntoResponse;
 use http::StatusCode;
-use skep_json::json;
+use serde_json::json;
 use skep_manager::control::RotateFlags;
 
 pub(crate) async fn init(State(backend): State<Backend>, Json(body): Json<InitBody>) -> Reply {

@@ -6,7 +6,7 @@ use crate::pin::{Occasion, pin_image};
 use crate::reach::forward;
 use crate::request::{Name, Query};
 use axum::extract::{Path, Request, State};
-use skep_json::json;
+use serde_json::json;
 use skep_manager::Control;
 use skep_model::Error;
 use skep_model::id::NodeId;

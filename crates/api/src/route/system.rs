@@ -130,7 +130,7 @@ pub(crate) async fn auth(State(backend): State<Backend>, Json(body): Json<AuthBo
             Err(error) => tracing::warn!(%error, "services keep their former login"),
         }
     }
-    ok(&skep_json::json!({ "IdentityToken": "", "Status": "Login Succeeded" }))
+    ok(&serde_json::json!({ "IdentityToken": "", "Status": "Login Succeeded" }))
 }
 
 /// Returns a login's server as the names of its images have it.

@@ -7,7 +7,7 @@ use crate::request::{Json, Name, Query};
 use crate::route::disk::directory_size;
 use axum::extract::State;
 use http::StatusCode;
-use skep_json::json;
+use serde_json::json;
 use skep_model::{Error, Timestamp};
 use std::path::PathBuf;
 

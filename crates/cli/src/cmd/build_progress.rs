@@ -174,7 +174,7 @@ fn log_text(event: &Value) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use skep_json::json;
+    use serde_json::json;
 
     #[test]
     fn steps_are_told_with_their_numbers_and_times() {

@@ -11,8 +11,7 @@ use crate::template::Format;
 use crate::{Client, Failure, Outcome, human, raw, stream};
 use anyhow::anyhow;
 use chrono::Utc;
-use serde_json::Value;
-use skep_json::json;
+use serde_json::{Value, json};
 use skep_units::size;
 use std::fmt::Write as _;
 

@@ -8,8 +8,7 @@ use crate::format::Listing;
 use crate::{Client, Failure, Outcome, human, parse, raw, terminal};
 use anyhow::anyhow;
 use futures_util::future::join_all;
-use serde_json::{Map, Value};
-use skep_json::json;
+use serde_json::{Map, Value, json};
 use skep_units::size;
 use std::time::Duration;
 

@@ -6,7 +6,7 @@ use crate::flags::context::{Context as Verb, Create, Export, Import, Inspect, Ls
 use crate::format::{Listing, asked_for, inspect as print_objects};
 use crate::{Client, Failure, Outcome, parse, raw, terminal};
 use anyhow::{Context as _, Result, anyhow, bail};
-use skep_json::json;
+use serde_json::json;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Write};
 use std::os::unix::fs::OpenOptionsExt;

@@ -4,8 +4,7 @@ use crate::flags::container::{CreateFlags, HealthFlags};
 use crate::flags::container_limits::LimitFlags;
 use crate::parse;
 use anyhow::{Result, anyhow, bail};
-use serde_json::{Map, Value};
-use skep_json::json;
+use serde_json::{Map, Value, json};
 
 /// The body of `POST /containers/create`.
 pub(crate) fn body(flags: &CreateFlags, attach: bool, auto_remove: bool) -> Result<Value> {

@@ -6,8 +6,7 @@ use crate::format::{Listing, table};
 use crate::{Client, Outcome, human, raw};
 use anyhow::anyhow;
 use chrono::Utc;
-use serde_json::Value;
-use skep_json::json;
+use serde_json::{Value, json};
 use skep_units::size;
 
 const COLUMNS: [(&str, &str); 5] =

@@ -4,8 +4,7 @@ use crate::cell::text;
 use crate::flags::image::Images;
 use crate::format::Listing;
 use crate::{Client, Outcome, human, raw};
-use serde_json::Value;
-use skep_json::json;
+use serde_json::{Value, json};
 use skep_units::size;
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -6,7 +6,7 @@ use crate::docker_config::{DockerConfig, Kept, registry_key};
 use crate::flags::image::{Login, Logout};
 use crate::{Client, Outcome};
 use anyhow::anyhow;
-use skep_json::json;
+use serde_json::json;
 use std::io::Read;
 
 pub(crate) async fn login(client: &Client, flags: &Login) -> Outcome {

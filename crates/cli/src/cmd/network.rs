@@ -10,8 +10,7 @@ use crate::flags::{ListFlags, RemoveFlags};
 use crate::format::{Listing, joined_labels};
 use crate::{Client, Outcome, human, parse, raw};
 use anyhow::anyhow;
-use serde_json::{Map, Value};
-use skep_json::json;
+use serde_json::{Map, Value, json};
 use skep_units::size;
 
 pub(crate) async fn networks(client: &Client, verb: Network) -> Outcome {

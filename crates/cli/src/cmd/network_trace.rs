@@ -113,7 +113,7 @@ fn carried(counters: &Value) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use skep_json::json;
+    use serde_json::json;
 
     fn counters(received: u64) -> Value {
         json!({"ReceivedPackets": received, "SentPackets": 2, "DroppedPackets": 0})

@@ -10,8 +10,7 @@ use crate::flags::swarm::{Node, NodePs, NodeUpdate};
 use crate::format::{Listing, asked_for};
 use crate::{Client, Outcome, raw};
 use anyhow::{Result, anyhow};
-use serde_json::Value;
-use skep_json::json;
+use serde_json::{Value, json};
 
 /// The list, which marks the node that was asked.
 const TABLE: &str = "table {{.ID}} {{if .Self}}*{{else}} {{end}}\t{{.Hostname}}\t{{.Status}}\t{{.Availability}}\t\

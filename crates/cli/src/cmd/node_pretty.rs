@@ -76,7 +76,7 @@ fn trust(out: &mut String, info: &Value) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use skep_json::json;
+    use serde_json::json;
 
     #[test]
     fn people_see_what_docker_shows() {

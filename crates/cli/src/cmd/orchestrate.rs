@@ -5,8 +5,7 @@ use crate::client::{query, segment};
 use crate::flags::service::{Rebalance, WhyFlags};
 use crate::{Client, Failure, Outcome};
 use anyhow::anyhow;
-use serde_json::Value;
-use skep_json::json;
+use serde_json::{Value, json};
 
 pub(crate) async fn rebalance(client: &Client, flags: &Rebalance) -> Outcome {
     let names = match (flags.all, flags.services.as_slice()) {

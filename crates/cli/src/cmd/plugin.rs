@@ -12,8 +12,7 @@ use crate::pack::Pack;
 use crate::{Client, Outcome, human, raw, stream};
 use anyhow::{Context, anyhow};
 use hyper::Method;
-use serde_json::Value;
-use skep_json::json;
+use serde_json::{Value, json};
 
 pub(crate) async fn dispatch(client: &Client, verb: Plugin) -> Outcome {
     match verb {

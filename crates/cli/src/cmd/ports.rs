@@ -61,7 +61,7 @@ fn bracketed(address: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use skep_json::json;
+    use serde_json::json;
 
     fn check(list: &[(&str, u64, u64, &str)], expect: &str) {
         let port = |(address, outside, inside, protocol): &(&str, u64, u64, &str)| match *address {

@@ -11,8 +11,7 @@ use crate::{Client, Failure, Outcome, parse};
 use anyhow::{Context, anyhow};
 use http_body_util::BodyExt;
 use hyper_util::rt::TokioIo;
-use serde_json::Value;
-use skep_json::json;
+use serde_json::{Value, json};
 
 /// Exit codes of a container that could not be started, as in docker.
 const CANNOT_RUN: i32 = 125;

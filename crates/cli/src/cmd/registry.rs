@@ -11,8 +11,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE;
 use hyper::Method;
 use indicatif::{MultiProgress, ProgressBar, ProgressDrawTarget, ProgressStyle};
-use serde_json::Value;
-use skep_json::json;
+use serde_json::{Value, json};
 use std::collections::HashMap;
 
 pub(crate) async fn pull(client: &Client, flags: &Pull) -> Outcome {

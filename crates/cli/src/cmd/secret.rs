@@ -12,8 +12,7 @@ use anyhow::{Context, anyhow};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use chrono::Utc;
-use serde_json::Value;
-use skep_json::json;
+use serde_json::{Value, json};
 use std::io::Read;
 
 /// More than the largest config may have.

@@ -14,8 +14,7 @@ use crate::flags::service_update::Update;
 use crate::format::Listing;
 use crate::{Client, Failure, Outcome, human, raw};
 use hyper::Method;
-use serde_json::Value;
-use skep_json::json;
+use serde_json::{Value, json};
 
 pub(crate) async fn dispatch(client: &Client, verb: Service) -> Outcome {
     match verb {

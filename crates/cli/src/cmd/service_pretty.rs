@@ -220,7 +220,7 @@ fn health(out: &mut String, check: &Value) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use skep_json::json;
+    use serde_json::json;
 
     #[test]
     fn people_see_what_docker_shows() {

@@ -333,7 +333,7 @@ impl Drop for Display {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use skep_json::json;
+    use serde_json::json;
 
     fn check(service: &Value, tasks: Value) -> Look {
         look(service, tasks.as_array().unwrap().iter())

@@ -10,8 +10,7 @@ use crate::flags::service::{Scale, Services};
 use crate::flags::service_settings::Convergence;
 use crate::{Client, Outcome};
 use anyhow::{Result, anyhow, bail};
-use serde_json::Value;
-use skep_json::json;
+use serde_json::{Value, json};
 use std::cell::RefCell;
 
 /// Label of a stopped service: the replicas that `start` gives it back.

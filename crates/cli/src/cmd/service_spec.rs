@@ -8,8 +8,7 @@ use crate::flags::service::Create;
 use crate::flags::service_settings::Common;
 use crate::{Outcome, parse};
 use anyhow::{Result, anyhow, bail};
-use serde_json::Value;
-use skep_json::json;
+use serde_json::{Value, json};
 
 /// The body of `POST /services/create`, without secrets and configs.
 pub(crate) fn spec(flags: &Create) -> Result<Value> {

@@ -184,7 +184,7 @@ mod tests {
     use super::*;
     use crate::flags::service::Service;
     use crate::flags::{Skep, Verb};
-    use skep_json::json;
+    use serde_json::json;
 
     #[test]
     fn lists_replace_by_key() {

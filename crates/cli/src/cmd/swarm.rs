@@ -5,8 +5,7 @@ use crate::cell::text;
 use crate::client::query;
 use crate::flags::swarm::{Address, Init, Join, JoinToken, Leave, Settings, Swarm, Update};
 use crate::{Client, Outcome, parse};
-use serde_json::Value;
-use skep_json::json;
+use serde_json::{Value, json};
 
 pub(crate) async fn dispatch(client: &Client, verb: Swarm) -> Outcome {
     match verb {

@@ -6,9 +6,8 @@ use crate::flags::swarm::Ca;
 use crate::{Client, Outcome, parse, terminal};
 use anyhow::{Context, anyhow};
 use indicatif::{MultiProgress, ProgressBar, ProgressStyle};
-use serde_json::{Map, Value};
+use serde_json::{Map, Value, json};
 use sha2::{Digest, Sha256};
-use skep_json::json;
 use std::path::Path;
 use std::time::Duration;
 
@@ -219,7 +218,7 @@ impl Drop for Display {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use skep_json::json;
+    use serde_json::json;
 
     #[test]
     fn a_rotation_is_done_when_all_nodes_have_moved_and_trust_the_new_root_alone() {

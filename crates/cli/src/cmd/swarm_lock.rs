@@ -6,7 +6,7 @@ use crate::client::query;
 use crate::flags::swarm::UnlockKey;
 use crate::{Client, Outcome, terminal};
 use anyhow::anyhow;
-use skep_json::json;
+use serde_json::json;
 use std::io::{BufRead, Write};
 
 /// Longest line taken for a key.

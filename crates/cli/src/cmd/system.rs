@@ -10,8 +10,7 @@ use crate::template::Format;
 use crate::{Client, Outcome, parse, stream};
 use anyhow::anyhow;
 use chrono::{DateTime, Local, SecondsFormat, Utc};
-use serde_json::Value;
-use skep_json::json;
+use serde_json::{Value, json};
 use skep_model::image::host_architecture;
 use skep_units::size;
 

@@ -7,8 +7,7 @@ use crate::flags::ListFlags;
 use crate::format::{Listing, asked_for};
 use crate::{Client, Outcome, human, raw};
 use chrono::Utc;
-use serde_json::Value;
-use skep_json::json;
+use serde_json::{Value, json};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 

@@ -8,8 +8,7 @@ use crate::flags::network::{VolumeAbandon, VolumeMove, VolumeUse};
 use crate::format::Listing;
 use crate::{Client, Failure, Outcome, human, raw};
 use anyhow::anyhow;
-use serde_json::Value;
-use skep_json::json;
+use serde_json::{Value, json};
 use skep_units::size;
 use std::time::Duration;
 

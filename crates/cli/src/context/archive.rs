@@ -66,7 +66,7 @@ pub(crate) fn unpack(name: &str, from: impl Read) -> Result<Context> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use skep_json::json;
+    use serde_json::json;
 
     #[test]
     fn what_is_packed_comes_out_under_its_new_name() {

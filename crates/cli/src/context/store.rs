@@ -2,9 +2,8 @@
 
 use crate::docker_config;
 use anyhow::{Result, anyhow, bail};
-use serde_json::Value;
+use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
-use skep_json::json;
 use skep_os::{AtomicFile, Durability};
 use std::fs;
 use std::io::ErrorKind;

@@ -316,7 +316,7 @@ fn neighbours(facts: &Facts) -> Vec<Finding> {
 mod tests {
     use super::super::kernel::{Kernel, options};
     use super::*;
-    use skep_json::json;
+    use serde_json::json;
     use std::collections::BTreeSet;
 
     fn healthy() -> Facts {

@@ -167,7 +167,7 @@ fn certificates(facts: &SwarmFacts, now: DateTime<Utc>) -> Vec<Finding> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use skep_json::json;
+    use serde_json::json;
 
     fn facts() -> SwarmFacts {
         let node = |name: &str, reachable: &str| {

@@ -47,7 +47,7 @@ fn trouble(copy: &Value) -> Option<Finding> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use skep_json::json;
+    use serde_json::json;
 
     #[test]
     fn only_volumes_that_a_service_needs_are_reported() {

@@ -3,8 +3,7 @@
 use anyhow::{Context, Result, bail};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use serde_json::Value;
-use skep_json::json;
+use serde_json::{Value, json};
 
 /// The media type of a list that every registry takes.
 pub(crate) const LIST_TYPE: &str = "application/vnd.docker.distribution.manifest.list.v2+json";

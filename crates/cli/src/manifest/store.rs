@@ -70,7 +70,7 @@ fn file_name(image: &Reference) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use skep_json::json;
+    use serde_json::json;
 
     #[test]
     fn a_list_lies_where_docker_looks_for_it() {

@@ -73,7 +73,7 @@ fn pair(map: &mut Map<String, Value>, name: &str, text: &str) -> Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use skep_json::json;
+    use serde_json::json;
 
     #[test]
     fn mounts() {

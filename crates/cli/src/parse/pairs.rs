@@ -113,8 +113,8 @@ mod tests {
     #[test]
     fn labels_and_variables_have_names() {
         let given = |text: &str| [text.to_owned()];
-        assert_eq!(labels(&given("a=b=c")).unwrap(), skep_json::json!({"a": "b=c"}));
-        assert_eq!(labels(&given("a")).unwrap(), skep_json::json!({"a": ""}));
+        assert_eq!(labels(&given("a=b=c")).unwrap(), serde_json::json!({"a": "b=c"}));
+        assert_eq!(labels(&given("a")).unwrap(), serde_json::json!({"a": ""}));
         for bad in ["", "=x", "a b=1"] {
             assert!(labels(&given(bad)).is_err(), "{bad}");
         }

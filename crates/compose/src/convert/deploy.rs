@@ -6,7 +6,7 @@ use crate::error::Result;
 use crate::tree::Node;
 use crate::units;
 use serde_json::Value as Json;
-use skep_json::json;
+use serde_json::json;
 
 /// # Errors
 /// An unknown mode, or replicas where there are none.

@@ -9,7 +9,7 @@ use crate::units;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::Value as Json;
-use skep_json::json;
+use serde_json::json;
 use std::collections::BTreeSet;
 use std::path::Path;
 

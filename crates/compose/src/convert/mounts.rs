@@ -7,7 +7,7 @@ use crate::project::Project;
 use crate::tree::Node;
 use crate::units;
 use serde_json::Value as Json;
-use skep_json::json;
+use serde_json::json;
 
 /// # Errors
 /// A volume that is not defined, options of another kind of mount.

@@ -6,7 +6,7 @@ use crate::error::Result;
 use crate::project::Project;
 use crate::tree::Node;
 use serde_json::Value as Json;
-use skep_json::json;
+use serde_json::json;
 use std::collections::BTreeSet;
 
 /// The network of services that name none.

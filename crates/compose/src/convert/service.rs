@@ -5,8 +5,7 @@ use crate::error::Result;
 use crate::project::Project;
 use crate::tree::Node;
 use crate::units;
-use serde_json::{Map, Value as Json};
-use skep_json::json;
+use serde_json::{Map, Value as Json, json};
 
 /// # Errors
 /// A value that makes no sense or names what is not defined.

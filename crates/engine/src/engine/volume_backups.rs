@@ -88,7 +88,9 @@ impl Engine {
             .inspect_err(|error| tracing::warn!(%error, "a backup is sent without a temporary file"));
         let stream: ArchiveStream = match spool {
             // The pause then does not depend on the speed of the upload.
-            Ok(Some(file)) => Box::new(tokio::fs::File::from_std(own_thread::run("volume", move || backup.spool(file)).await?)),
+            Ok(Some(file)) => {
+                Box::new(tokio::fs::File::from_std(own_thread::run("volume", move || backup.spool(file)).await?))
+            }
             Ok(None) | Err(_) => archive_stream::stream(move |out| backup.send(out))?,
         };
         Ok((bytes, stream))

@@ -1,8 +1,8 @@
 //! Verbs that copy a volume's content to this node or away from it: restore, and both ends of a move.
 
 use super::Engine;
-use crate::own_thread;
 use crate::image::archive_stream::{self, ArchiveStream};
+use crate::own_thread;
 use crate::patient::Patient;
 use crate::sys::disk_space::DiskSpace;
 use crate::volume::archive::{Pass, Preamble};
@@ -51,7 +51,8 @@ impl Engine {
         let name = name.to_owned();
         let tar = Patient::new(tar);
         let replaces = if force { Replaces::Anything } else { Replaces::EmptyVolume };
-        own_thread::run("volume", move || engine.volumes.copies.alone(&name, || engine.restore(&name, replaces, tar))).await
+        own_thread::run("volume", move || engine.volumes.copies.alone(&name, || engine.restore(&name, replaces, tar)))
+            .await
     }
 
     fn restore(&self, name: &str, replaces: Replaces<'_>, tar: impl Read) -> Result<Option<String>> {
@@ -143,7 +144,8 @@ impl Engine {
         let engine = self.clone();
         let name = name.to_owned();
         let stream = Patient::new(stream);
-        own_thread::run("volume", move || engine.volumes.copies.alone(&name, || engine.receive(&name, &pass, stream))).await
+        own_thread::run("volume", move || engine.volumes.copies.alone(&name, || engine.receive(&name, &pass, stream)))
+            .await
     }
 
     fn receive(&self, name: &str, pass: &Pass, stream: impl Read) -> Result<()> {

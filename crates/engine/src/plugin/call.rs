@@ -3,8 +3,7 @@
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
-use skep_json::json;
+use serde_json::{Value, json};
 use skep_model::{Error, Result};
 use std::path::PathBuf;
 use std::time::Duration;

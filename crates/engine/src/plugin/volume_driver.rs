@@ -2,8 +2,7 @@
 
 use super::Plugin;
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
-use skep_json::json;
+use serde_json::{Value, json};
 use skep_model::{Error, Result, Timestamp};
 use std::collections::BTreeMap;
 use std::path::PathBuf;

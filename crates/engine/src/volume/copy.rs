@@ -112,7 +112,8 @@ fn copy_attributes(from: &Path, to: &Path) -> io::Result<()> {
                 tracing::warn!(path = %from.display(), name = %name.display(), %error, "extended attribute left out");
             }
             Err(error) => {
-                let text = format!("cannot copy the extended attribute {} of {}: {error}", name.display(), from.display());
+                let text =
+                    format!("cannot copy the extended attribute {} of {}: {error}", name.display(), from.display());
                 return Err(io::Error::new(error.kind(), text));
             }
         }

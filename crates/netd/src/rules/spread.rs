@@ -2,9 +2,9 @@
 
 use crate::nft::expression::{Family, Rule};
 use crate::nft::table::Value;
+use siphasher::sip::SipHasher13;
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher, BuildHasherDefault, Hash};
-use siphasher::sip::SipHasher13;
 
 /// Clients are told apart by as many numbers; more would make the shares of few backends more even.
 const SOURCES: u32 = 512;
@@ -63,7 +63,8 @@ mod tests {
 
     #[test]
     fn clients_get_the_same_backends_as_in_released_versions() {
-        let backends: Vec<std::net::IpAddr> = ["10.0.0.1", "10.0.0.2", "fd00::3"].map(|text| text.parse().unwrap()).into();
+        let backends: Vec<std::net::IpAddr> =
+            ["10.0.0.1", "10.0.0.2", "fd00::3"].map(|text| text.parse().unwrap()).into();
         let position = |number| backends.iter().position(|backend| Some(*backend) == favourite(number, &backends));
         assert_eq!((0..12).filter_map(position).collect::<Vec<_>>(), [2, 2, 0, 0, 0, 0, 2, 2, 1, 1, 2, 0]);
     }

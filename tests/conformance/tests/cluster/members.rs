@@ -2,7 +2,8 @@
 
 use crate::Scenario;
 use crate::swarm::{
-    create, formed, formed_with, ids_beside, nodes, nodes_become, on_all, running, settled, settled_without, spread, tasks,
+    create, formed, formed_with, ids_beside, nodes, nodes_become, on_all, running, settled, settled_without, spread,
+    tasks,
 };
 use anyhow::{Context, Result, ensure};
 use skep_conformance::{Lab, Options, wait};

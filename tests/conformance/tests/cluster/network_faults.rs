@@ -259,10 +259,16 @@ fn a_restarted_netd_gets_its_damaged_state_again(lab: &mut Lab) -> Result<()> {
     create(node, "web", &["--publish", "8080:80", "busybox", "sleep", "100000"])?;
     settled(node, "web", 1)?;
     // A late change of the swarm's state would make the agent send it anyway.
-    wait::until("netd to be in step", || verified(node))?;
-    node.inside_ok(&["sh", "-ec", "for file in /run/skep/netd/*.cluster; do test -s $file; echo damaged >$file; done"])?;
+    verified(lab)?;
+    node.inside_ok(&[
+        "sh",
+        "-ec",
+        "for file in /run/skep/netd/*.cluster; do test -s $file; echo damaged >$file; done",
+    ])?;
     node.kill_netd()?;
-    wait::until("netd to notice", || node.inside_ok(&["grep", "UNREADABLE", "/run/skep/netd/netd.log"]))?;
+    wait::until("netd to notice", || {
+        node.inside_ok(&["grep", "a state file is malformed", "/run/skep/netd/netd.log"])
+    })?;
     wait::until("the swarm's state", || {
         let failing = node.get("/skep/networks/verify")?["Failing"].to_string();
         ensure!(failing == "[]", "{failing}");

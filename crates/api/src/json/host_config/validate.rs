@@ -52,8 +52,7 @@ fn check_host(entry: &str) -> Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::Value;
-    use skep_json::json;
+    use serde_json::{Value, json};
 
     fn checked(host: Value) -> Result<()> {
         check(&serde_json::from_value(host).unwrap())

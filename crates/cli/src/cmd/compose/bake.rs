@@ -1,8 +1,7 @@
 //! Describes a project's builds as a file for `docker buildx bake`. Pure.
 
-use serde_json::{Map, Value};
+use serde_json::{Map, Value, json};
 use skep_compose::{Build, LocalService};
-use skep_json::json;
 
 /// One target a service.
 pub(super) fn file(services: &[&LocalService]) -> Value {

@@ -6,9 +6,8 @@ use super::seen::Seen;
 use super::sharing::{SPACES, before_colon, normal, words};
 use crate::cell::text;
 use anyhow::{Result, anyhow};
-use serde_json::Value;
+use serde_json::{Value, json};
 use skep_compose::LocalService;
-use skep_json::json;
 use std::collections::BTreeSet;
 
 /// Label values that all containers of a project share.

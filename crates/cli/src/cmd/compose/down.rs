@@ -8,8 +8,7 @@ use crate::client::{query, segment};
 use crate::flags::compose::Down;
 use crate::{Failure, Outcome};
 use anyhow::anyhow;
-use serde_json::Value;
-use skep_json::json;
+use serde_json::{Value, json};
 
 pub(super) async fn down(context: &Context<'_>, flags: &Down) -> Outcome {
     if let Some(which) = flags.rmi.as_deref().filter(|which| !matches!(*which, "all" | "local")) {

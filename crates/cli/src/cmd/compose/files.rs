@@ -10,9 +10,8 @@ use crate::format::Listing;
 use crate::{Client, Outcome, raw};
 use anyhow::{Context as _, anyhow};
 use http::Method;
-use serde_json::Value;
+use serde_json::{Value, json};
 use skep_compose::LocalService;
-use skep_json::json;
 use std::collections::BTreeMap;
 
 pub(super) async fn config(client: &Client, files: &Files, settings: &Settings, flags: &Config) -> Outcome {

@@ -90,7 +90,7 @@ fn quoted(word: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use skep_json::json;
+    use serde_json::json;
 
     #[test]
     fn fields_stand_in_their_order_and_empty_ones_are_left_out() {

@@ -6,8 +6,8 @@ use crate::cell::text;
 use crate::stream::Frames;
 use crate::{Client, Failure, Outcome};
 use anyhow::anyhow;
+use serde_json::json;
 use skep_compose::Hook;
-use skep_json::json;
 use std::time::Duration;
 use tokio::io::AsyncReadExt;
 

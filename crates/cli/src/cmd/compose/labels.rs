@@ -59,7 +59,7 @@ pub(super) fn needed(label: &str) -> Vec<String> {
 /// Puts labels beside those that a body has.
 pub(super) fn add(body: &mut Value, labels: &[(&str, String)]) {
     if !body["Labels"].is_object() {
-        body["Labels"] = skep_json::json!({});
+        body["Labels"] = serde_json::json!({});
     }
     for (name, value) in labels {
         body["Labels"][*name] = value.clone().into();

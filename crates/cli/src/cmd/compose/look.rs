@@ -13,8 +13,7 @@ use crate::format::{Listing, table};
 use crate::{Outcome, human, raw, stream};
 use anyhow::anyhow;
 use chrono::{DateTime, Local, SecondsFormat, Utc};
-use serde_json::{Map, Value};
-use skep_json::json;
+use serde_json::{Map, Value, json};
 use skep_units::size;
 use std::collections::BTreeSet;
 

@@ -312,7 +312,7 @@ mod tests {
     fn only_images_without_a_name_of_their_own_are_renamed() {
         let renamed = |image: &str| {
             let build = Some(Build { tags: vec![image.to_owned(), "more".into()], ..Build::default() });
-            let body = skep_json::json!({ "Image": image });
+            let body = serde_json::json!({ "Image": image });
             let mut service =
                 LocalService { key: "web".into(), image: image.into(), build, body, ..LocalService::default() };
             rename_image("shop", &mut service);

@@ -80,7 +80,7 @@ pub(super) async fn check(client: &Client, verb: &Verb, name: &str) -> Outcome {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use skep_json::json;
+    use serde_json::json;
 
     #[test]
     fn a_manager_knows_the_stacks_volumes_and_a_worker_assumes_all() {

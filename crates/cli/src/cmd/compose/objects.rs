@@ -86,7 +86,7 @@ fn holds(map: &Value, pairs: &Value) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use skep_json::json;
+    use serde_json::json;
 
     fn check_network(definition: Value, labels: Value, expect: Fate) {
         let body = json!({"Driver": "bridge", "Labels": {"a": "1"}, "Options": {}, "Internal": false,

@@ -5,7 +5,7 @@ use crate::flags::compose::Manner;
 use anyhow::{Result, anyhow};
 use console::{Color, Style};
 use indicatif::{MultiProgress, ProgressBar, ProgressDrawTarget, ProgressState, ProgressStyle};
-use skep_json::json;
+use serde_json::json;
 use std::collections::BTreeMap;
 use std::io::IsTerminal;
 use std::sync::{Mutex, MutexGuard, PoisonError};

@@ -10,8 +10,7 @@ use crate::flags::compose::{Ls, Ps};
 use crate::format::Listing;
 use crate::{Client, Outcome, raw};
 use anyhow::anyhow;
-use serde_json::Value;
-use skep_json::json;
+use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 
 pub(super) async fn ps(context: &Context<'_>, flags: &Ps) -> Outcome {

@@ -8,9 +8,8 @@ use super::{Context, body, hashes, labels, progress, stopping};
 use crate::cell::text;
 use crate::client::{query, segment};
 use crate::{Failure, Outcome};
-use serde_json::Value;
+use serde_json::{Value, json};
 use skep_compose::{LocalNetwork, LocalService, LocalVolume};
-use skep_json::json;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
 

@@ -10,8 +10,7 @@ use crate::flags::container as container_flags;
 use crate::flags::container::CreateFlags;
 use crate::{Failure, Outcome, parse, terminal};
 use anyhow::{Context as _, anyhow};
-use serde_json::Value;
-use skep_json::json;
+use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::io::Read;
 

@@ -4,8 +4,7 @@ use super::{labels, sharing};
 use crate::cell::text;
 use crate::client::{query, segment};
 use crate::{Client, Failure, Outcome};
-use serde_json::Value;
-use skep_json::json;
+use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A container of a project.

@@ -112,7 +112,7 @@ fn verdict(seen: &Value, name: &str, goal: Goal) -> Verdict {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use skep_json::json;
+    use serde_json::json;
 
     fn check(state: Value, goal: Goal, expect: &str) {
         let found = match verdict(&json!({ "State": state }), "c", goal) {

@@ -10,8 +10,7 @@ use crate::stream::{download, get_stream, json_lines, progress_error};
 use crate::{Client, Failure, Outcome};
 use anyhow::anyhow;
 use hyper::{Method, Response, body::Incoming};
-use serde_json::Value;
-use skep_json::json;
+use serde_json::{Value, json};
 use std::cell::RefCell;
 use std::io::Cursor;
 

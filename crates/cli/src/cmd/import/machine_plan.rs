@@ -4,8 +4,7 @@ use super::plan::Plan;
 use super::{OWN_NAME, list};
 use crate::cell::text;
 use crate::cmd::stack::same::normal;
-use serde_json::{Map, Value};
-use skep_json::json;
+use serde_json::{Map, Value, json};
 use skep_units::size;
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -82,7 +82,7 @@ impl Plan {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use skep_json::json;
+    use serde_json::json;
 
     #[test]
     fn what_differs_is_named_without_its_values() {

@@ -2,8 +2,7 @@
 
 use super::plan::Plan;
 use super::{machine_plan, swarm_plan};
-use serde_json::Value;
-use skep_json::json;
+use serde_json::{Value, json};
 
 fn made(plan: &Plan) -> Vec<String> {
     plan.steps.iter().map(|step| format!("{} {}", step.kind, step.name)).collect()

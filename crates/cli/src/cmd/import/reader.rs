@@ -7,8 +7,7 @@ use crate::client::{filters, query, segment};
 use crate::stream::Frames;
 use crate::{Client, Failure, Outcome};
 use anyhow::anyhow;
-use serde_json::Value;
-use skep_json::json;
+use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 

@@ -5,8 +5,7 @@ use super::plan::Plan;
 use crate::cell::text;
 use crate::cmd::stack::same::{comparable, normal};
 use ipnet::IpNet;
-use serde_json::{Map, Value};
-use skep_json::json;
+use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
 
 /// Option by which Docker shows the identifier that it chose for an overlay.

@@ -71,7 +71,7 @@ fn line(look: &Look) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use skep_json::json;
+    use serde_json::json;
 
     #[test]
     fn a_line_says_how_far_a_service_is_and_what_is_wrong() {

@@ -78,8 +78,7 @@ fn verdict(look: &Look, condition: Condition) -> Verdict {
 mod tests {
     use super::*;
     use crate::cmd::service_progress::look;
-    use serde_json::Value;
-    use skep_json::json;
+    use serde_json::{Value, json};
 
     fn task(slot: u64, state: &str, error: &str) -> Value {
         let desired = if matches!(state, "complete" | "failed" | "rejected") { "shutdown" } else { "running" };

@@ -211,7 +211,7 @@ fn explain<T>(result: Outcome<T>, doing: impl FnOnce() -> String) -> Outcome<T> 
 mod tests {
     use super::*;
     use crate::client::ApiError;
-    use skep_json::json;
+    use serde_json::json;
 
     #[test]
     fn a_refusal_says_what_was_being_done() {

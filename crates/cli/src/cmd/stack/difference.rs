@@ -104,7 +104,7 @@ pub(super) fn content(old: &Value, new: &Value) -> Vec<Line> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use skep_json::json;
+    use serde_json::json;
 
     fn check(lines: Vec<Line>, expect: &[&str]) {
         let text = |line| match line {

@@ -20,9 +20,8 @@ use crate::flags::stack::{Config, Ls, Ps, Services, Stack};
 use crate::format::Listing;
 use crate::{Client, Outcome, raw};
 use anyhow::anyhow;
-use serde_json::Value;
+use serde_json::{Value, json};
 use skep_compose::NAMESPACE_LABEL;
-use skep_json::json;
 use std::collections::BTreeMap;
 
 pub(crate) async fn dispatch(client: &Client, verb: Stack) -> Outcome {

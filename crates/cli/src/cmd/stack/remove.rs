@@ -110,7 +110,7 @@ fn on_nodes_that_are_down(tasks: &[Value], nodes: &Value) -> BTreeMap<String, us
 #[cfg(test)]
 mod tests {
     use super::*;
-    use skep_json::json;
+    use serde_json::json;
 
     #[test]
     fn tasks_of_a_node_that_is_down_are_not_waited_for() {

@@ -4,8 +4,7 @@
 //! brought into one form first. When in doubt two specs differ: an update that changes
 //! nothing costs nothing, one that is not sent would be lost.
 
-use serde_json::{Map, Value};
-use skep_json::json;
+use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
 
 /// Fields in which zero or false says something that their absence does not.

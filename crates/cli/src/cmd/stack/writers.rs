@@ -85,7 +85,7 @@ fn repository(image: &str) -> &str {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use skep_json::json;
+    use serde_json::json;
 
     fn spec(image: &str, args: &[&str], is_read_only: bool) -> Value {
         let mount = json!({"Type": "volume", "Source": "shop_data", "Target": "/data", "ReadOnly": is_read_only});

@@ -213,7 +213,7 @@ fn containers(loads: &BTreeMap<String, Load>) -> Vec<Row> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use skep_json::json;
+    use serde_json::json;
 
     fn look(seconds: u64) -> Look {
         let container = |task: &str, used: u64| json!({"ID": task, "TaskID": task, "CPUNanoseconds": used * seconds, "Memory": 1024});

@@ -1,5 +1,6 @@
 //! Decides which volumes are a slot's, and so on which node its task may run.
 
+use crate::labels::STACK_LABEL;
 use crate::plan::constraint;
 use crate::plan::fit::{name, names};
 use crate::store::Store;
@@ -7,7 +8,6 @@ use crate::volumes::{
     Presence, binds, holds, is_arriving, is_current, is_shared, is_stale, is_used_by, live_users, presence, record_on,
 };
 use skep_model::Timestamp;
-use crate::labels::STACK_LABEL;
 use skep_model::id::NodeId;
 use skep_model::node::{Availability, Node, NodeState};
 use skep_model::service::{Service, ServiceMode};

@@ -10,8 +10,7 @@ use crate::project::Project;
 use crate::short::range;
 use crate::tree::Node;
 use crate::units;
-use serde_json::{Map, Value as Json};
-use skep_json::json;
+use serde_json::{Map, Value as Json, json};
 use std::fmt;
 
 /// Ports that one service may expose.

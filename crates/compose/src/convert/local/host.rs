@@ -8,8 +8,7 @@ use crate::error::Result;
 use crate::files::{Files, read_text};
 use crate::tree::{Node, Value};
 use crate::units;
-use serde_json::{Map, Value as Json};
-use skep_json::json;
+use serde_json::{Map, Value as Json, json};
 use std::collections::BTreeMap;
 use std::path::Path;
 

@@ -22,7 +22,7 @@ pub use build::Build;
 pub use container::PlacedFile;
 pub use develop::{Action, Hook, Watch};
 use serde_json::Value as Json;
-use skep_json::json;
+use serde_json::json;
 use std::collections::BTreeMap;
 
 /// Everything that a project consists of.

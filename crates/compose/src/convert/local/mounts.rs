@@ -6,8 +6,7 @@ use crate::error::Result;
 use crate::project::Project;
 use crate::tree::Node;
 use crate::units;
-use serde_json::{Map, Value as Json};
-use skep_json::json;
+use serde_json::{Map, Value as Json, json};
 
 /// Folder in which secrets appear.
 const SECRETS: &str = "/run/secrets";

@@ -5,8 +5,7 @@ use crate::convert::{list, networks as shared, set, texts};
 use crate::error::Result;
 use crate::project::Project;
 use crate::tree::Node;
-use serde_json::{Map, Value as Json};
-use skep_json::json;
+use serde_json::{Map, Value as Json, json};
 
 /// The network of services that name none.
 pub(super) const DEFAULT: &str = "default";

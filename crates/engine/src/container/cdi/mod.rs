@@ -5,8 +5,7 @@
 mod yaml;
 
 use serde::Deserialize;
-use serde_json::Value;
-use skep_json::json;
+use serde_json::{Value, json};
 use skep_model::container::{DeviceRequest, HostConfig};
 use skep_model::{Error, Result};
 use std::os::unix::fs::{FileTypeExt, MetadataExt};

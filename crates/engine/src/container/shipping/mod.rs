@@ -133,7 +133,9 @@ impl Shipment {
         let save_failures = Recurring::default();
         while let Some(first) = lines.recv().await {
             let mut batch = vec![first];
-            while batch.len() < BATCH_MAX && let Ok(line) = lines.try_recv() {
+            while batch.len() < BATCH_MAX
+                && let Ok(line) = lines.try_recv()
+            {
                 batch.push(line);
             }
             batch.retain(&mut is_new);

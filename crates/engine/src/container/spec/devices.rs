@@ -1,8 +1,7 @@
 //! Devices: which are made in the container, and which its processes may use.
 
 use crate::container::cdi;
-use serde_json::Value;
-use skep_json::json;
+use serde_json::{Value, json};
 use skep_model::container::HostConfig;
 use skep_model::{Error, Result};
 use std::os::unix::fs::{FileTypeExt, MetadataExt, PermissionsExt};

@@ -1,9 +1,8 @@
 //! Resource limits in OCI form, less what the kernel cannot do.
 
 use crate::sys::kernel::Kernel;
-use serde_json::{Map, Value};
+use serde_json::{Map, Value, json};
 use skep_cgroup::Processors;
-use skep_json::json;
 use skep_model::container::{HostConfig, RateKind, Resources, Ulimit};
 use skep_model::{Error, Result};
 use std::os::unix::fs::{FileTypeExt, MetadataExt};

@@ -2,8 +2,7 @@
 //! reaches into the kernel needs the capability that stands for it, the rest fails
 //! with EPERM.
 
-use serde_json::Value;
-use skep_json::json;
+use serde_json::{Value, json};
 use std::collections::BTreeSet;
 
 const EPERM: u32 = 1;
