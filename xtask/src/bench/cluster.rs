@@ -12,15 +12,15 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 pub(crate) const LINES: [Line; 5] = [
-    line("leader", "write through the leader, 3 managers", "1"),
-    line("follower", "write through a follower, 3 managers", "1"),
-    line("one", "16 clients create, 1 manager", "≥ 2"),
-    line("three", "16 clients create, 3 managers", "≥ 1"),
-    line("failover", "leader killed: until the next write is accepted", "median ≤ 1 s"),
+    line("leader", "write through the leader, 3 managers"),
+    line("follower", "write through a follower, 3 managers"),
+    line("one", "16 clients create, 1 manager"),
+    line("three", "16 clients create, 3 managers"),
+    line("failover", "leader killed: until the next write is accepted"),
 ];
 
-const fn line(name: &'static str, title: &'static str, must: &'static str) -> Line {
-    Line { name, title, must, aim: "-" }
+const fn line(name: &'static str, title: &'static str) -> Line {
+    Line { name, title }
 }
 
 const MANAGERS: usize = 3;

@@ -33,15 +33,13 @@ pub(crate) fn measure(skep: &Path, build: bool) -> Result<String> {
     let sizes: Vec<Told> = lines.map(serde_json::from_str).collect::<Result<_, _>>().context("endpoint_table")?;
     let head = [
         "endpoints of services",
-        "one moves: in the kernel after",
+        "time to apply one move",
         "growth exponent",
-        "ten move at once",
-        "must",
-        "told for it",
-        "all of them",
-        "in the kernel after",
+        "ten moves at once",
+        "update size",
+        "full state size",
+        "time to apply the full state",
         "netd's PSS",
-        "must",
     ];
     let mut before: Option<&Told> = None;
     let mut rows = Vec::new();
@@ -52,12 +50,10 @@ pub(crate) fn measure(skep: &Path, build: bool) -> Result<String> {
             format!("{} ms", number(size.changed_ms)),
             growth.unwrap_or_else(|| "-".into()),
             format!("{} ms", number(size.many_changed_ms)),
-            "< 5 ms".into(),
             format!("{} bytes", size.change_bytes),
             format!("{} KiB", number(size.table_bytes / 1024.0)),
             format!("{} ms", number(size.loaded_ms)),
             format!("{} MiB", number(size.pss_kib / 1024.0)),
-            "< 64 MiB".into(),
         ]);
         before = Some(size);
     }

@@ -34,11 +34,11 @@ pub(super) fn measure(skep: &Path) -> Result<String> {
     let mut rows = proxy(&lab(skep, 1)?)?;
     rows.extend(spread(&lab(skep, 1 + RECEIVERS)?)?);
     rows.push(metrics(&lab(skep, 1)?)?);
-    Ok(plain(&["scenario", "skep", "beside it", "ratio", "must"].map(str::to_owned), &rows))
+    Ok(plain(&["scenario", "skep", "beside it", "ratio"].map(str::to_owned), &rows))
 }
 
-fn row(title: &str, ours: Measured, other: Measured, must: &str) -> Vec<String> {
-    vec![title.to_owned(), ours.show(), other.show(), number(ours.value / other.value), must.to_owned()]
+fn row(title: &str, ours: Measured, other: Measured) -> Vec<String> {
+    vec![title.to_owned(), ours.show(), other.show(), number(ours.value / other.value)]
 }
 
 fn shell(node: &Node, script: &str) -> Result<String> {
@@ -73,7 +73,6 @@ fn proxy(lab: &Lab) -> Result<Rows> {
             &format!("{title}: proxy, nginx"),
             Measured::median(ours, "/s")?,
             Measured::median(nginx, "/s")?,
-            "≥ 0.9",
         ));
     }
     let memory = |pattern: &str| {
@@ -81,7 +80,7 @@ fn proxy(lab: &Lab) -> Result<Rows> {
         let script = format!("for pid in $(pgrep -f '{pattern}'); do cat /proc/$pid/smaps_rollup; done | {sum}");
         Ok::<_, anyhow::Error>(Measured::once(shell(node, &script)?.parse()?, "MiB"))
     };
-    rows.push(row("PSS after that: proxy, nginx", memory("[s]kep proxy")?, memory("^nginx:")?, "≤ 1"));
+    rows.push(row("PSS after that: proxy, nginx", memory("[s]kep proxy")?, memory("^nginx:")?));
     Ok(rows)
 }
 
@@ -120,8 +119,8 @@ fn spread(lab: &Lab) -> Result<Rows> {
     })?;
     let spread = Measured::once(start.elapsed().as_secs_f64(), "s");
     Ok(vec![
-        row("500 MB: to 10 nodes until all run, one pull from a registry", spread, pulled, "≤ 3"),
-        row("peak RSS of a receiver's daemon: after, before", peak_memory(receiver)?, before, "-"),
+        row("500 MB: to 10 nodes until all run, one pull from a registry", spread, pulled),
+        row("peak RSS of a receiver's daemon: after, before", peak_memory(receiver)?, before),
     ])
 }
 
@@ -172,7 +171,7 @@ fn metrics(lab: &Lab) -> Result<Vec<String>> {
         used.push(shell(node, script)?.parse::<f64>()?);
     }
     let share = Measured::once(100.0 * (used[2] - used[0]) / (2 * SCRAPE_PERIOD).as_secs_f64(), "%");
-    Ok(["idle manager with 20 tasks, scraped every 15 s: share of a core", &share.show(), "-", "-", "< 1 %"]
+    Ok(["idle manager with 20 tasks, scraped every 15 s: share of a core", &share.show(), "-", "-"]
         .map(str::to_owned)
         .into())
 }

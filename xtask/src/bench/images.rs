@@ -11,18 +11,18 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 pub(crate) const SCENARIOS: &[Scenario] = &[
-    Scenario::new("ps50", "`ps` with 50 containers", ["0.8", "-"], ps_of_50),
-    Scenario::new("list50", "the same, asked on the API's socket", ["0.8", "0.4"], list_of_50),
-    Scenario::new("rm50", "`rm -f` of 50 running", ["0.4", "0.1"], rm_of_50),
-    Scenario::new("build", "9-step build, `--no-cache`", ["0.6", "0.3"], build_anew),
-    Scenario::new("cached", "9-step build, all cached", ["0.8", "0.4"], build_cached),
-    Scenario::new("kit", "the same by BuildKit, `--no-cache`", ["0.6", "0.3"], buildkit_anew),
-    Scenario::new("kitcached", "the same by BuildKit, all cached", ["0.8", "0.4"], buildkit_cached),
-    Scenario::new("copy", "build with `COPY` of 100 MiB", ["0.8", "0.4"], build_copy),
-    Scenario::new("load", "`load` of a 149 MB image, base present", ["0.8", "0.4"], load),
-    Scenario::new("push", "first `push` of a 149 MB image", ["0.8", "0.4"], first_push),
-    Scenario::new("pull", "`pull` of a 149 MB image", ["0.8", "0.4"], pull),
-    Scenario::new("port", "PSS per published port", ["0 MiB", "0 MiB"], port_memory),
+    Scenario::new("ps50", "`ps` with 50 containers", ps_of_50),
+    Scenario::new("list50", "the same, asked on the API's socket", list_of_50),
+    Scenario::new("rm50", "`rm -f` of 50 running", rm_of_50),
+    Scenario::new("build", "9-step build, `--no-cache`", build_anew),
+    Scenario::new("cached", "9-step build, all cached", build_cached),
+    Scenario::new("kit", "the same by BuildKit, `--no-cache`", buildkit_anew),
+    Scenario::new("kitcached", "the same by BuildKit, all cached", buildkit_cached),
+    Scenario::new("copy", "build with `COPY` of 100 MiB", build_copy),
+    Scenario::new("load", "`load` of a 149 MB image, base present", load),
+    Scenario::new("push", "first `push` of a 149 MB image", first_push),
+    Scenario::new("pull", "`pull` of a 149 MB image", pull),
+    Scenario::new("port", "PSS per published port", port_memory),
 ];
 
 const CONTAINERS: usize = 50;

@@ -32,34 +32,34 @@ pub(crate) fn measure(skep: &Path) -> Result<String> {
     lab.node(1).ok(&["network", "create", "-d", "overlay", "bench"])?;
     let tasks = Tasks::start(&lab)?;
     let mut rows: Vec<Vec<String>> = Vec::new();
-    let mut row = |title: &str, (ours, other): (Vec<f64>, Vec<f64>), unit: &'static str, must: &str| -> Result<()> {
+    let mut row = |title: &str, (ours, other): (Vec<f64>, Vec<f64>), unit: &'static str| -> Result<()> {
         let ratio = Measured::median(ours.iter().zip(&other).map(|(ours, other)| ours / other).collect(), "")?;
         let (ours, other) = (Measured::median(ours, unit)?, Measured::median(other, unit)?);
-        rows.push(vec![title.to_owned(), ours.show(), other.show(), number(ratio.value), must.to_owned()]);
+        rows.push(vec![title.to_owned(), ours.show(), other.show(), number(ratio.value)]);
         Ok(())
     };
     say("TCP between tasks on two machines");
-    row("TCP between machines: overlay, VXLAN made by hand", throughput(&lab, &tasks)?, "Gbit/s", "0.95")?;
-    row("TCP between machines: overlay, no tunnel at all", beside_no_tunnel(&lab, &tasks)?, "Gbit/s", "-")?;
+    row("TCP between machines: overlay, VXLAN made by hand", throughput(&lab, &tasks)?, "Gbit/s")?;
+    row("TCP between machines: overlay, no tunnel at all", beside_no_tunnel(&lab, &tasks)?, "Gbit/s")?;
     say("requests to a published port");
     forward_by_hand(&lab, &tasks)?;
     let port = |port: u16| format!("{}:{port}", lab.node(2).address());
     for (title, header) in KINDS {
         let pair = by_turns(|| outside(&lab, &port(8080), header), || outside(&lab, &port(8081), header))?;
-        row(&format!("{title}: mesh, DNAT made by hand"), pair, "/s", "0.9")?;
+        row(&format!("{title}: mesh, DNAT made by hand"), pair, "/s")?;
     }
     say("requests to a virtual address");
     let by_hand = tasks.address_by_hand(&lab)?;
     for (title, header) in KINDS {
         let ours = || Tasks::ask(&lab, &tasks.client, &tasks.vip, header);
         let pair = by_turns(ours, || Tasks::ask(&lab, &tasks.client_by_hand, &by_hand, header))?;
-        row(&format!("{title}: virtual address, DNAT made by hand"), pair, "/s", "0.9")?;
+        row(&format!("{title}: virtual address, DNAT made by hand"), pair, "/s")?;
     }
     say("from running to the first answer through another machine");
     let (median, worst) = first_answers(&lab)?;
     let title = "running until the first answer through another machine: median, 99th of 100";
-    rows.push([title, &median, &worst, "-", "≤ 200 ms"].map(str::to_owned).into());
-    Ok(plain(&["scenario", "skep", "beside it", "ratio", "must"].map(str::to_owned), &rows))
+    rows.push([title, &median, &worst, "-"].map(str::to_owned).into());
+    Ok(plain(&["scenario", "skep", "beside it", "ratio"].map(str::to_owned), &rows))
 }
 
 /// Starts so many machines on one switch.

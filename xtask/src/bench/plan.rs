@@ -17,8 +17,6 @@ struct Planned {
     memory_bytes_per_task: f64,
 }
 
-/// Placements a second at least.
-const FLOOR: f64 = 100_000.0;
 
 pub(crate) fn measure(build: bool) -> Result<String> {
     if build {
@@ -35,7 +33,6 @@ pub(crate) fn measure(build: bool) -> Result<String> {
         "tasks onto nodes",
         "planned in",
         "placements/s",
-        "must",
         "growth exponent",
         "applied in",
         "planned again in",
@@ -50,7 +47,6 @@ pub(crate) fn measure(build: bool) -> Result<String> {
             format!("{} onto {}", size.tasks, size.nodes),
             format!("{} s", number(size.planned_secs)),
             format!("{:.0}", size.tasks / size.planned_secs),
-            format!("{FLOOR:.0}"),
             growth.unwrap_or_else(|| "-".into()),
             format!("{} s", number(size.applied_secs)),
             format!("{} s", number(size.again_secs)),

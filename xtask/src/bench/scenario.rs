@@ -19,23 +19,21 @@ impl Scenario {
     pub(crate) const fn new(
         name: &'static str,
         title: &'static str,
-        bounds: [&'static str; 2],
         run: fn(&mut Bed<'_>) -> Result<Measured>,
     ) -> Self {
-        let [must, aim] = bounds;
-        Self { line: Line { name, title, must, aim }, run }
+        Self { line: Line { name, title }, run }
     }
 }
 
 pub(crate) const SCENARIOS: &[Scenario] = &[
-    Scenario::new("start", "daemon start to first answer", ["0.4", "0.1"], daemon_start),
-    Scenario::new("idle", "idle PSS, all processes", ["0.5", "0.2"], idle_memory),
-    Scenario::new("run", "`run --rm busybox true`, bridge", ["0.5", "0.15"], run_rm),
-    Scenario::new("exec", "`exec` true", ["0.7", "0.35"], exec),
-    Scenario::new("many", "20 concurrent `run -d`", ["0.4", "0.15"], concurrent),
-    Scenario::new("container", "PSS per running container", ["0.6", "0.25"], container_memory),
-    Scenario::new("service3", "3 replicas: create to all running", ["0.5", "0.2"], replicas_3),
-    Scenario::new("service100", "100 replicas: create to all running", ["0.4", "0.12"], replicas_100),
+    Scenario::new("start", "daemon start to first answer", daemon_start),
+    Scenario::new("idle", "idle PSS, all processes", idle_memory),
+    Scenario::new("run", "`run --rm busybox true`, bridge", run_rm),
+    Scenario::new("exec", "`exec` true", exec),
+    Scenario::new("many", "20 concurrent `run -d`", concurrent),
+    Scenario::new("container", "PSS per running container", container_memory),
+    Scenario::new("service3", "3 replicas: create to all running", replicas_3),
+    Scenario::new("service100", "100 replicas: create to all running", replicas_100),
 ];
 
 /// Images, made without any registry.

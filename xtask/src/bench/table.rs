@@ -47,8 +47,6 @@ pub(crate) fn exponent(before: (f64, f64), after: (f64, f64)) -> String {
 pub(crate) struct Line {
     pub(crate) name: &'static str,
     pub(crate) title: &'static str,
-    pub(crate) must: &'static str,
-    pub(crate) aim: &'static str,
 }
 
 /// One engine's results, by the names of lines.
@@ -68,7 +66,7 @@ pub(crate) fn comparison(lines: &[Line], columns: &[Column]) -> String {
     let labels = columns.iter().map(|column| column.label.to_owned());
     let head: Vec<String> = std::iter::once("scenario".to_owned())
         .chain(labels)
-        .chain(["ratio", "must", "aim"].map(str::to_owned))
+        .chain(["ratio".to_owned()])
         .collect();
     let mut rows = Vec::new();
     for line in lines {
@@ -82,7 +80,7 @@ pub(crate) fn comparison(lines: &[Line], columns: &[Column]) -> String {
         };
         let shown = cells.iter().map(|cell| cell.map_or_else(|| "-".to_owned(), Measured::show));
         let row = std::iter::once(line.title.to_owned()).chain(shown);
-        rows.push(row.chain([ratio, line.must.to_owned(), line.aim.to_owned()]).collect());
+        rows.push(row.chain([ratio]).collect());
     }
     plain(&head, &rows)
 }
@@ -131,13 +129,13 @@ mod tests {
 
     #[test]
     fn a_line_that_nobody_measured_is_left_out() {
-        let line = |name| Line { name, title: name, must: "1", aim: "-" };
+        let line = |name| Line { name, title: name };
         let column = |label, value| Column { label, values: vec![("a", Measured::once(value, "ms"))] };
         let table = comparison(&[line("a"), line("b")], &[column("ours", 1.0), column("theirs", 4.0)]);
         assert_eq!(
             table,
-            "| scenario | ours | theirs | ratio | must | aim |\n| --- | --- | --- | --- | --- | --- |\n\
-             | a | 1.00 ms (n=1) | 4.00 ms (n=1) | 0.25 | 1 | - |\n"
+            "| scenario | ours | theirs | ratio |\n| --- | --- | --- | --- |\n\
+             | a | 1.00 ms (n=1) | 4.00 ms (n=1) | 0.25 |\n"
         );
     }
 }

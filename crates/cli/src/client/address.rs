@@ -73,7 +73,11 @@ impl Address {
                 "it is for root and the group {name}. As root: 'usermod -aG {name} {}', then log in again",
                 user_name()
             ),
-            None => "it is for root alone. Use sudo".into(),
+            None => format!(
+                "it is for root alone. Use sudo, or as root: 'groupadd -f docker; usermod -aG docker {}', then restart \
+                 skep and log in again",
+                user_name()
+            ),
         })
     }
 
