@@ -7,7 +7,7 @@ const FILES: [&str; 6] =
     ["control.proto", "gateway.proto", "filesync.proto", "secrets.proto", "ssh.proto", "upload.proto"];
 
 fn main() -> Result<(), Box<dyn Error>> {
-    // Asked for now, not when this was compiled: the folder may have moved since.
+    // Read at run time rather than with `env!`: the directory may have moved since this script was compiled.
     let root = PathBuf::from(std::env::var("CARGO_MANIFEST_DIR")?).join("../../proto/buildkit");
     println!("cargo:rerun-if-changed={}", root.display());
     let descriptors = protox::compile(FILES, [&root])?;

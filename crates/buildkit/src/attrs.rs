@@ -5,31 +5,31 @@ use skep_engine::build::{BuildOptions, Rules, Style};
 use skep_model::{Error, Result};
 use std::collections::BTreeMap;
 
-/// The one frontend there is.
+/// The only supported BuildKit frontend.
 pub(crate) const DOCKERFILE_FRONTEND: &str = "dockerfile.v0";
 
 const DEFAULT_DOCKERFILE: &str = "Dockerfile";
 
-/// A build that a client with a session asks for.
+/// A build request from a client that has an open session.
 #[derive(Debug, Clone, Default)]
 pub struct Request {
     pub session: String,
     pub options: BuildOptions,
-    /// Sessions that serve single folders, by the folder's name; the others are served by `session`.
+    /// Session IDs by local directory name. Directories not listed here are served by `session`.
     pub(crate) folder_sessions: BTreeMap<String, String>,
-    /// Names of the client's folders.
+    /// The names under which the client serves the context directory and the Dockerfile directory.
     pub(crate) context_folder: String,
     pub(crate) dockerfile_folder: String,
-    /// The Dockerfile is in its folder, wherever the context is.
+    /// Whether the Dockerfile comes from the client's Dockerfile directory, even if the context is remote.
     pub(crate) has_own_dockerfile: bool,
-    /// Address of a context that is no folder of the client; empty where it is one.
+    /// URL of a remote or uploaded context; empty if the context is a directory on the client.
     pub(crate) address: String,
     /// Named build contexts, in the client's notation.
     pub(crate) named: BTreeMap<String, String>,
-    /// The image's names are pushed when it is built.
+    /// Whether to push the image's tags after the build.
     pub(crate) push: bool,
     pub(crate) output: Output,
-    /// There is something to say instead of to build.
+    /// A frontend subrequest (such as lint) to serve instead of building.
     pub(crate) question: Option<Question>,
     /// Warnings for the client about ignored options.
     pub(crate) warnings: Vec<String>,
@@ -38,18 +38,18 @@ pub struct Request {
 /// The destination of a build's result.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) enum Output {
-    /// It stays here.
+    /// The image is kept in the local image store.
     #[default]
     Image,
-    /// Its files go to the client.
+    /// The image's files are sent to the client as a directory.
     Folder,
-    /// The same as one tar.
+    /// The image's files are sent to the client as a tar archive.
     Tar,
-    /// The image goes to the client, in a file that `load` reads and that is an OCI layout.
+    /// The image is sent to the client as an OCI layout archive that `load` can read.
     Archive,
 }
 
-/// Attributes that change nothing for this builder.
+/// Frontend attributes that are ignored because they have no effect on this builder.
 const HARMLESS: [&str; 7] =
     ["source", "multi-platform", "frontend.caps", "cmdline", "platform-split", "build-arg-defaults", "sharedkeyhint"];
 
@@ -82,7 +82,7 @@ impl Request {
         }
     }
 
-    /// The Dockerfile's name.
+    /// Returns the Dockerfile's file name, `Dockerfile` by default.
     pub(crate) fn dockerfile(&self) -> &str {
         match self.options.dockerfile.as_str() {
             "" => DEFAULT_DOCKERFILE,
@@ -90,14 +90,16 @@ impl Request {
         }
     }
 
-    /// The context is behind an address, not the client's.
+    /// Sets the URL of a remote context, which is used instead of a client directory.
     #[must_use]
     pub fn with_address(self, address: &str) -> Self {
         Self { address: address.to_owned(), ..self }
     }
 
+    /// Parses a request from frontend attributes.
+    ///
     /// # Errors
-    /// Attributes that this builder does not know, or that make no sense.
+    /// An attribute is unknown or has an invalid value.
     pub(crate) fn of_attributes<'a>(
         session: &str,
         attributes: impl IntoIterator<Item = (&'a String, &'a String)>,
@@ -175,7 +177,7 @@ impl Request {
         Ok(())
     }
 
-    /// A cache that the client would have used.
+    /// Adds a registry cache to `cache_from`. Other cache types only produce a warning.
     pub(crate) fn import_cache(&mut self, kind: &str, name: Option<&String>) {
         match (kind, name) {
             ("registry", Some(name)) => self.options.cache_from.push(name.clone()),
@@ -183,10 +185,10 @@ impl Request {
         }
     }
 
-    /// Reads what is to become of the image: its names.
+    /// Sets the output type, tags and push flag from an exporter's type and attributes.
     ///
     /// # Errors
-    /// Anything but an image of this machine.
+    /// The output type is not supported.
     pub(crate) fn export<'a>(
         &mut self,
         kind: &str,
@@ -215,12 +217,12 @@ impl Request {
     }
 }
 
-/// `name=ip,name=ip` as `name:ip`.
+/// Converts `name=ip,name=ip` to a list of `name:ip`.
 fn hosts(text: &str) -> Vec<String> {
     text.split(',').filter(|entry| !entry.is_empty()).map(|entry| entry.replacen('=', ":", 1)).collect()
 }
 
-/// A frontend subrequest, which is answered without building.
+/// A frontend subrequest, which is served without running a build.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Question {
     /// Lint warnings for the Dockerfile.
@@ -230,8 +232,10 @@ pub(crate) enum Question {
 }
 
 impl Question {
+    /// Parses a subrequest ID such as `frontend.lint`.
+    ///
     /// # Errors
-    /// Anything else, in BuildKit's words.
+    /// The subrequest is not supported. The message matches BuildKit's.
     pub(crate) fn parse(text: &str) -> Result<Self> {
         match text {
             "frontend.lint" => Ok(Self::Lint),

@@ -27,13 +27,13 @@ const AGENT_METHOD: &str = "/moby.sshforward.v1.SSH/CheckAgent";
 const CREDENTIALS_METHOD: &str = "/moby.filesync.v1.Auth/Credentials";
 /// The metadata key that names the SSH agent.
 const AGENT_KEY: &str = "buildkit.ssh.id";
-/// Docker Hub, as the engine asks and as sessions know it.
+/// The key under which the engine looks up Docker Hub credentials. Sessions use `DOCKER_HUB_HOST` instead.
 const DOCKER_HUB_KEY: &str = "https://index.docker.io/v1/";
 const DOCKER_HUB_HOST: &str = "registry-1.docker.io";
-/// Messages of an agent under way.
+/// Capacity of the queue of messages to a forwarded SSH agent.
 const AGENT_MESSAGES_MAX: usize = 16;
 const AGENT_BYTES: usize = 32 << 10;
-/// Room for a secret's message beside the secret.
+/// Maximum size of a gRPC message with a secret: the secret plus framing overhead.
 const SECRET_MESSAGE_MAX: usize = SECRET_BYTES_MAX + 4096;
 
 /// The URL of a context on the client's standard input.
@@ -44,7 +44,7 @@ const UPLOAD_KEY: &str = "urlpath";
 /// Streams the client's standard input.
 ///
 /// # Errors
-/// It has no such thing.
+/// The client does not offer this upload.
 pub(crate) async fn upload(session: &Session, path: &str) -> Result<impl AsyncRead + Send + Unpin + 'static> {
     let (ask, asked) = mpsc::channel(1);
     let mut request = Request::new(ReceiverStream::new(asked));
@@ -53,14 +53,14 @@ pub(crate) async fn upload(session: &Session, path: &str) -> Result<impl AsyncRe
     let answer = UploadClient::new(session.channel.clone()).pull(request).await;
     let answers = answer.map_err(|status| failed("the client's input", &status))?.into_inner();
     let pieces = answers.map(move |piece| {
-        // The client sends for as long as the asking lasts.
+        // Keep the request stream open: the client stops sending when it closes.
         let _asking = &ask;
         piece.map(|piece| Bytes::from(piece.data)).map_err(|status| io::Error::other(status.message().to_owned()))
     });
     Ok(StreamReader::new(pieces))
 }
 
-/// A client behind its session.
+/// A [`BuildClient`] that calls the client over its BuildKit session.
 pub(crate) struct SessionClient(pub(crate) Session);
 
 #[async_trait]
@@ -119,7 +119,7 @@ impl BuildClient for SessionClient {
     async fn credentials(&self, registry: &str) -> Result<Option<RegistryAuth>> {
         let host = match registry {
             DOCKER_HUB_KEY => DOCKER_HUB_HOST,
-            // Asked for under its other name already.
+            // Docker Hub was already looked up under `DOCKER_HUB_KEY`.
             "docker.io" => return Ok(None),
             other => other,
         };
@@ -134,7 +134,7 @@ impl BuildClient for SessionClient {
         };
         Ok(match (answer.username.is_empty(), answer.secret.is_empty()) {
             (_, true) => None,
-            // Without a user's name it is a token.
+            // A secret without a user name is an identity token.
             (true, false) => Some(RegistryAuth { identity_token: answer.secret, ..RegistryAuth::default() }),
             (false, false) => {
                 Some(RegistryAuth { username: answer.username, password: answer.secret, ..RegistryAuth::default() })

@@ -1,4 +1,4 @@
-//! The service a client asks for builds by.
+//! BuildKit's `Control` gRPC service, through which clients request builds.
 
 use crate::attrs::{DOCKERFILE_FRONTEND, Request as BuildRequest};
 use crate::error::status;
@@ -23,11 +23,11 @@ use std::pin::Pin;
 use tokio::sync::mpsc;
 use tonic::{Request, Response, Status, Streaming};
 
-/// Events that wait to become messages.
+/// Capacity of the queue of build events waiting to be converted to status messages.
 const EVENTS_MAX: usize = 64;
 const WORKER_ID: &str = "skep";
 
-/// The calls of one connection.
+/// Serves the `Control` gRPC calls of one connection.
 pub(crate) struct ControlService(pub(crate) BuildKit);
 
 type Streamed<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
@@ -42,13 +42,13 @@ impl Control for ControlService {
         let request = request.into_inner();
         let exporter = exporter(&request).map_err(status)?;
         let told = self.0.0.board.begin(&request.ref_name()).ok_or_else(|| status(too_many()))?;
-        // Whatever happens, who listens learns of the end.
+        // Notifies status listeners when the build ends, on every exit path.
         let _over = Over { buildkit: self.0.clone(), name: request.ref_name() };
         let mut wish = BuildRequest::default();
         wish.export(&exporter.r#type, &exporter.attrs).map_err(status)?;
         let built = match request.frontend.as_str() {
             "" if request.definition.is_none() => self.0.gateway_build(&request, &told).await,
-            // A build of nothing.
+            // An empty definition builds nothing.
             "" if request.definition.as_ref().is_some_and(Vec::is_empty) => Ok(Built::default()),
             DOCKERFILE_FRONTEND => {
                 let mut build =
@@ -68,7 +68,7 @@ impl Control for ControlService {
         let mut exporter_response: HashMap<String, String> = HashMap::new();
         if !built.images.is_empty() {
             let pushed = self.0.finish(&request, &wish, &built, &told).await.map_err(status)?;
-            // What a registry has is found by its manifest.
+            // A pushed image is identified by its manifest digest.
             exporter_response.insert("containerimage.digest".into(), pushed.unwrap_or_else(|| built.image.clone()));
             exporter_response.insert("containerimage.config.digest".into(), built.image);
         }
@@ -114,7 +114,7 @@ impl Control for ControlService {
         let labels = [
             ("org.mobyproject.buildkit.worker.executor", "skep"),
             ("org.mobyproject.buildkit.worker.snapshotter", "overlay"),
-            // What `--add-host x:host-gateway` becomes.
+            // The address that `--add-host x:host-gateway` resolves to.
             ("org.mobyproject.buildkit.worker.moby.host-gateway-ip", gateway.as_deref().unwrap_or_default()),
         ];
         let labels = labels.iter().filter(|(_, value)| !value.is_empty());
@@ -154,7 +154,7 @@ impl Control for ControlService {
             .into_iter()
             .map(|id| match before.iter().find(|record| record.id == id) {
                 Some(record) => Ok(usage(record)),
-                // What steps had is told with the first of them: they share it.
+                // Cached steps share their layers, so their total size is reported on the first record.
                 None => Ok(UsageRecord {
                     id,
                     size: i64::try_from(std::mem::take(&mut steps)).unwrap_or(i64::MAX),
@@ -168,7 +168,7 @@ impl Control for ControlService {
 }
 
 impl BuildKit {
-    /// Builds, and tells of it to whoever asks for the build's status.
+    /// Runs a build and appends its progress to the build's status log.
     pub(crate) async fn build_and_tell(
         &self,
         request: BuildRequest,
@@ -195,7 +195,7 @@ impl SolveRequest {
     }
 }
 
-/// Says on the board that the build is over, however it ended.
+/// Guard that marks a build's status log as finished when dropped.
 struct Over {
     buildkit: BuildKit,
     name: String,
@@ -207,7 +207,7 @@ impl Drop for Over {
     }
 }
 
-/// The one output of a request, in its old or new form.
+/// Returns the request's only exporter, from either the deprecated or the current field.
 fn exporter(request: &SolveRequest) -> skep_model::Result<Exporter> {
     match request.exporters.as_slice() {
         [] => Ok(Exporter { r#type: request.exporter.clone(), attrs: request.exporter_attrs.clone() }),
@@ -221,7 +221,7 @@ fn cache_imports(build: &mut BuildRequest, request: &SolveRequest) {
         build.import_cache(&import.r#type, import.attrs.get("ref"));
     }
     for export in request.cache.iter().flat_map(|cache| &cache.exports) {
-        // An image of this builder can be a cache as it is.
+        // Inline caching needs no export: every image from this builder is usable as a cache.
         if export.r#type != "inline" {
             build.warnings.push(format!("no cache of type {} is written", export.r#type));
         }

@@ -3,7 +3,7 @@
 use skep_model::{Error, ErrorKind};
 use tonic::{Code, Status};
 
-/// An error as gRPC tells it.
+/// Converts an error to a gRPC status.
 pub(crate) fn status(error: Error) -> Status {
     let code = match error.kind {
         ErrorKind::InvalidArgument => Code::InvalidArgument,

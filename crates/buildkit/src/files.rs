@@ -1,7 +1,7 @@
-//! The client's folder as a tar: it lists its files, we ask for one after the other.
+//! Downloads a client directory as a tar stream, using BuildKit's `DiffCopy` protocol.
 //!
-//! The list comes first (one packet a file, an empty one at the end). Then we ask by number,
-//! a few files ahead, and the content comes in pieces, of several files at a time.
+//! The client first lists its files (one packet per file, then an empty packet). We then request files by index, a few
+//! ahead, and their contents arrive in interleaved chunks.
 
 use crate::proto::filesync::file_sync_client::FileSyncClient;
 use crate::proto::filesync::packet::Type;
@@ -19,20 +19,20 @@ use tonic::metadata::{AsciiMetadataKey, AsciiMetadataValue, MetadataMap};
 use tonic::{Request, Streaming};
 
 const METHOD: &str = "/moby.filesync.v1.FileSync/DiffCopy";
-/// Files of one folder.
+/// Maximum number of files in one client directory.
 const FILES_MAX: usize = 2_000_000;
-/// Bytes asked for ahead of what is written.
+/// Maximum number of bytes requested but not yet written to the tar stream.
 const AHEAD_BYTES_MAX: u64 = 4 << 20;
-/// Pieces of one file that wait to be written.
+/// Capacity of the queue of one file's chunks waiting to be written.
 const PIECES_MAX: usize = 64;
-/// Entries that wait to be written.
+/// Capacity of the queue of entries waiting to be written to the tar stream.
 const ENTRIES_MAX: usize = 64;
-/// Bytes between the tar's writer and its reader.
+/// Buffer size of the pipe between the tar writer and its reader.
 const PIPE_BYTES: usize = 256 << 10;
-/// Messages of the client: a piece of a file, or the names and attributes of one.
+/// Maximum size of a client message, which holds a file chunk or one file's metadata.
 const MESSAGE_BYTES_MAX: usize = 16 << 20;
 
-/// Go's bits for kinds of files.
+/// File type and permission bits of Go's `fs.FileMode`.
 pub(crate) const GO_DIRECTORY: u32 = 1 << 31;
 pub(crate) const GO_LINK: u32 = 1 << 27;
 pub(crate) const GO_DEVICE: u32 = 1 << 26;
@@ -43,16 +43,16 @@ pub(crate) const GO_SETGID: u32 = 1 << 22;
 pub(crate) const GO_CHARACTER: u32 = 1 << 21;
 pub(crate) const GO_STICKY: u32 = 1 << 20;
 
-/// Which folder, and which of its files.
+/// Selects a client directory and the files to fetch from it.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Wanted {
-    /// `context` or `dockerfile`.
+    /// The directory's name in the session, such as `context` or `dockerfile`.
     pub(crate) folder: String,
     pub(crate) include: Vec<String>,
     pub(crate) exclude: Vec<String>,
 }
 
-/// The folder as a tar that comes while it is read. An error is one of the reading.
+/// Streams a client directory as a tar archive. Transfer failures surface as read errors.
 pub(crate) async fn tar(session: &Session, wanted: Wanted) -> Result<TarReader> {
     let (ask, packets) = open(session, wanted).await?;
     let (writer, reader) = tokio::io::duplex(PIPE_BYTES);
@@ -61,7 +61,7 @@ pub(crate) async fn tar(session: &Session, wanted: Wanted) -> Result<TarReader> 
     let receiving = failed.clone();
     tokio::spawn(async move {
         if let Err(error) = receive(ask, packets, entries).await {
-            // The reader learns of the first one.
+            // Only the first error is reported to the reader.
             let _ = receiving.try_send(error);
         }
     });
@@ -74,7 +74,7 @@ pub(crate) async fn tar(session: &Session, wanted: Wanted) -> Result<TarReader> 
     Ok(TarReader { reader, failure, error: None })
 }
 
-/// All files of a small folder in memory, by path.
+/// Downloads the regular files of a small client directory into memory, keyed by path.
 pub(crate) async fn small(session: &Session, wanted: Wanted, bytes_max: u64) -> Result<HashMap<String, Vec<u8>>> {
     let (ask, mut packets) = open(session, wanted).await?;
     let stats = list(&mut packets).await?;
@@ -119,7 +119,7 @@ async fn open(session: &Session, wanted: Wanted) -> Result<(Asking, Streaming<Pa
     Ok((ask, packets))
 }
 
-/// Puts values under a key; those that are not ASCII are encoded, which a second key says.
+/// Appends `values` to gRPC metadata under `key`. If any is not ASCII, all are URL-encoded and `KEY-encoded` is set.
 fn put(metadata: &mut MetadataMap, key: &str, values: &[String]) -> Result<()> {
     let is_encoded = values.iter().any(|value| !value.is_ascii());
     let key_of =
@@ -166,7 +166,7 @@ async fn send(ask: &Asking, kind: Type, id: u32) -> Result<()> {
     ask.send(packet).await.map_err(|_| Error::invalid("the client's session is closed"))
 }
 
-/// Says that nothing more is wanted, and waits for the client to agree.
+/// Sends `Fin` to end the transfer and waits for the client's `Fin`.
 async fn finish(ask: &Asking, packets: &mut Streaming<Packet>) -> Result<()> {
     send(ask, Type::Fin, 0).await?;
     while let Some(packet) = packets.message().await.map_err(refused)? {
@@ -209,7 +209,7 @@ async fn receive(ask: Asking, mut packets: Streaming<Packet>, entries: mpsc::Sen
                 path: stat.path.clone(),
                 link: stat.linkname.clone(),
             },
-            // A socket belongs to a process.
+            // Sockets and devices are skipped.
             (false, None) => continue,
         };
         if entries.send(item).await.is_err() {
@@ -219,19 +219,19 @@ async fn receive(ask: Asking, mut packets: Streaming<Packet>, entries: mpsc::Sen
     finish(&arrivals.ask, &mut arrivals.packets).await
 }
 
-/// Content on its way.
+/// Requests file contents ahead of the tar writer and reorders the interleaved chunks.
 struct Arrivals {
     ask: Asking,
     packets: Streaming<Packet>,
-    /// Numbers that were asked for, in order, with their sizes.
+    /// Indexes and sizes of the requested files, in request order.
     asked: VecDeque<(usize, u64)>,
-    /// Pieces of files whose turn has not come, and whether they are complete.
+    /// Buffered chunks of files that arrived early, and whether each file is complete.
     waiting: HashMap<usize, (Vec<Bytes>, bool)>,
     ahead: u64,
 }
 
 impl Arrivals {
-    /// Asks for files from `from` on as far as there is room; returns where to go on.
+    /// Requests files starting at `from` until the read-ahead window is full. Returns the next index to request.
     async fn ask_ahead(&mut self, stats: &[Stat], current: usize, from: usize) -> Result<usize> {
         let mut number = from.max(current);
         while let Some(stat) = stats.get(number) {
@@ -250,7 +250,7 @@ impl Arrivals {
         Ok(number)
     }
 
-    /// Passes one file's content on, all of it and not more.
+    /// Forwards one file's content to the tar writer and checks that it has the announced size.
     async fn pass_on(&mut self, number: usize, stat: &Stat, pieces: &mpsc::Sender<Bytes>) -> Result<()> {
         let size = u64::try_from(stat.size).unwrap_or_default();
         if size == 0 {
@@ -260,7 +260,7 @@ impl Arrivals {
         let mut received = 0;
         for piece in early {
             received += piece.len() as u64;
-            // The writer has gone: its error is the one to tell.
+            // If the writer has stopped, its own error is the one reported.
             let _ = pieces.send(piece).await;
         }
         while !is_complete {
@@ -289,7 +289,7 @@ impl Arrivals {
         Ok(())
     }
 
-    /// Keeps a piece for later, but never more than was asked for.
+    /// Buffers a chunk that arrived early. Fails if the file exceeds its announced size.
     fn keep(&mut self, id: usize, data: Vec<u8>) -> Result<()> {
         let (kept, is_complete) = self.waiting.entry(id).or_default();
         if data.is_empty() {
@@ -305,7 +305,7 @@ impl Arrivals {
     }
 }
 
-/// Whether the file has content to ask for; hard links have none.
+/// Whether the entry is a regular file with content to request. Hard links have none.
 fn is_plain(stat: &Stat) -> bool {
     let kinds = GO_DIRECTORY | GO_LINK | GO_DEVICE | GO_PIPE | GO_SOCKET | (1 << 19) | (1 << 21);
     stat.mode & kinds == 0 && stat.linkname.is_empty()
@@ -338,7 +338,7 @@ fn header(stat: &Stat, kind: tar::EntryType) -> tar::Header {
     header.set_mode(mode);
     header.set_uid(stat.uid.into());
     header.set_gid(stat.gid.into());
-    // Nanoseconds; times before 1970 do not fit into a tar.
+    // `mod_time` is in nanoseconds. Tar cannot represent times before 1970.
     header.set_mtime(u64::try_from(stat.mod_time / 1_000_000_000).unwrap_or_default());
     let size = if kind == tar::EntryType::Regular { u64::try_from(stat.size).unwrap_or_default() } else { 0 };
     header.set_size(size);
@@ -366,7 +366,7 @@ fn write(bridge: SyncIoBridge<DuplexStream>, mut entries: mpsc::Receiver<Item>) 
     archive.finish()
 }
 
-/// Pieces from a channel as a reader.
+/// Adapts a channel of byte chunks to [`Read`].
 struct Pieces {
     pieces: mpsc::Receiver<Bytes>,
     current: Bytes,
@@ -388,7 +388,7 @@ impl Read for Pieces {
     }
 }
 
-/// The tar, whose end is an error if it was cut short.
+/// Reader of the tar stream. Returns an error instead of EOF if the transfer failed.
 pub(crate) struct TarReader {
     reader: DuplexStream,
     failure: mpsc::Receiver<Error>,
@@ -407,7 +407,7 @@ impl AsyncRead for TarReader {
         if !matches!(polled, Poll::Ready(Ok(()))) || buffer.filled().len() > before {
             return polled;
         }
-        // The end: both sides have dropped their senders by now, or are about to.
+        // At EOF both tasks have dropped their error senders, or are about to.
         if self.error.is_none() {
             match self.failure.poll_recv(context) {
                 Poll::Pending => return Poll::Pending,

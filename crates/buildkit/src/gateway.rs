@@ -1,5 +1,5 @@
-//! Clients that steer a build themselves, as buildx does: they ask for a build under the name
-//! of one they asked for by `Solve`, and then say which result is to be kept.
+//! BuildKit's gateway API, for clients such as buildx that drive a build themselves. The client opens a build with
+//! `Solve`, requests builds under that build's name, and then returns the result to keep.
 
 use crate::attrs::{DOCKERFILE_FRONTEND, Request as BuildRequest};
 use crate::error::status;
@@ -24,15 +24,15 @@ use tonic::{Request, Response, Status};
 
 /// The metadata key that names the build.
 const BUILD_KEY: &str = "buildkit-controlapi-buildid";
-/// How long a call waits for the `Solve` it belongs to: both come at the same time.
+/// How long a gateway call waits for its `Solve` call. Clients send both concurrently.
 const SOLVE_WAIT_MAX: Duration = Duration::from_secs(10);
-/// Results one build may hold.
+/// Maximum number of results per gateway build.
 const RESULTS_MAX: usize = 64;
 /// The supported capabilities, by BuildKit's names.
 const CAPABILITIES: [&str; 6] =
     ["solve.base", "solve.inlinereturn", "return", "returnmap", "proto.refarray", "importcaches"];
 
-/// Closes the build for its client's calls.
+/// Guard that unregisters a gateway build when dropped.
 struct Closing<'a>(&'a BuildKit, String);
 
 impl Drop for Closing<'_> {
@@ -42,7 +42,7 @@ impl Drop for Closing<'_> {
 }
 
 impl BuildKit {
-    /// Waits for the client to build and to return a result; gives what it is.
+    /// Registers a gateway build and waits for the client to return its result.
     pub(crate) async fn gateway_build(&self, request: &SolveRequest, told: &Arc<Told>) -> Result<Built> {
         let (sender, returned) = oneshot::channel();
         let gateway = Gateway {
@@ -82,7 +82,7 @@ impl BuildKit {
     }
 }
 
-/// The calls of one connection.
+/// Serves the gateway (`LlbBridge`) gRPC calls of one connection.
 pub(crate) struct Bridge(pub(crate) BuildKit);
 
 #[tonic::async_trait]
@@ -130,7 +130,7 @@ impl LlbBridge for Bridge {
             None => gateway.built(request.result),
         };
         if let Some(sender) = gateway.returned.lock().unwrap_or_else(PoisonError::into_inner).take() {
-            // The `Solve` may have been given up.
+            // The `Solve` call may have been cancelled.
             let _ = sender.send(outcome);
         }
         Ok(Response::new(ReturnResponse {}))

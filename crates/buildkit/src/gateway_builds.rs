@@ -1,4 +1,4 @@
-//! The open builds that clients steer through the gateway, and their results.
+//! Registry of running gateway builds and their results.
 
 use crate::proto::gateway::Result as BuildResult;
 use crate::proto::gateway::result::Result as Reference;
@@ -9,7 +9,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::{oneshot, watch};
 
-/// Builds that their clients steer, by name.
+/// Running gateway (client-driven) builds, by name.
 #[derive(Default)]
 pub(crate) struct Gateways {
     open: Mutex<HashMap<String, Arc<Gateway>>>,

@@ -1,11 +1,11 @@
-//! BuildKit's side of the Docker API: sessions, in which the client serves its files, secrets
-//! and agents, and the gRPC calls that ask for a build. The Dockerfile is built by the
-//! engine's own builder; here is only what goes over the wire.
+//! The BuildKit part of the Docker API: sessions, in which the client serves its files, secrets and SSH agents, and the
+//! gRPC calls that request a build. This crate implements only the wire protocol; the engine's own builder runs the
+//! Dockerfile.
 //!
-//! Two connections come in by an upgrade to HTTP/2: `/session`, where the client is the
-//! server ([`session`]), and `/grpc`, where we are ([`control`], [`gateway`]). Older clients
-//! ask for the build by `POST /build?version=2` instead ([`solve`] serves both).
-//! [`files`] turns the client's folder into a tar, [`trace`] tells of steps as BuildKit does.
+//! Two connections are upgraded to HTTP/2: `/session`, where the client is the server ([`session`]), and `/grpc`, where
+//! the daemon is ([`control`], [`gateway`]). Older clients request the build with `POST /build?version=2` instead
+//! ([`solve`] serves both). [`files`] converts a client directory to a tar stream, and [`trace`] reports progress in
+//! BuildKit's format.
 
 mod attrs;
 mod client;
@@ -31,34 +31,34 @@ pub use question::lint;
 pub use services::{BuildKit, Running};
 pub use uploads::Upload;
 
-/// The generated messages.
+/// Generated protobuf messages and gRPC services.
 pub mod proto {
-    /// Building and telling about it.
+    /// The `Control` service: build requests and progress.
     pub mod control {
         #![allow(clippy::all, unreachable_pub)]
         tonic::include_proto!("moby.buildkit.v1");
     }
-    /// Clients that steer a build themselves.
+    /// The gateway service, for clients that drive a build themselves.
     pub mod gateway {
         #![allow(clippy::all, unreachable_pub)]
         tonic::include_proto!("moby.buildkit.v1.frontend");
     }
-    /// Files and credentials of a client.
+    /// Services for transferring a client's files and registry credentials.
     pub mod filesync {
         #![allow(clippy::all, unreachable_pub)]
         tonic::include_proto!("moby.filesync.v1");
     }
-    /// Secrets of a client.
+    /// The service for fetching build secrets from a client.
     pub mod secrets {
         #![allow(clippy::all, unreachable_pub)]
         tonic::include_proto!("moby.buildkit.secrets.v1");
     }
-    /// A client's standard input.
+    /// The service for streaming a client's standard input.
     pub mod upload {
         #![allow(clippy::all, unreachable_pub)]
         tonic::include_proto!("moby.upload.v1");
     }
-    /// SSH agents of a client.
+    /// The service for forwarding a client's SSH agents.
     pub mod ssh {
         #![allow(clippy::all, unreachable_pub)]
         tonic::include_proto!("moby.sshforward.v1");

@@ -1,7 +1,8 @@
-//! The result of a build on its way to the client: a folder, or one file.
+//! Sends a build result to the client, as a directory or as a single file.
 //!
-//! For a folder the client asks, as we do for its own ([`crate::files`]): we list, it asks by number, the
-//! content comes in pieces. Both use one method with messages of their own.
+//! A directory uses the protocol of [`crate::files`] with the roles reversed: we list the files, the client requests
+//! them by index, and we send their contents in chunks. Both forms use the same gRPC method with different message
+//! types.
 
 use crate::attrs::{Output, Request as BuildRequest};
 use crate::files::{GO_CHARACTER, GO_DEVICE, GO_DIRECTORY, GO_LINK, GO_PIPE, GO_SETGID, GO_SETUID, GO_STICKY};
@@ -26,16 +27,17 @@ use tonic::{Request, Status, Streaming};
 use tonic_prost::ProstCodec;
 
 const METHOD: &str = "/moby.filesync.v1.FileSend/DiffCopy";
-/// Bytes of one piece of a file.
+/// Size of one file chunk, in bytes.
 const PIECE_BYTES: usize = 32 << 10;
-/// Messages that wait for the client.
+/// Capacity of the queue of messages to the client.
 const MESSAGES_MAX: usize = 64;
 
 impl BuildKit {
-    /// Does with what was built what the client wants. Gives the digest under which registries have it now.
+    /// Exports a build result as requested: tags it, pushes it or sends it to the client. Returns the manifest digest
+    /// if the image was pushed.
     ///
     /// # Errors
-    /// A name is taken by a registry that refuses it, or the client does not take the files.
+    /// A registry rejects the push, or the client does not accept the files.
     pub(crate) async fn finish(
         &self,
         request: &SolveRequest,
@@ -54,10 +56,10 @@ impl BuildKit {
         self.push(&request.session, &request.ref_name(), (built, pushed), told).await
     }
 
-    /// Gives the result to the client in the form that it asked for.
+    /// Sends the build result to the client in the requested format.
     ///
     /// # Errors
-    /// The client takes no files, or stopped taking them.
+    /// The client does not accept files, or aborts the transfer.
     async fn deliver(&self, session: &str, built: &Built, output: Output, names: &[String]) -> Result<()> {
         let images = self.0.engine.images();
         let archive = match output {
@@ -109,7 +111,7 @@ async fn send_file(session: &Session, mut archive: impl AsyncRead + Send + Unpin
             if count == 0 {
                 return Ok(());
             }
-            // What the client says about it comes as its answer.
+            // The client reports the reason in its response.
             if sender.send(BytesMessage { data: buffer[..count].to_vec() }).await.is_err() {
                 return Ok(());
             }
@@ -147,7 +149,7 @@ async fn send_folder(session: &Session, files: ImageFiles) -> Result<()> {
                     send_content(path, wish.id, &sender).await?;
                 }
                 Type::Fin => {
-                    // It may have gone already.
+                    // The client may have disconnected already.
                     let _ = sender.send(packet(Type::Fin, 0, Vec::new())).await;
                     return Ok(());
                 }
@@ -177,7 +179,7 @@ async fn send_content(path: &Path, id: u32, sender: &mpsc::Sender<Packet>) -> Re
     let mut buffer = vec![0; PIECE_BYTES];
     loop {
         let count = file.read(&mut buffer).await?;
-        // An empty piece is the end.
+        // An empty chunk marks the end of the file.
         sender.send(packet(Type::Data, id, buffer[..count].to_vec())).await.map_err(gone)?;
         if count == 0 {
             return Ok(());
@@ -185,12 +187,12 @@ async fn send_content(path: &Path, id: u32, sender: &mpsc::Sender<Packet>) -> Re
     }
 }
 
-/// All below `root` as the client is to have it in `folder`, and where it is here. Parents come before their
-/// children and these by name, as the client checks.
+/// Lists everything below `root`: each entry's metadata, with its path placed under `folder`, and its local path.
+/// Parents precede their children and siblings are sorted by name, as the client requires.
 fn list(folder: &str, root: &Path) -> Result<Vec<(Stat, PathBuf)>> {
     let mut stats = Vec::new();
     let mut links: HashMap<(u64, u64), String> = HashMap::new();
-    // The root itself is the folder, where there is one.
+    // If `folder` is not empty, the root itself is listed under that name.
     for entry in walkdir::WalkDir::new(root).min_depth(usize::from(folder.is_empty())).sort_by_file_name() {
         let entry = entry.map_err(|e| Error::internal(format!("list the result: {e}")))?;
         let metadata = entry.metadata().map_err(|e| Error::internal(format!("list the result: {e}")))?;
@@ -227,7 +229,7 @@ fn list(folder: &str, root: &Path) -> Result<Vec<(Stat, PathBuf)>> {
     Ok(stats)
 }
 
-/// Go's bits for a kind of file; 0 is a plain one, and sockets are none.
+/// Returns Go's `fs.FileMode` bits for a file type: 0 for a regular file, `None` for a socket.
 fn kind_of(kind: std::fs::FileType) -> Option<u32> {
     Some(match kind {
         kind if kind.is_dir() => GO_DIRECTORY,

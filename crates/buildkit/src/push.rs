@@ -1,4 +1,4 @@
-//! Pushing the image of a build at its end, as `--push` asks for.
+//! Pushes the built image to registries, for `--push`.
 
 use crate::client::SessionClient;
 use crate::services::BuildKit;
@@ -12,20 +12,19 @@ use skep_model::image::Reference;
 use skep_os::now;
 use tokio::sync::mpsc;
 
-/// Numbers of these steps: after those of the Dockerfile and of its context.
+/// Number of the first push step. It is above the numbers of the Dockerfile and context steps.
 const FIRST_STEP: u32 = 1 << 21;
-/// Reports of a push that wait to be told.
+/// Capacity of the queue of push progress reports.
 const REPORTS_MAX: usize = 64;
-/// Docker Hub, as clients keep its credentials.
+/// Docker Hub's registry name. Clients store its credentials under `DOCKER_HUB_KEY`.
 const DOCKER_HUB: &str = "docker.io";
 const DOCKER_HUB_KEY: &str = "https://index.docker.io/v1/";
 
 impl BuildKit {
-    /// Pushes what was built under each name, one after the other, with the client's own credentials. Gives the
-    /// digest of what the registries have.
+    /// Pushes the built image under each name in turn, using the client's credentials. Returns the manifest digest.
     ///
     /// # Errors
-    /// The first refusal; names before it are pushed.
+    /// A push fails. Earlier names stay pushed.
     pub(crate) async fn push(
         &self,
         session: &str,
@@ -33,7 +32,7 @@ impl BuildKit {
         (built, names): (&Built, &[String]),
         told: &Told,
     ) -> Result<Option<String>> {
-        // Several are one image for as many platforms.
+        // Multiple images are pushed as one multi-platform image.
         let images = if built.images.len() > 1 { built.images.as_slice() } else { &[] };
         let mut digest = None;
         let client = SessionClient(self.0.sessions.wait(session).await?);

@@ -1,4 +1,4 @@
-//! Questions about a Dockerfile that ask for no build, as `docker build --check` and `--call` have them.
+//! Frontend subrequests, which inspect a Dockerfile without building it (`docker build --check` and `--call`).
 
 use crate::attrs::{Question, Request};
 use crate::services::BuildKit;
@@ -11,14 +11,14 @@ use skep_engine::image::ImageStore;
 use skep_model::{Error, Result};
 use std::collections::{BTreeMap, HashMap};
 
-/// Form of the answers.
+/// Version of the response format.
 const VERSION: &str = "1.0.0";
 
 impl BuildKit {
-    /// Answers in the form that BuildKit's clients read.
+    /// Serves a subrequest and returns the result metadata that BuildKit clients expect.
     ///
     /// # Errors
-    /// There is no Dockerfile, or it is not with the client.
+    /// The Dockerfile is missing or is not on the client.
     pub(crate) async fn answer(&self, question: Question, request: &Request) -> Result<HashMap<String, Vec<u8>>> {
         if !request.address.is_empty() && !request.has_own_dockerfile {
             return Err(Error::not_implemented("only a Dockerfile of this machine can be looked at without a build"));
@@ -31,7 +31,7 @@ impl BuildKit {
             Question::Lint => lint(self.0.engine.images(), &text, name, &request.options.build_args),
             Question::Targets => list(&targets(&text)?, &text),
         };
-        // The client ends with it.
+        // The client exits with this status code.
         let has_findings = answer["warnings"].as_array().is_some_and(|found| !found.is_empty());
         let code = if has_findings || !answer["buildError"].is_null() { "1" } else { "0" };
         let plain = serde_json::to_vec_pretty(&answer).map_err(|e| Error::internal(e.to_string()))?;
@@ -45,7 +45,7 @@ impl BuildKit {
     }
 }
 
-/// The findings in a Dockerfile, as BuildKit's clients read them.
+/// Lints a Dockerfile and returns the warnings in BuildKit's JSON format.
 #[must_use]
 pub fn lint(images: &ImageStore, text: &str, name: &str, arguments: &BTreeMap<String, Option<String>>) -> Value {
     let variables = |image: &str| images.resolve(image).ok().map(|image| image.config.env);

@@ -12,11 +12,11 @@ use std::time::Duration;
 
 /// The interval of pings on an idle gRPC connection.
 const KEEP_ALIVE: Duration = Duration::from_secs(30);
-/// Calls at a time on one connection.
+/// Maximum number of concurrent calls on one connection.
 const CALLS_MAX: u32 = 256;
 
 impl BuildKit {
-    /// Answers gRPC calls on a connection until it ends.
+    /// Serves gRPC calls on a connection until it closes.
     pub async fn serve_calls(&self, connection: impl Connection) {
         let routes = tonic::service::Routes::new(ControlServer::new(ControlService(self.clone())))
             .add_service(LlbBridgeServer::new(Bridge(self.clone())));

@@ -10,7 +10,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use tokio_util::sync::CancellationToken;
 
-/// BuildKit's side of one engine. Cheap to clone.
+/// The BuildKit API of one engine. Cheap to clone.
 #[derive(Clone)]
 pub struct BuildKit(pub(crate) Arc<Shared>);
 
@@ -20,7 +20,7 @@ pub(crate) struct Shared {
     pub(crate) uploads: Uploads,
     pub(crate) board: Board,
     pub(crate) gateways: Gateways,
-    /// Builds that `POST /build/cancel` can end, by name.
+    /// Cancellation tokens for `POST /build/cancel`, by build name.
     running: Mutex<HashMap<String, CancellationToken>>,
 }
 
@@ -43,23 +43,23 @@ impl BuildKit {
         }))
     }
 
-    /// Keeps a session for as long as its connection lives.
+    /// Registers a session and serves it until its connection closes.
     ///
     /// # Errors
-    /// Its id is taken, there are too many, or the client does not speak HTTP/2.
+    /// The ID is in use, too many sessions are open, or the client does not speak HTTP/2.
     pub async fn serve_session(&self, announced: Announced, connection: impl Connection) -> Result<()> {
         self.0.sessions.serve(announced, Box::new(connection)).await
     }
 
-    /// Leaves a context for the build of that name.
+    /// Hands an uploaded context to the named build.
     ///
     /// # Errors
-    /// It has one already.
+    /// The build already has a context.
     pub fn upload(&self, build: &str, context: Upload) -> Result<()> {
         self.0.uploads.give(build, context)
     }
 
-    /// A token that [`BuildKit::cancel`] ends the build of that name by.
+    /// Registers a build so that [`BuildKit::cancel`] can cancel it by name.
     #[must_use]
     pub fn begin(&self, build: &str) -> Running {
         let token = CancellationToken::new();
@@ -69,7 +69,7 @@ impl BuildKit {
         Running { buildkit: self.clone(), name: build.to_owned(), token }
     }
 
-    /// Ends the build of that name; one that is over already is no error.
+    /// Cancels the named build. Does nothing if it has already finished.
     pub fn cancel(&self, build: &str) {
         if let Some(token) = self.running().get(build) {
             token.cancel();
@@ -81,7 +81,7 @@ impl BuildKit {
     }
 }
 
-/// A build that can be cancelled by name while this lives.
+/// Guard that keeps a build cancellable by name until it is dropped.
 #[derive(Debug)]
 pub struct Running {
     buildkit: BuildKit,

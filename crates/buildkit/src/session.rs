@@ -1,4 +1,4 @@
-//! Clients that wait to be asked: each has a connection on which it serves gRPC to us.
+//! BuildKit sessions: connections on which the client acts as a gRPC server for the daemon.
 
 use futures_util::future::BoxFuture;
 use http::HeaderMap;
@@ -14,13 +14,13 @@ use tokio::sync::watch;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tonic::transport::{Channel, Endpoint};
 
-/// Sessions at a time.
+/// Maximum number of open sessions.
 const SESSIONS_MAX: usize = 256;
-/// How long a build waits for the session it names: both come at the same time.
+/// How long a build waits for its session to open. Clients start both concurrently.
 const SESSION_WAIT_MAX: Duration = Duration::from_secs(10);
-/// Methods one session may announce.
+/// Maximum number of gRPC methods that one session may announce.
 const METHODS_MAX: usize = 128;
-/// Headers of the upgrade.
+/// Headers of the HTTP upgrade request that opens a session.
 const ID_HEADER: &str = "x-docker-expose-session-uuid";
 const METHOD_HEADER: &str = "x-docker-expose-session-grpc-method";
 
@@ -28,17 +28,19 @@ const METHOD_HEADER: &str = "x-docker-expose-session-grpc-method";
 pub trait Connection: Read + Write + Send + Unpin + 'static {}
 impl<T: Read + Write + Send + Unpin + 'static> Connection for T {}
 
-/// The description with which a client opens its session.
+/// The session ID and gRPC methods that a client announces when it opens a session.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Announced {
     pub id: String,
-    /// `/package.Service/Method`
+    /// The gRPC methods that the client serves, as `/package.Service/Method`.
     pub methods: HashSet<String>,
 }
 
 impl Announced {
+    /// Parses the headers of the upgrade request.
+    ///
     /// # Errors
-    /// No id, or far too much.
+    /// The session ID is missing.
     pub fn of(headers: &HeaderMap) -> Result<Self> {
         let id = headers.get(ID_HEADER).and_then(|value| value.to_str().ok()).unwrap_or_default();
         if id.is_empty() {
@@ -60,7 +62,7 @@ impl Announced {
 pub(crate) struct Session {
     pub(crate) channel: Channel,
     methods: Arc<HashSet<String>>,
-    /// The connection is gone.
+    /// Cancelled when the connection closes.
     pub(crate) closed: CancellationToken,
 }
 
@@ -78,12 +80,12 @@ pub(crate) struct Sessions {
 }
 
 impl Sessions {
-    /// Keeps the session for as long as its connection lives.
+    /// Registers the session and keeps it until its connection closes.
     pub(crate) fn serve(&self, announced: Announced, connection: Box<dyn Connection>) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
             let closed = CancellationToken::new();
             let watched = Watched { connection, _closed: closed.clone().drop_guard() };
-            // There is one connection: a second call means that the first one broke.
+            // There is only one connection, so a second connect attempt means that it broke.
             let slot = Arc::new(Mutex::new(Some(watched)));
             let connector = tower::service_fn(move |_: http::Uri| {
                 let taken = slot.lock().unwrap_or_else(PoisonError::into_inner).take();
@@ -109,7 +111,7 @@ impl Sessions {
         })
     }
 
-    /// The session of that id, which may be about to open.
+    /// Returns the session with this ID, waiting briefly for it to open.
     pub(crate) async fn wait(&self, id: &str) -> Result<Session> {
         let mut changes = self.changes.subscribe();
         let found = async {
@@ -128,12 +130,12 @@ impl Sessions {
     }
 
     fn open(&self) -> MutexGuard<'_, HashMap<String, Session>> {
-        // Entries are added and taken whole.
+        // Poisoning is harmless: entries are inserted and removed in one step.
         self.open.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// A connection that says when it goes.
+/// Connection wrapper that cancels a token when dropped.
 struct Watched<C> {
     connection: C,
     _closed: DropGuard,

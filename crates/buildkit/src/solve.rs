@@ -1,4 +1,4 @@
-//! A build for a client with a session: its Dockerfile, its context, and the engine's builder.
+//! Fetches the Dockerfile and context from a client's session and runs the engine's builder.
 
 use crate::attrs::Request;
 use crate::client::{self, SessionClient};
@@ -12,16 +12,16 @@ use skep_os::now;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Bytes of a Dockerfile and its ignore file.
+/// Size limit for a Dockerfile together with its ignore file.
 const DOCKERFILE_BYTES_MAX: u64 = 4 << 20;
-/// Numbers of steps before those of the Dockerfile, which count from 1.
+/// Base number for internal steps, which run before the Dockerfile's steps (numbered from 1).
 const INTERNAL_STEPS: u32 = 1 << 20;
 
 impl BuildKit {
-    /// Builds; progress carries events.
+    /// Runs a build and sends its events to `progress`.
     ///
     /// # Errors
-    /// As the engine's `build`; also when there is no such session.
+    /// The engine's `build` fails, or the session does not exist.
     pub async fn solve(&self, request: Request, progress: ProgressSender) -> Result<Built> {
         let session = self.0.sessions.wait(&request.session).await?;
         let closed = session.closed.clone();
@@ -31,15 +31,15 @@ impl BuildKit {
         };
         tokio::select! {
             built = work => built,
-            // Its progress goes too, which ends the build.
+            // This also drops the progress channel, which cancels the build.
             () = closed.cancelled() => Err(Error::internal("the client closed its session")),
         }
     }
 
-    /// Builds from a context that is sent by [`BuildKit::upload`].
+    /// Builds from a context supplied through [`BuildKit::upload`].
     ///
     /// # Errors
-    /// As the engine's `build`; also when the context does not come.
+    /// The engine's `build` fails, or the context does not arrive in time.
     pub async fn solve_upload(&self, name: &str, request: Request, progress: ProgressSender) -> Result<Built> {
         let context = self.0.uploads.take(name).await?;
         let client: Arc<dyn skep_engine::build::BuildClient> = match self.0.sessions.wait(&request.session).await {
@@ -50,7 +50,7 @@ impl BuildKit {
         build(&self.0.engine, input, request.options, progress).await
     }
 
-    /// The session that serves one of the client's folders.
+    /// Returns the session that serves the named client directory.
     pub(crate) async fn serving(&self, request: &Request, folder: &str, session: &Session) -> Result<Session> {
         match request.folder_sessions.get(folder) {
             Some(id) => self.0.sessions.wait(id).await,
@@ -58,7 +58,7 @@ impl BuildKit {
         }
     }
 
-    /// Fetches the engine's input: the Dockerfile, and the context less its ignored files.
+    /// Fetches the build input from the client: the Dockerfile and the context without its ignored files.
     async fn input(&self, request: &Request, session: &Session, progress: &ProgressSender) -> Result<BuildInput> {
         let of_context = self.serving(request, &request.context_folder, session).await?;
         let of_dockerfile = self.serving(request, &request.dockerfile_folder, session).await?;
@@ -91,7 +91,7 @@ impl BuildKit {
         let exclude = steps.end(number, found).await?;
         let number = steps.begin("[internal] load build context").await?;
         let wanted = Wanted { folder: request.context_folder.clone(), exclude, ..Wanted::default() };
-        // It comes while it is unpacked; what goes wrong then is the build's error.
+        // The context streams in while it is unpacked, so later transfer errors fail the build itself.
         let context = files::tar(&of_context, wanted).await;
         let context = Context::Tar(Box::new(steps.end(number, context).await?));
         Ok(BuildInput { context, dockerfile: Some(text), named, client })
@@ -112,7 +112,7 @@ impl BuildKit {
     }
 }
 
-/// A context that is no folder: what the client has on its standard input, or an address of others.
+/// Opens a context that is not a client directory: the client's standard input or a remote URL.
 async fn elsewhere(session: &Session, address: &str) -> Result<Context> {
     match address.strip_prefix(client::UPLOAD_ADDRESS) {
         Some(path) => Ok(Context::Tar(Box::new(client::upload(session, path).await?))),
@@ -123,7 +123,7 @@ async fn elsewhere(session: &Session, address: &str) -> Result<Context> {
     }
 }
 
-/// The Dockerfile's text, and that of the ignore file of its own.
+/// Fetches the Dockerfile and, if present, its own `NAME.dockerignore` file.
 pub(crate) async fn dockerfile(session: &Session, folder: &str, name: &str) -> Result<(String, Option<String>)> {
     let own = format!("{name}.dockerignore");
     let include = vec![name.to_owned(), own.clone()];
@@ -136,7 +136,7 @@ pub(crate) async fn dockerfile(session: &Session, folder: &str, name: &str) -> R
     Ok((text(&content), own))
 }
 
-/// The patterns of what is not to be sent.
+/// Returns the exclude patterns from `own` or, without it, from the directory's `.dockerignore`.
 async fn ignore(session: &Session, folder: &str, own: Option<String>) -> Result<Vec<String>> {
     const NAME: &str = ".dockerignore";
     let rules = match own {
@@ -150,12 +150,12 @@ async fn ignore(session: &Session, folder: &str, own: Option<String>) -> Result<
     rules.map_or(Ok(Vec::new()), |rules| ignore_patterns(&rules))
 }
 
-/// A name in a comment or a label may be in an old encoding.
+/// Decodes UTF-8 lossily, because a comment or label may use a legacy encoding.
 fn text(content: &[u8]) -> String {
     String::from_utf8_lossy(content).into_owned()
 }
 
-/// Steps that are in no Dockerfile.
+/// Reports the `[internal]` steps, which do not correspond to Dockerfile instructions.
 struct Internal<'a> {
     progress: &'a ProgressSender,
     number: u32,

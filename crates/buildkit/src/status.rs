@@ -5,18 +5,18 @@ use std::collections::{HashMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::watch;
 
-/// Builds that are known at a time.
+/// Maximum number of builds with a status log.
 const BUILDS_MAX: usize = 1024;
-/// Limit on finished builds whose status nobody has read to the end.
+/// Maximum number of finished builds whose status no client has read to the end.
 const UNHEARD_MAX: usize = 32;
-/// Messages kept of one build; later ones are told only to those who listen already.
+/// Maximum number of status messages per build. Later messages are dropped.
 const MESSAGES_MAX: usize = 200_000;
 
-/// One build's messages.
+/// The status log of one build.
 #[derive(Debug, Default)]
 pub(crate) struct Told {
     messages: Mutex<Vec<Arc<StatusResponse>>>,
-    /// How many there are, and whether the build is over.
+    /// The message count and whether the build has finished.
     state: watch::Sender<(usize, bool)>,
 }
 
@@ -33,7 +33,7 @@ impl Told {
         self.state.send_modify(|state| state.0 = count);
     }
 
-    /// The messages from a number on, once there are any; `None` after the last.
+    /// Waits for messages from index `from` on. Returns `None` once the build has finished and all were read.
     pub(crate) async fn next(&self, from: usize) -> Option<Vec<Arc<StatusResponse>>> {
         let mut state = self.state.subscribe();
         let (count, _) = *state.wait_for(|(count, is_over)| *count > from || *is_over).await.ok()?;
@@ -48,25 +48,26 @@ impl Told {
     }
 }
 
-/// All builds, by the name that their clients gave them. A client asks for a build and for what
-/// is told of it at the same time, and either may come first, even after a short build is over.
+/// The status logs of all builds, by client-chosen name. Clients request a build and its status concurrently, so the
+/// status call may arrive first, or after a short build has finished.
 #[derive(Debug, Default)]
 pub(crate) struct Board(Mutex<Builds>);
 
 #[derive(Debug, Default)]
 struct Builds {
     by_name: HashMap<String, Arc<Told>>,
-    /// Names of those that are over, the oldest first; some may have been heard since.
+    /// Names of finished builds, oldest first. Some may have been read since.
     over: VecDeque<String>,
 }
 
 impl Board {
-    /// The build of that name, for whoever listens: it may be about to begin, or be over.
+    /// Returns the named build's status log, creating it if the build has not started yet. Returns `None` if there are
+    /// too many builds.
     pub(crate) fn entry(&self, name: &str) -> Option<Arc<Told>> {
         let mut builds = self.lock();
         let builds = &mut builds.by_name;
         if !builds.contains_key(name) && builds.len() >= BUILDS_MAX {
-            // Those that nobody builds or listens to any more.
+            // Evict logs that no build or listener holds any more.
             builds.retain(|_, told| Arc::strong_count(told) > 1);
             if builds.len() >= BUILDS_MAX {
                 return None;
@@ -75,7 +76,7 @@ impl Board {
         Some(Arc::clone(builds.entry(name.to_owned()).or_default()))
     }
 
-    /// The build of that name begins.
+    /// Returns the status log for a starting build, replacing a finished log of the same name.
     pub(crate) fn begin(&self, name: &str) -> Option<Arc<Told>> {
         let is_over = |told: &Arc<Told>| told.state.borrow().1;
         if self.lock().by_name.get(name).is_some_and(is_over) {
@@ -84,7 +85,7 @@ impl Board {
         self.entry(name)
     }
 
-    /// The build is over. It is kept for whoever has not asked for it yet.
+    /// Marks the build as finished. Its log is kept for clients that have not read it yet.
     pub(crate) fn finish(&self, name: &str) {
         let mut builds = self.lock();
         let Some(told) = builds.by_name.get(name) else { return };
@@ -97,7 +98,7 @@ impl Board {
         }
     }
 
-    /// Somebody has heard the build to its end.
+    /// Removes a status log that a client has read to the end.
     pub(crate) fn forget(&self, name: &str) {
         let mut builds = self.lock();
         builds.by_name.remove(name);
@@ -137,7 +138,7 @@ mod tests {
         assert!(!known("0") && known("1"));
         board.forget("1");
         assert!(!known("1"));
-        // The same name again is another build.
+        // Reusing a name starts a new build.
         let again = board.begin("2").unwrap();
         assert!(!again.state.borrow().1);
         assert_eq!(board.lock().over.len(), UNHEARD_MAX - 2);

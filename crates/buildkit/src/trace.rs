@@ -1,4 +1,4 @@
-//! A build's events as BuildKit tells of them. Pure.
+//! Converts build events to BuildKit status messages. Pure.
 
 use crate::proto::control::{StatusResponse, Timestamp as WireTimestamp, Vertex, VertexLog, VertexStatus};
 use prost::Message;
@@ -11,23 +11,24 @@ const NANOSECONDS: i64 = 1_000_000_000;
 /// Status texts that end a layer's transfer.
 const LAYER_ENDS: [&str; 4] = ["Pull complete", "Already exists", "Pushed", "Layer already exists"];
 
-/// Remembers what was told, since each message about a step repeats its beginning.
+/// Converts build events to status messages. Tracks started steps, because every message about a step repeats its start
+/// data.
 #[derive(Debug)]
 pub struct Tracer {
-    /// Makes the names of steps different from build to build.
+    /// The build's name, hashed into step digests to make them unique across builds.
     build: String,
     steps: BTreeMap<u32, Vertex>,
     transfers: BTreeMap<(u32, String), WireTimestamp>,
 }
 
 impl Tracer {
-    /// For a build of that name.
+    /// Creates a tracer for the named build.
     #[must_use]
     pub fn new(build: &str) -> Self {
         Self { build: build.to_owned(), steps: BTreeMap::new(), transfers: BTreeMap::new() }
     }
 
-    /// The message about an event.
+    /// Converts an event to a status message.
     pub fn message(&mut self, event: &BuildEvent) -> StatusResponse {
         let mut message = StatusResponse::default();
         match event {
@@ -73,7 +74,7 @@ impl Tracer {
         message
     }
 
-    /// The message in bytes.
+    /// Converts an event to a protobuf-encoded status message.
     pub fn bytes(&mut self, event: &BuildEvent) -> Vec<u8> {
         self.message(event).encode_to_vec()
     }
@@ -83,7 +84,7 @@ impl Tracer {
     }
 }
 
-/// A point in time on the wire.
+/// Converts a timestamp to its protobuf form.
 pub(crate) fn wire(at: Timestamp) -> WireTimestamp {
     let nanos = i32::try_from(at.0.rem_euclid(NANOSECONDS)).unwrap_or_default();
     WireTimestamp { seconds: at.0.div_euclid(NANOSECONDS), nanos }

@@ -1,5 +1,5 @@
-//! A session inside a gRPC call: clients that share one between several builds, as `buildx bake`
-//! does, open it like this.
+//! Sessions tunnelled through a gRPC call. Used by clients that share one session between several builds, such as
+//! `buildx bake`.
 
 use crate::error::status;
 use crate::proto::control::BytesMessage;
@@ -11,10 +11,10 @@ use tokio::io::AsyncWriteExt;
 use tokio_util::io::ReaderStream;
 use tonic::{Request, Status, Streaming};
 
-/// Bytes under way in each direction, and of one message.
+/// Buffer size in each direction, which is also the maximum message size.
 const PIPE_BYTES: usize = 64 << 10;
 
-/// Serves the session until either side ends; gives what is to be sent to the client.
+/// Serves the session until either side closes it. Returns the stream of messages to the client.
 pub(crate) fn session(
     buildkit: BuildKit,
     request: Request<Streaming<BytesMessage>>,
@@ -34,7 +34,7 @@ pub(crate) fn session(
                 return;
             }
         }
-        // The session ends with its client; one that has ended already is as good.
+        // Close the session when the client's stream ends. It may be closed already.
         let _ = write.shutdown().await;
     });
     let pieces = ReaderStream::with_capacity(read, PIPE_BYTES);

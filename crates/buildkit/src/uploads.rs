@@ -10,21 +10,21 @@ use tokio::sync::oneshot;
 /// How long an uploaded context and its build wait for each other.
 const UPLOAD_WAIT_MAX: Duration = Duration::from_secs(30);
 
-/// A context sent with a request of its own.
+/// A build context uploaded in a separate request.
 pub type Upload = Box<dyn AsyncRead + Send + Unpin>;
 
 /// Contexts that wait for their builds, by the build's name.
 #[derive(Default)]
 pub(crate) struct Uploads(Mutex<HashMap<String, Slot>>);
 
-/// Whichever comes first leaves its end here.
+/// Rendezvous between a build and its context, filled by whichever arrives first.
 enum Slot {
     Context(Upload),
     Build(oneshot::Sender<Upload>),
 }
 
 impl Uploads {
-    /// Leaves a context for the build of that name.
+    /// Hands a context to the named build, or stores it until the build asks for it.
     pub(crate) fn give(&self, build: &str, context: Upload) -> Result<()> {
         let mut slots = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         match slots.remove(build) {
@@ -39,7 +39,7 @@ impl Uploads {
         }
     }
 
-    /// Takes a context that nobody built away.
+    /// Discards the build's slot, including a context that was never used.
     pub(crate) fn forget(&self, build: &str) {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).remove(build);
     }

@@ -1,5 +1,5 @@
-//! A client of BuildKit's calls, with a session in which it serves a folder and a secret,
-//! against a real engine. As root.
+//! Tests the BuildKit calls against a real engine, with a client session that serves a directory and a secret. Requires
+//! root.
 #![allow(clippy::unwrap_used, reason = "a failed test is what a panic is for")]
 
 use async_trait::async_trait;
@@ -29,7 +29,7 @@ use tonic::{Request, Response, Status, Streaming};
 const DIRECTORY: u32 = (1 << 31) | 0o755;
 const DOCKERFILE: &str = "FROM scratch AS first\nCOPY . /all/\nFROM scratch\nCOPY --from=first /all/sub /\n";
 
-/// A folder as a client serves it.
+/// A mock client directory.
 struct Folder {
     files: Vec<(&'static str, u32, Vec<u8>)>,
     /// The requests received: folder, include and exclude patterns.
@@ -119,7 +119,7 @@ impl Lab {
         Self { engine, buildkit, calls, _dir: dir }
     }
 
-    /// Opens a session that serves a folder.
+    /// Opens a session that serves a directory.
     async fn session(&self, id: &str, files: Vec<(&'static str, u32, Vec<u8>)>) -> Arc<Mutex<Vec<String>>> {
         let (ours, theirs) = tokio::io::duplex(1 << 16);
         let asked = Arc::new(Mutex::new(Vec::new()));

@@ -4,7 +4,7 @@ use crate::{ROOT, below_root};
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// Controllers of version 1 that libcontainer makes groups for.
+/// The cgroup v1 controllers for which libcontainer creates groups.
 const MANAGED: [&str; 12] = [
     "cpu",
     "cpuacct",
@@ -20,19 +20,19 @@ const MANAGED: [&str; 12] = [
     "net_prio",
 ];
 
-/// One tree: `memory`, `cpu,cpuacct`, `name=systemd`, or that of version 2.
+/// One mounted cgroup hierarchy: `memory`, `cpu,cpuacct`, `name=systemd`, or the unified v2 hierarchy.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Hierarchy {
-    /// Its mount point.
+    /// The hierarchy's mount point.
     point: PathBuf,
-    /// The group that is seen there. Another than `/` where the machine is a container itself.
+    /// The cgroup visible at the mount point. Differs from `/` if the host is itself a container.
     root: PathBuf,
-    /// Controllers or `name=...`, and other options of the mount; empty for version 2.
+    /// Controller names or `name=...`, plus other mount options. Empty for cgroup v2.
     names: Vec<String>,
 }
 
 impl Hierarchy {
-    /// All below `/sys/fs/cgroup`, each once.
+    /// Returns the hierarchies mounted below `/sys/fs/cgroup`, without duplicates.
     #[must_use]
     pub fn all() -> Vec<Self> {
         Self::of_mounts(&fs::read_to_string("/proc/self/mountinfo").unwrap_or_default())
@@ -41,7 +41,7 @@ impl Hierarchy {
     fn of_mounts(mountinfo: &str) -> Vec<Self> {
         let mut found: Vec<Self> = Vec::new();
         for hierarchy in mountinfo.lines().filter_map(Self::of_mount) {
-            // The later mount covers the earlier one; a tree that is mounted twice is one tree.
+            // A later mount hides an earlier one at the same path. A hierarchy mounted twice is listed once.
             found.retain(|known| known.point != hierarchy.point);
             if !found.iter().any(|known| known.names == hierarchy.names) {
                 found.push(hierarchy);
@@ -50,7 +50,7 @@ impl Hierarchy {
         found
     }
 
-    /// `34 32 0:31 / /sys/fs/cgroup/cpu rw,relatime - cgroup cgroup rw,cpu,cpuacct`
+    /// Parses a mountinfo line such as `34 32 0:31 / /sys/fs/cgroup/cpu rw,relatime - cgroup cgroup rw,cpu,cpuacct`.
     fn of_mount(line: &str) -> Option<Self> {
         let (mount, file_system) = line.split_once(" - ")?;
         let mut mount = mount.split(' ').skip(3);
@@ -59,7 +59,7 @@ impl Hierarchy {
         let names = match file_system.next()? {
             "cgroup2" => Vec::new(),
             "cgroup" => {
-                // Some are options and no names, as `xattr`; nobody asks for those.
+                // Options such as `xattr` stay in the list. They are harmless because they are never looked up.
                 file_system.nth(1)?.split(',').filter(|name| !matches!(*name, "rw" | "ro")).map(str::to_owned).collect()
             }
             _ => return None,
@@ -67,37 +67,38 @@ impl Hierarchy {
         point.starts_with(ROOT).then_some(Self { point, root, names })
     }
 
-    /// Whether libcontainer puts a container's process into a group of its own here.
+    /// Whether libcontainer creates a per-container cgroup in this hierarchy.
     #[must_use]
     pub fn is_managed(&self) -> bool {
         self.point == Path::new(ROOT) || self.names.iter().any(|name| MANAGED.contains(&name.as_str()))
     }
 
-    /// Directory of the group `path` of an OCI specification; `None` for one that would not be ours.
+    /// Returns the directory of an OCI spec's cgroup `path`, or `None` if the path is not safely below the root.
     #[must_use]
     pub fn group(&self, path: &Path) -> Option<PathBuf> {
         Some(self.point.join(below_root(path)?))
     }
 
-    /// Under which name it is mounted: `cpu,cpuacct`.
+    /// Returns the last component of the mount point, such as `cpu,cpuacct`.
     #[must_use]
     pub fn name(&self) -> Option<&Path> {
         self.point.file_name().map(Path::new)
     }
 
-    /// Whether it belongs to version 1.
+    /// Whether this is a cgroup v1 hierarchy.
     #[must_use]
     pub fn is_version_1(&self) -> bool {
         !self.names.is_empty()
     }
 
-    /// The controllers that share it, when there are several: each is looked for by its own name too.
+    /// Returns the individual controller names if several are co-mounted. Each is also looked up by its own name.
     pub fn aliases(&self) -> impl Iterator<Item = &str> {
         let name = self.name().and_then(Path::to_str).filter(|name| name.contains(','));
         name.into_iter().flat_map(|name| name.split(','))
     }
 
-    /// Directory of the group that a line of `/proc/PID/cgroup` names, if the line is about this tree.
+    /// Returns the cgroup directory named by a line of `/proc/PID/cgroup`, or `None` if the line is about another
+    /// hierarchy.
     pub(crate) fn directory_of_line(&self, line: &str) -> Option<PathBuf> {
         let mut parts = line.splitn(3, ':');
         let (_, controllers, path) = (parts.next()?, parts.next()?, parts.next()?);

@@ -1,10 +1,10 @@
-//! A container's control groups, as far as libcontainer does not care for them. Version 1 (also
-//! hybrid) and 2.
+//! The cgroup operations for a container that libcontainer does not cover. Supports cgroup v1 (including hybrid) and
+//! v2.
 //!
-//! * At its start: a group in each hierarchy that libcontainer passes over ([`Visit`]).
-//! * At its end: was it killed for memory, is anything left, and away with them ([`Groups`]). Its
-//!   shim does this; the engine does it for a shim that was killed.
-//! * The processors that it can be given ([`Processors`]).
+//! * At start: creates a cgroup in each hierarchy that libcontainer skips ([`Visit`]).
+//! * At exit: detects OOM kills, kills leftover processes and removes the cgroups ([`Groups`]). The container's shim
+//!   does this, or the engine if the shim was killed.
+//! * Lists the CPUs available to containers ([`Processors`]).
 
 mod hierarchy;
 mod out_of_memory;
@@ -22,21 +22,21 @@ use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
 const ROOT: &str = "/sys/fs/cgroup";
-/// A group whose last process was just reaped may be busy for a moment.
+/// Maximum attempts to remove a cgroup, which can stay busy briefly after its last process is reaped.
 const REMOVE_ATTEMPTS_MAX: u32 = 50;
 const REMOVE_RETRY_MS: u64 = 2;
-/// Rounds of killing; each sees what the one before could not yet (a fork in flight).
+/// Maximum rounds of SIGKILL. Each round catches processes forked during the previous one.
 const KILL_ROUNDS_MAX: u32 = 20;
 
-/// Writing `0` here moves the writer in, with all its threads.
+/// The cgroup file that moves a whole process. Writing `0` moves the writer with all its threads.
 const MEMBERS: &str = "cgroup.procs";
-/// The same for a single thread; version 1 alone has it.
+/// The cgroup file that moves a single thread. Exists only in cgroup v1.
 const THREADS: &str = "tasks";
 
-/// How a process that has one thread enters a group: it writes `0` to a file.
+/// The file to which a single-threaded process writes `0` to join a cgroup.
 ///
-/// On version 1 it does that as a thread. To move a process, the kernel takes a lock that stops all forks; after
-/// a pause that lock costs an RCU grace period, 5 to 20 ms.
+/// On cgroup v1 it joins as a thread. Moving a whole process takes a kernel lock that blocks all forks, and after an
+/// idle period acquiring that lock costs an RCU grace period (5 to 20 ms).
 #[derive(Debug)]
 pub struct Entry {
     pub file: PathBuf,
@@ -44,7 +44,7 @@ pub struct Entry {
 }
 
 impl Entry {
-    /// Describes the cgroup in the directory `group`.
+    /// Returns the file for joining the cgroup in the directory `group`.
     #[must_use]
     pub fn of(group: &Path) -> Self {
         let threads = group.join(THREADS);
@@ -53,19 +53,19 @@ impl Entry {
     }
 }
 
-/// Has the kernel take the lock that [`Entry`] tells of, and give it back: who moves a process within the next
-/// 10 ms or so gets it at once. Waits for it; changes nothing.
+/// Warms up the kernel's cgroup migration lock (see [`Entry`]), so that a process move within the next 10 ms or so does
+/// not wait. Blocks until the lock was acquired; changes no membership.
 pub fn prepare_moves() {
     static TURN: Mutex<()> = Mutex::new(());
-    // One is enough for all.
+    // One concurrent warm-up serves all callers.
     let Ok(_turn) = TURN.try_lock() else { return };
-    // Into the group where this process is.
+    // Move this process into the cgroup it is already in.
     if let Some(members) = Groups::of_process(std::process::id()).member_files().next() {
         let _ = fs::write(members, "0");
     }
 }
 
-/// All directories of one group: one on version 2, one per hierarchy on version 1.
+/// The directories of one cgroup: a single one on cgroup v2, one per hierarchy on v1.
 #[derive(Debug)]
 pub struct Groups {
     dirs: Vec<PathBuf>,
@@ -88,12 +88,12 @@ impl Groups {
         Self { dirs }
     }
 
-    /// Its one directory, where the machine has version 2 alone.
+    /// Returns the cgroup's only directory, or `None` unless the host uses pure cgroup v2.
     pub fn unified(&self) -> Option<&Path> {
         self.dirs.first().map(PathBuf::as_path).filter(|_| is_unified())
     }
 
-    /// All its directories, one for each hierarchy.
+    /// Returns the cgroup's directories, one per hierarchy.
     pub fn dirs(&self) -> impl Iterator<Item = &Path> {
         self.dirs.iter().map(PathBuf::as_path)
     }
@@ -102,7 +102,7 @@ impl Groups {
         self.dirs.iter().map(|dir| dir.join(MEMBERS))
     }
 
-    /// How often the kernel killed a process in it for want of memory.
+    /// Returns the number of OOM kills in the cgroup.
     pub fn oom_kills(&self) -> u64 {
         let counters = self.dirs.iter().flat_map(|dir| {
             ["memory.oom_control", "memory.events"].map(|name| fs::read_to_string(dir.join(name)).unwrap_or_default())
@@ -110,12 +110,12 @@ impl Groups {
         counters.filter_map(|text| field(&text, "oom_kill")).max().unwrap_or(0)
     }
 
-    /// Kills every process left in it, paused ones too.
+    /// Kills every process left in the cgroup, including frozen ones.
     ///
-    /// `reap` is called after each round: who is their parent takes note of their ends there.
+    /// `reap` is called after each round so that the parent can reap the killed processes.
     pub fn kill_all(&self, reap: impl Fn()) {
         for dir in &self.dirs {
-            // Version 1 delivers no signal to a frozen process; version 2 has no such file.
+            // cgroup v1 does not deliver signals to frozen processes. v2 has no such file.
             let _ = fs::write(dir.join("freezer.state"), "THAWED");
         }
         for _ in 0..KILL_ROUNDS_MAX {
@@ -135,8 +135,8 @@ impl Groups {
         }
     }
 
-    /// Removes it. What cannot be removed is left for the engine's sweep at its next start.
-    /// Waits up to 0.1 s for each group whose processes are just ending.
+    /// Removes the cgroup, waiting up to 0.1 s per directory for exiting processes. Anything that cannot be removed is
+    /// left for the engine's cleanup at its next start.
     pub fn remove(&self) {
         for dir in &self.dirs {
             remove_tree(dir);
@@ -144,7 +144,7 @@ impl Groups {
     }
 }
 
-/// A privileged container may have made groups below its own.
+/// Removes a cgroup recursively, because a privileged container may have created child cgroups.
 fn remove_tree(dir: &Path) {
     for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
         if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
@@ -165,7 +165,7 @@ fn is_unified() -> bool {
     Path::new(ROOT).join("cgroup.controllers").exists()
 }
 
-/// Mount points of all hierarchies, as the machine's init made them.
+/// Returns the mount points of all cgroup hierarchies on the host.
 fn hierarchies() -> Vec<PathBuf> {
     if is_unified() {
         return vec![PathBuf::from(ROOT)];
@@ -173,7 +173,7 @@ fn hierarchies() -> Vec<PathBuf> {
     let Ok(entries) = fs::read_dir(ROOT) else { return Vec::new() };
     let mut seen = Vec::new();
     for entry in entries.flatten() {
-        // `cpu` may be a link to `cpu,cpuacct`: each hierarchy once.
+        // `cpu` may be a symlink to `cpu,cpuacct`; list each hierarchy once.
         if let Ok(path) = fs::canonicalize(entry.path())
             && path.is_dir()
             && !seen.contains(&path)
@@ -184,8 +184,8 @@ fn hierarchies() -> Vec<PathBuf> {
     seen
 }
 
-/// The path within a hierarchy. One that climbs, or the root itself, would name groups that are
-/// not ours.
+/// Returns `path` relative to a hierarchy's root. Returns `None` for the root itself or a path with `..`, which would
+/// name other software's cgroups.
 fn below_root(path: &Path) -> Option<&Path> {
     let relative = path.strip_prefix("/").unwrap_or(path);
     let is_safe = relative.components().all(|part| matches!(part, std::path::Component::Normal(_)));

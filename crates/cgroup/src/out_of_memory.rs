@@ -1,4 +1,4 @@
-//! Hearing of a group that runs out of memory when it happens.
+//! Notifications of OOM kills in a cgroup.
 
 use crate::Groups;
 use nix::sys::eventfd::{EfdFlags, EventFd};
@@ -8,21 +8,21 @@ use std::io;
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::path::{Path, PathBuf};
 
-/// The memory of one group.
+/// Watches one cgroup for OOM kills.
 #[derive(Debug)]
 pub struct OutOfMemory {
     groups: Groups,
-    /// Kills that were told; version 1 has no need to count.
+    /// The number of kills already reported. `None` on cgroup v1, which needs no counter.
     known: Option<u64>,
     directory: PathBuf,
 }
 
 impl Groups {
-    /// Also gives a descriptor that becomes readable when [`OutOfMemory::has_happened`] is worth asking. What is
-    /// read from it means nothing.
+    /// Starts watching for OOM kills. The returned descriptor becomes readable when [`OutOfMemory::has_happened`]
+    /// should be checked; the data read from it is meaningless.
     ///
     /// # Errors
-    /// The group has no memory controller, or is gone.
+    /// The cgroup has no memory controller or no longer exists.
     pub fn watch_memory(self) -> io::Result<(OutOfMemory, OwnedFd)> {
         let with = |name: &str| self.dirs().find(|dir| dir.join(name).exists()).map(Path::to_path_buf);
         if let Some(directory) = with("memory.oom_control") {
@@ -38,10 +38,10 @@ impl Groups {
 }
 
 impl OutOfMemory {
-    /// Whether the kernel killed for want of memory since the last question.
+    /// Whether an OOM kill occurred since the last call.
     pub fn has_happened(&mut self) -> bool {
         match &mut self.known {
-            // It tells nothing else but the group's removal.
+            // The v1 eventfd fires only for an OOM event or the cgroup's removal.
             None => self.directory.exists(),
             Some(known) => {
                 let now = self.groups.oom_kills();

@@ -1,36 +1,37 @@
-//! The processors that containers can use.
+//! The CPUs available to containers.
 //!
-//! The daemon's own affinity says nothing about them: `CPUAffinity=`, `taskset` and `isolcpus` narrow it.
+//! The daemon's own affinity is no guide, because `CPUAffinity=`, `taskset` and `isolcpus` narrow it.
 
 use nix::sched::{CpuSet, sched_setaffinity};
 use nix::unistd::Pid;
 use std::collections::BTreeSet;
 use std::fmt;
 
-/// The set of the root cgroup in version 2 and in version 1, and without that controller the processors online.
+/// Files that list the available CPUs: the root cpuset on cgroup v2, on v1, and the online CPUs as a fallback.
 const SOURCES: [&str; 3] = [
     "/sys/fs/cgroup/cpuset.cpus.effective",
     "/sys/fs/cgroup/cpuset/cpuset.effective_cpus",
     "/sys/devices/system/cpu/online",
 ];
-/// Above the kernel's largest `CONFIG_NR_CPUS`; it bounds the work for a range such as `0-99999999999`.
+/// Highest CPU number accepted. Exceeds the kernel's largest `CONFIG_NR_CPUS`, and bounds the work for a range such as
+/// `0-99999999999`.
 const NUMBER_MAX: usize = 65_535;
 
-/// A set of processors, written as in cpuset(7): `0-3,8`.
+/// A set of CPUs, written in cpuset(7) list format: `0-3,8`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Processors(BTreeSet<usize>);
 
 impl Processors {
-    /// Returns the processors that containers can use; at least one.
+    /// Returns the CPUs available to containers. The set is never empty.
     #[must_use]
     pub fn available() -> Self {
-        // A machine has only some of the files.
+        // Not every host has all of these files.
         let mut sets = SOURCES.iter().filter_map(|path| Self::parse(&std::fs::read_to_string(path).ok()?));
         let own = || Self((0..std::thread::available_parallelism().map_or(1, usize::from)).collect());
         sets.find(|set| set.count() > 0).unwrap_or_else(own)
     }
 
-    /// Parses a list; `None` if it is malformed.
+    /// Parses a CPU list such as `0-3,8`. Returns `None` if it is malformed.
     #[must_use]
     pub fn parse(list: &str) -> Option<Self> {
         let number = |text: &str| text.trim().parse::<usize>().ok().filter(|number| *number <= NUMBER_MAX);
@@ -42,7 +43,7 @@ impl Processors {
         ranges.sort_by_key(|range| *range.start());
         let mut set = BTreeSet::new();
         for range in ranges {
-            // Each number once, however often the ranges overlap.
+            // Insert each number once, however much the ranges overlap.
             let next = set.last().map_or(0, |last| last + 1);
             set.extend(next.max(*range.start())..=*range.end());
         }
@@ -71,11 +72,11 @@ impl fmt::Display for Processors {
     }
 }
 
-/// Lets the calling thread and its later children run on every processor that their cgroup allows. Since Linux 6.2
-/// an inherited affinity survives the move into another cgroup.
+/// Lets the calling thread and its future children run on every CPU that their cgroup allows. Since Linux 6.2 an
+/// inherited affinity survives a move to another cgroup.
 ///
 /// # Errors
-/// When the kernel refuses.
+/// `sched_setaffinity` fails.
 pub fn reset_affinity() -> nix::Result<()> {
     let mut all = CpuSet::new();
     (0..CpuSet::count()).try_for_each(|number| all.set(number))?;

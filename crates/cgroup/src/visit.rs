@@ -1,24 +1,24 @@
-//! Membership in groups that libcontainer does not make.
+//! Temporary membership in the cgroups that libcontainer does not create.
 
 use crate::Hierarchy;
 use std::fs;
 use std::io::{Error, ErrorKind, Result};
 use std::path::{Path, PathBuf};
 
-/// This process in a container's groups of named hierarchies (`name=systemd`), of version 2 beside
-/// version 1, and of controllers that are younger than libcontainer's list. What it forks meanwhile
-/// is born there; without that a container would share the groups of its daemon.
+/// Temporarily moves this process into a container's cgroups in the hierarchies that libcontainer skips: named ones
+/// (`name=systemd`), v2 in hybrid mode, and controllers newer than its list. Children forked meanwhile start there;
+/// otherwise the container would share the daemon's cgroups.
 #[derive(Debug)]
 pub struct Visit {
-    /// The groups where it came from.
+    /// The cgroups to return to.
     origin: Vec<PathBuf>,
 }
 
 impl Visit {
-    /// Makes the groups `path` in the `hierarchies` that need it, and enters them.
+    /// Creates and joins the cgroup `path` in each of the `hierarchies` that libcontainer skips.
     ///
     /// # Errors
-    /// The kernel's error, with the group's name. This process may be in some of them then.
+    /// A cgroup cannot be created or joined. The process may have joined some of them already.
     pub fn begin(hierarchies: &[Hierarchy], path: &Path) -> Result<Self> {
         let mut visit = Self { origin: Vec::new() };
         let here = fs::read_to_string("/proc/self/cgroup")?;
@@ -26,7 +26,7 @@ impl Visit {
         for hierarchy in hierarchies.iter().filter(|hierarchy| !hierarchy.is_managed()) {
             let Some(group) = hierarchy.group(path) else { continue };
             match fs::create_dir_all(&group) {
-                // Nobody can be moved where a machine shows a tree for reading only.
+                // Skip hierarchies that are mounted read-only.
                 Err(error) if error.kind() == ErrorKind::ReadOnlyFilesystem => continue,
                 made => made.map_err(|error| named(&group, &error))?,
             }
@@ -37,17 +37,17 @@ impl Visit {
         Ok(visit)
     }
 
-    /// Goes back.
+    /// Moves this process back to its original cgroups.
     ///
     /// # Errors
-    /// The kernel's error, with the group's name.
+    /// A cgroup cannot be joined.
     pub fn end(self) -> Result<()> {
         self.origin.iter().try_for_each(|group| enter(group))
     }
 }
 
-/// libcontainer checks for a parent group and then creates it, so of two containers that start first after a boot, one
-/// can fail with "File exists". On version 1 it tolerates an existing directory.
+/// Creates the parent cgroup on v2 ahead of libcontainer, whose check-then-create races: one of the first two
+/// containers after boot can fail with "File exists". On v1 it tolerates an existing directory.
 fn create_unified_parent(hierarchies: &[Hierarchy], path: &Path) -> Result<()> {
     let unified = hierarchies.iter().find(|hierarchy| hierarchy.is_managed() && !hierarchy.is_version_1());
     let group = unified.and_then(|hierarchy| hierarchy.group(path));
@@ -60,7 +60,7 @@ fn create_unified_parent(hierarchies: &[Hierarchy], path: &Path) -> Result<()> {
 }
 
 fn enter(group: &Path) -> Result<()> {
-    // `0` is the writer.
+    // `0` means the writing process.
     fs::write(crate::Entry::of(group).file, "0").map_err(|error| named(group, &error))
 }
 

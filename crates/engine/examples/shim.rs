@@ -1,4 +1,4 @@
-//! The shim as a program of its own, for this crate's tests: `shim shim <run directory>`.
+//! The shim as a standalone binary for this crate's tests: `shim shim <run directory>`.
 
 fn main() -> std::process::ExitCode {
     let run_dir = std::env::args_os().nth(2).unwrap_or_default();

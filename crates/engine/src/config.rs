@@ -9,25 +9,25 @@ use std::path::PathBuf;
 
 #[derive(Debug, Clone)]
 pub struct EngineConfig {
-    /// Survives a reboot: images, containers, volumes, networks.
+    /// The directory for persistent data: images, containers, volumes and networks.
     pub data_root: PathBuf,
-    /// Does not: run directories of shims, sockets.
+    /// The directory for runtime data that a reboot discards: shim run directories and sockets.
     pub exec_root: PathBuf,
     /// The skep binary, run as `<program> shim <run directory>`.
     pub program: PathBuf,
-    /// The small program that the shim of a running container becomes.
+    /// The embedded monitor executable, which a shim executes once its container is running.
     pub monitor: &'static [u8],
-    /// `host[:port]` or CIDR of registries spoken to over plain HTTP or without
-    /// verifying certificates. Loopback always is.
+    /// Registries (`host[:port]` or CIDR) that may use plain HTTP or unverified certificates. Loopback is always
+    /// allowed.
     pub insecure_registries: Vec<String>,
-    /// Tried before docker.io, as URLs.
+    /// URLs of mirrors to try before docker.io.
     pub registry_mirrors: Vec<String>,
     pub transfers: Transfers,
-    /// A folder for each registry, with its certificates.
+    /// The directory that holds one subdirectory of certificates per registry.
     pub registry_certificates: PathBuf,
-    /// cgroup below which containers live; `docker` by habit of the clients is `/docker`, ours `/skep`.
+    /// The parent cgroup of containers. Docker uses `/docker`; skep uses `/skep`.
     pub cgroup_parent: String,
-    /// Default for containers that set none.
+    /// DNS servers for containers that specify none.
     pub dns: Vec<IpAddr>,
     pub dns_search: Vec<String>,
     pub dns_options: Vec<String>,
@@ -36,13 +36,13 @@ pub struct EngineConfig {
     pub defaults: Defaults,
 }
 
-/// Limits of pulls and pushes.
+/// Concurrency and retry limits for pulls and pushes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Transfers {
-    /// Layers of one image that come over at the same time.
+    /// Maximum number of concurrent layer downloads per image.
     pub downloads_max: usize,
     pub uploads_max: usize,
-    /// Tries of a layer without any progress.
+    /// Maximum attempts to transfer a layer without making progress.
     pub attempts_max: u32,
 }
 
@@ -57,37 +57,37 @@ impl Default for Transfers {
 pub struct Defaults {
     pub no_new_privileges: bool,
     pub init: bool,
-    /// Bytes of `/dev/shm`; 0 is 64 MiB.
+    /// Size of `/dev/shm` in bytes; 0 means 64 MiB.
     pub shm_size: u64,
     pub ulimits: Vec<Ulimit>,
     pub log: LogConfig,
-    /// `host` or `private`; empty is what Docker chooses on this machine.
+    /// The cgroup namespace mode, `host` or `private`. Empty uses Docker's default for this host.
     pub cgroupns_mode: String,
-    /// `private` or `shareable`; empty is private.
+    /// The IPC mode, `private` or `shareable`. Empty means private.
     pub ipc_mode: String,
-    /// The profile of containers that name none: `unconfined`, or its JSON. Empty is the built-in one.
+    /// The default seccomp profile: `unconfined` or a JSON profile. Empty uses the built-in one.
     pub seccomp_profile: String,
-    /// Users of the host that containers' users are; `None` are the same.
+    /// The host UID and GID range for user namespace remapping; `None` disables remapping.
     pub users: Option<UserRange>,
-    /// The addresses of `host-gateway`; without any, the default bridge's own address.
+    /// The addresses that `host-gateway` resolves to. If empty, the default bridge's address is used.
     pub host_gateways: Vec<IpAddr>,
-    /// Folders that describe devices; without any, the usual ones.
+    /// Directories with CDI device specifications. If empty, the standard ones are used.
     pub device_folders: Vec<PathBuf>,
-    /// Pools for the subnets of new networks; none is Docker's own choice.
+    /// Address pools for the subnets of new networks. If empty, Docker's defaults are used.
     pub address_pools: Vec<AddressPool>,
     /// Default options of networks with the driver `bridge`, except the default bridge.
     pub network_options: BTreeMap<String, String>,
     pub bridge: DefaultBridge,
-    /// Whether this host forwards packets stays as it is.
+    /// Whether to leave the host's IP forwarding setting unchanged.
     pub leaves_forwarding: bool,
-    /// The host may route between its own links, although it was skep that turned forwarding on.
+    /// Whether the host may route between its own interfaces even though it was skep that enabled forwarding.
     pub forwards_all: bool,
-    /// Connections to published ports are passed on by netd instead of being led by rules, so that the
-    /// host's own rules for incoming packets decide about them.
+    /// Whether netd proxies published ports in user space instead of using DNAT, so that the host's input firewall
+    /// rules apply to them.
     pub relays_ports: bool,
 }
 
-/// A range, given out in subnets of one size.
+/// An address range that is allocated in subnets of equal size.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct AddressPool {
     pub base: IpNet,
@@ -95,19 +95,19 @@ pub struct AddressPool {
     pub size: u8,
 }
 
-/// The network of containers that name none.
+/// Settings of the default bridge network, used by containers that name no network.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DefaultBridge {
     pub is_wanted: bool,
-    /// One that the machine has already, with its address; `None` is one of our own.
+    /// The name of an existing host bridge to use, along with its address. `None` creates a bridge.
     pub link: Option<String>,
-    /// Its containers reach each other.
+    /// Whether containers on the bridge can reach each other (ICC).
     pub inter_container: bool,
     pub masquerade: bool,
     /// The default address of published ports.
     pub publish_address: IpAddr,
     pub mtu: u32,
-    /// The part of its subnet that containers' addresses are from.
+    /// The part of the subnet from which container addresses are allocated.
     pub range: Option<IpNet>,
     pub ipv6: bool,
     /// The bridge's own IPv6 address and its prefix length, or only the subnet.
@@ -131,12 +131,12 @@ impl Default for DefaultBridge {
 }
 
 impl Defaults {
-    /// The users of a container that has its own.
+    /// Returns the container's user namespace range, or `None` if it uses the host's users.
     pub(crate) fn user_range(&self, host: &HostConfig) -> Option<UserRange> {
         self.users.filter(|_| host.userns_mode != "host")
     }
 
-    /// Fills in what a new container leaves open.
+    /// Applies these defaults to the settings that a new container leaves unset.
     pub(crate) fn complete(&self, host: &mut HostConfig) {
         let says = |option: &String| option.starts_with("no-new-privileges");
         if self.no_new_privileges && !host.security_opt.iter().any(says) {
@@ -146,7 +146,7 @@ impl Defaults {
         if !self.seccomp_profile.is_empty() && !names_profile && !host.privileged {
             host.security_opt.push(format!("seccomp={}", self.seccomp_profile));
         }
-        // Namespaces that are shared by being privileged stay so.
+        // A privileged container keeps sharing the host's cgroup namespace.
         if host.cgroupns_mode.is_empty() && !host.privileged {
             host.cgroupns_mode.clone_from(&self.cgroupns_mode);
         }
@@ -164,7 +164,7 @@ impl Defaults {
                 host.ulimits.push(limit.clone());
             }
         }
-        // A client that names no driver comes here with the usual one.
+        // If the client names no driver, the config arrives with the built-in default.
         if host.log_config == LogConfig::default() || host.log_config.driver.is_empty() {
             host.log_config.driver.clone_from(&self.log.driver);
         }

@@ -4,9 +4,9 @@
 use skep_model::image::host_architecture;
 use std::path::Path;
 
-/// Holds one file for each registered binary format.
+/// The directory with one file per registered binary format.
 const REGISTERED: &str = "/proc/sys/fs/binfmt_misc";
-/// `e_machine` of ELF files at this byte says what they are for.
+/// Offset of the `e_machine` field (the target architecture) in an ELF header.
 const MACHINE_AT: usize = 18;
 const LITTLE_ENDIAN: u8 = 1;
 /// Architectures by class (1: 32 bits, 2: 64 bits), byte order (1: little) and `e_machine`.
@@ -23,7 +23,7 @@ const MACHINES: [(u8, u8, u16, &str); 10] = [
     (2, 2, 8, "mips64"),
 ];
 
-/// Architectures that have an emulator which containers see, too.
+/// Returns the architectures that have an emulator usable inside containers.
 #[must_use]
 pub fn emulated() -> Vec<&'static str> {
     let entries = std::fs::read_dir(Path::new(REGISTERED)).into_iter().flatten().flatten();
@@ -34,17 +34,17 @@ pub fn emulated() -> Vec<&'static str> {
     found
 }
 
-/// Whether programs of this architecture run on this machine.
+/// Whether binaries of this architecture run on this host, natively or emulated.
 #[must_use]
 pub fn runs(architecture: &str) -> bool {
     let own = host_architecture();
-    // Processors of 64 bits run programs of 32 bits themselves.
+    // 64-bit CPUs run their 32-bit counterparts natively.
     let narrow = matches!((own, architecture), ("amd64", "386") | ("arm64", "arm"));
     architecture.is_empty() || architecture == own || narrow || emulated().contains(&architecture)
 }
 
-/// Returns an entry's architecture if it is enabled and its emulator is kept open (`F`), so that a container needs
-/// none of its own.
+/// Returns a `binfmt_misc` entry's architecture if it is enabled and has the `F` flag, which makes the emulator work
+/// inside containers.
 fn architecture(entry: &str) -> Option<&'static str> {
     let value = |name: &str| entry.lines().find_map(|line| line.strip_prefix(name)).map(str::trim);
     let is_usable = entry.starts_with("enabled") && value("flags:")?.contains('F');

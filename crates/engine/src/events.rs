@@ -7,25 +7,25 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Mutex;
 use tokio::sync::broadcast;
 
-/// Events kept for `--since`.
+/// Number of past events kept for `--since`.
 const HISTORY_MAX: usize = 1024;
-/// Events a slow subscriber may lag behind before it loses the oldest.
+/// How many events a slow subscriber may lag behind before it loses the oldest.
 const SUBSCRIBER_LAG_MAX: usize = 1024;
 
 /// The origin of an event.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Scope {
-    /// This machine's.
+    /// An event of this host.
     Local,
-    /// Told here for a swarm that this machine manages.
+    /// An event of the swarm that this node manages.
     Swarm,
 }
 
-/// `container`, `image`, `network`, `volume` with an action and the object's attributes.
+/// An action on a `container`, `image`, `network` or `volume`, with that object's attributes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Event {
     pub kind: &'static str,
-    /// `create`, `start`, `die`, `exec_create: sh`, `health_status: healthy`, ...
+    /// The action, such as `create`, `start`, `die`, `exec_create: sh` or `health_status: healthy`.
     pub action: String,
     pub id: String,
     pub attributes: BTreeMap<String, String>,
@@ -47,7 +47,7 @@ impl Default for Events {
 }
 
 impl Events {
-    /// Tells everybody.
+    /// Adds an event to the history and broadcasts it to all subscribers.
     pub fn emit(&self, event: Event) {
         {
             let mut history = self.history.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
@@ -56,14 +56,14 @@ impl Events {
             }
             history.push_back(event.clone());
         }
-        // An error only says that nobody listens.
+        // An error only means that there are no subscribers.
         let _ = self.sender.send(event);
     }
 
     /// Emits a container event, with its name, image and labels.
     pub(crate) fn emit_container(&self, info: &ContainerInfo, action: &str, extra: &[(&str, &str)]) {
         if !info.plugin.is_empty() {
-            // What plugins do is told in their own events.
+            // Plugins emit their own events instead of container events.
             return;
         }
         let mut attributes: BTreeMap<String, String> = info.config.labels.clone();
@@ -82,7 +82,7 @@ impl Events {
         });
     }
 
-    /// Emits an event of any other kind of object.
+    /// Emits an event for an object other than a container.
     pub(crate) fn emit_object(&self, kind: &'static str, action: &str, id: &str, attributes: &[(&str, &str)]) {
         let attributes = attributes.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect();
         let (action, id) = (action.to_owned(), id.to_owned());
@@ -94,7 +94,7 @@ impl Events {
         self.emit_object("image", action, id, &[("name", name)]);
     }
 
-    /// Events from now on, and those kept since `since`.
+    /// Returns the stored events since `since`, and a receiver for future events.
     pub fn subscribe(&self, since: Option<Timestamp>) -> (Vec<Event>, broadcast::Receiver<Event>) {
         let history = self.history.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
         let receiver = self.sender.subscribe();

@@ -1,14 +1,14 @@
-//! Lists and removes the folders of objects, so that a crash leaves no half-removed one under its name.
+//! Lists and removes object directories, so that a crash never leaves a half-removed one under its original name.
 
 use skep_model::{Error, Result};
 use std::path::Path;
 
-/// Ends the name of a folder that is being removed.
+/// The name suffix of a directory that is being removed.
 pub(crate) const DYING: &str = ".removing";
-/// Attempts to remove a directory that is still being written to.
+/// Maximum attempts to remove a directory that is still being written to.
 const REMOVE_TRIES: usize = 3;
 
-/// Names of the folders in `dir`, and an error if there may be more.
+/// Returns the names of the subdirectories of `dir`, and an error if the listing may be incomplete.
 pub(crate) fn subdirectories(dir: &Path) -> (Vec<String>, std::io::Result<()>) {
     let mut names = Vec::new();
     let mut complete = Ok(());
@@ -27,16 +27,16 @@ pub(crate) fn subdirectories(dir: &Path) -> (Vec<String>, std::io::Result<()>) {
     (names, complete)
 }
 
-/// Whether a folder has the name that folders get before they are removed. Without a dot in front, as
-/// an older version left them, it may also be an object's own.
+/// Whether a name has the suffix of directories being removed. Without a leading dot (as older versions left them), it
+/// could also be an object's real name.
 pub(crate) fn is_dying(name: &str) -> bool {
     name.ends_with(DYING)
 }
 
-/// Removes a directory; one that is not there is removed already.
+/// Removes a directory tree. Succeeds if it does not exist.
 pub(crate) fn delete_tree(dir: &Path) -> Result<()> {
     let gone = |error: &std::io::Error| error.kind() == std::io::ErrorKind::NotFound;
-    // Renamed first: a name that exists is whole, whatever happens meanwhile.
+    // Rename first, so that a directory under its original name is always complete.
     let name = dir.file_name().unwrap_or_default().to_string_lossy();
     let dying = if is_dying(&name) && name.starts_with('.') {
         dir.to_owned()
@@ -51,7 +51,7 @@ pub(crate) fn delete_tree(dir: &Path) -> Result<()> {
     }
     let mut removed = std::fs::remove_dir_all(&dying);
     for _ in 1..REMOVE_TRIES {
-        // Whoever had begun to write a file there by its old name ends meanwhile.
+        // A writer that opened a file by the old name may have added an entry, so retry.
         if removed.as_ref().is_err_and(|error| error.kind() == std::io::ErrorKind::DirectoryNotEmpty) {
             removed = std::fs::remove_dir_all(&dying);
         }

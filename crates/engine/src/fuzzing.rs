@@ -2,17 +2,17 @@
 
 use crate::{build, container, image, plugin};
 
-/// A Dockerfile, a `.dockerignore`, patterns and words with variables, all from one text.
+/// Parses one input as a Dockerfile, a `.dockerignore`, patterns and words with variables.
 pub fn dockerfile(text: &str) {
     build::fuzz(text);
 }
 
-/// Documents of registries and archives.
+/// Parses the input as the JSON documents of registries and image archives.
 pub fn image_documents(bytes: &[u8]) {
     image::fuzz_documents(bytes);
 }
 
-/// The config of a managed plugin, and what vendors say of their devices.
+/// Parses the input as a managed plugin's config and as a CDI specification.
 pub fn machine_documents(bytes: &[u8]) {
     plugin::fuzz(bytes);
     if let Ok(text) = std::str::from_utf8(bytes) {
@@ -20,10 +20,11 @@ pub fn machine_documents(bytes: &[u8]) {
     }
 }
 
-/// A layer as it comes from a registry.
+/// Unpacks the input as an image layer from a registry.
 ///
 /// # Panics
-/// When it leaves its folder, and when there is no folder to unpack to.
+///
+/// If the layer escapes its directory, or no directory to unpack into can be created.
 pub fn layer(bytes: &[u8]) {
     image::fuzz_layer(bytes);
 }

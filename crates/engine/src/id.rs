@@ -1,7 +1,7 @@
 //! Ids of containers, execs, networks, plugins and anonymous volumes.
 
-/// 64 random hexadecimal digits. Never only decimal ones in the short form, which a
-/// client could take for a number.
+/// Generates an ID of 64 random hex digits. The short form always has a letter, so that clients cannot mistake it for a
+/// number.
 pub(crate) fn new_id() -> String {
     loop {
         let id = hex::encode(rand::random::<[u8; 32]>());
@@ -11,7 +11,7 @@ pub(crate) fn new_id() -> String {
     }
 }
 
-/// Whether a folder is named like a container.
+/// Whether a name has the form of an ID (64 hex digits).
 pub(crate) fn is_id(name: &str) -> bool {
     name.len() == 64 && name.chars().all(|c| c.is_ascii_hexdigit())
 }

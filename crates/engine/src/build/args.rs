@@ -1,28 +1,28 @@
-//! Build arguments: what `--build-arg` gave, what `ARG` declared where, who may see it. Pure.
+//! Build arguments: `--build-arg` values, `ARG` declarations and their scopes. Pure.
 
 use skep_model::Timestamp;
 use skep_model::image::host_architecture;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Known without `ARG`, and left out of the history unless declared.
+/// Proxy arguments that are available without `ARG`. They are omitted from the history unless declared.
 const PREDEFINED: [&str; 8] =
     ["HTTP_PROXY", "http_proxy", "HTTPS_PROXY", "https_proxy", "FTP_PROXY", "ftp_proxy", "NO_PROXY", "no_proxy"];
 
-/// Seconds since 1970 that images are to say they were made at, so that the same build gives the same image.
+/// The build argument that fixes image creation times (in Unix seconds) for reproducible builds.
 const EPOCH: &str = "SOURCE_DATE_EPOCH";
 
 #[derive(Debug, Clone, Default)]
 pub(crate) struct BuildArgs {
     given: BTreeMap<String, String>,
-    /// Declared before the first FROM, with the value after expansion.
+    /// Arguments declared before the first `FROM`, with their expanded defaults.
     global: BTreeMap<String, Option<String>>,
-    /// Declared in the stage at hand.
+    /// Arguments declared in the current stage.
     stage: BTreeMap<String, Option<String>>,
     ever_declared: BTreeSet<String>,
 }
 
 impl BuildArgs {
-    /// `given` as in the API: a null value means the client's environment had none.
+    /// Creates the arguments from the API's map, in which null means unset in the client's environment.
     pub(crate) fn new(given: &BTreeMap<String, Option<String>>, platform: &str) -> Self {
         let given = given.iter().filter_map(|(name, value)| Some((name.clone(), value.clone()?))).collect();
         let global = platform_args(platform).into_iter().map(|(name, value)| (name.to_owned(), Some(value))).collect();
@@ -39,28 +39,28 @@ impl BuildArgs {
         self.stage.insert(name.to_owned(), default);
     }
 
-    /// All that was declared so far.
+    /// Returns the names of all arguments declared so far.
     pub(crate) fn declared(&self) -> Vec<String> {
         self.ever_declared.iter().cloned().collect()
     }
 
-    /// For `FROM` and for the defaults of global arguments.
+    /// Returns a global argument's value, for expanding `FROM` and the defaults of other global arguments.
     pub(crate) fn global_value(&self, name: &str) -> Option<String> {
         let default = self.global.get(name)?;
         self.given.get(name).cloned().or_else(|| default.clone())
     }
 
-    /// Declared before the first FROM, or the platform's.
+    /// Whether the argument is declared before the first `FROM` or is an automatic platform argument.
     pub(crate) fn is_global(&self, name: &str) -> bool {
         self.global.contains_key(name)
     }
 
-    /// Known without being declared.
+    /// Whether the argument is available without an `ARG` declaration.
     pub(crate) fn is_predefined(name: &str) -> bool {
         PREDEFINED.contains(&name)
     }
 
-    /// Arguments the stage sees, but for those its `ENV` covers.
+    /// Returns the arguments visible in the current stage, except those overridden by `env`.
     pub(crate) fn visible(&self, env: &[String]) -> BTreeMap<String, String> {
         let names = self.stage.keys().map(String::as_str).chain(PREDEFINED);
         names
@@ -77,18 +77,18 @@ impl BuildArgs {
         default.or_else(|| self.stage.get(name).and_then(|_| self.global.get(name).cloned().flatten()))
     }
 
-    /// Whether its value shows in the history and so decides about the cache.
+    /// Whether the argument's value appears in the image history and therefore affects the cache key.
     pub(crate) fn is_recorded(&self, name: &str) -> bool {
         !PREDEFINED.contains(&name) || self.ever_declared.contains(name)
     }
 
-    /// When images are to say that they were made.
+    /// Returns the image creation time set by `SOURCE_DATE_EPOCH`, if any.
     pub(crate) fn epoch(&self) -> Option<Timestamp> {
         let seconds: i64 = self.given.get(EPOCH)?.parse().ok()?;
         Some(Timestamp(seconds.checked_mul(1_000_000_000)?))
     }
 
-    /// Given, and never asked for.
+    /// Returns the arguments that were passed but never declared.
     pub(crate) fn unused(&self) -> Vec<&str> {
         let names = self.given.keys().map(String::as_str);
         let is_for_builder = |name: &str| name.starts_with("BUILDKIT_") || name == EPOCH;
@@ -97,7 +97,7 @@ impl BuildArgs {
     }
 }
 
-/// `TARGETARCH` and its like. `platform` is `os[/arch[/variant]]` or empty.
+/// Returns the automatic platform arguments such as `TARGETARCH`. `platform` is `os[/arch[/variant]]` or empty.
 fn platform_args(platform: &str) -> Vec<(&'static str, String)> {
     let native = host_architecture();
     let mut parts = platform.split('/').filter(|part| !part.is_empty());

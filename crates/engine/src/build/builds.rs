@@ -11,7 +11,7 @@ use skep_model::{Error, Result, Timestamp};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// Directory below the data root.
+/// The directory of cache mounts, relative to the data root.
 const DIRECTORY: &str = "build/cache";
 
 /// The builder: its caches, and the images and containers that it works with. Cheap to clone.
@@ -23,16 +23,16 @@ pub struct Builds {
     tasks: Arc<Tasks>,
 }
 
-/// Filters of a prune.
+/// Options for pruning the build cache.
 #[derive(Debug, Clone, Default)]
 pub struct PruneOptions {
-    /// Also forget the results of steps, and remove images that only they keep.
+    /// Also clears the step cache and removes images that only it references.
     pub all: bool,
-    /// Bytes of the most recently used caches that stay.
+    /// How many bytes of the most recently used caches to keep.
     pub keep_bytes: u64,
-    /// Only what was not used since then.
+    /// Prunes only caches unused since this time.
     pub unused_since: Option<Timestamp>,
-    /// Only caches whose id begins like this.
+    /// Prunes only caches whose ID has this prefix.
     pub id: Option<String>,
 }
 
@@ -44,7 +44,7 @@ pub struct Pruned {
 }
 
 impl Builds {
-    /// Blocking, shortly.
+    /// Opens the builder's state on disk. Blocks briefly.
     pub(crate) fn open(shared: &Shared, images: Arc<Images>, containers: Arc<StepContainers>) -> Self {
         Self {
             caches: Arc::new(CacheMounts::open(shared.config.data_root.join(DIRECTORY))),
@@ -74,17 +74,17 @@ impl Builds {
         &self.caches
     }
 
-    /// The caches of `RUN --mount=type=cache`, the least recently used first.
+    /// Lists the caches of `RUN --mount=type=cache`, least recently used first.
     ///
     /// # Errors
-    /// Only if the task that measures them broke off.
+    /// The task that measures their sizes panics or is cancelled.
     pub async fn list(&self) -> Result<Vec<CacheRecord>> {
         let caches = Arc::clone(&self.caches);
         tokio::task::spawn_blocking(move || caches.list()).await.map_err(broken_off)
     }
 }
 
-/// Removes what no build uses now, but for the `needed` images.
+/// Removes build caches that are not in use. The `needed` images are kept.
 pub(crate) async fn prune(builds: Builds, options: PruneOptions, needed: BTreeSet<String>) -> Result<Pruned> {
     tokio::task::spawn_blocking(move || {
         let mut pruned = prune_caches(&builds.caches, &options)?;
@@ -113,7 +113,7 @@ fn prune_caches(caches: &CacheMounts, options: &PruneOptions) -> Result<Pruned> 
     Ok(pruned)
 }
 
-/// Which of the caches (least recently used first) go. Pure.
+/// Selects the caches to prune from `records`, which are sorted least recently used first. Pure.
 fn chosen<'a>(records: &'a [CacheRecord], options: &PruneOptions) -> Vec<&'a CacheRecord> {
     let mut left: u64 = records.iter().map(|record| record.size).sum();
     let mut chosen = Vec::new();
@@ -130,7 +130,7 @@ fn chosen<'a>(records: &'a [CacheRecord], options: &PruneOptions) -> Vec<&'a Cac
     chosen
 }
 
-/// Forgets all results of steps; images that have no name and no user go.
+/// Clears the step cache and removes its images that are untagged and unused.
 fn prune_steps(builds: &Builds, needed: &BTreeSet<String>) -> Result<Pruned> {
     let images = builds.images();
     let known = cache::forget(images.root()).map_err(Error::from)?;
@@ -139,7 +139,7 @@ fn prune_steps(builds: &Builds, needed: &BTreeSet<String>) -> Result<Pruned> {
     for id in known {
         let Ok(image) = images.resolve(&id) else { continue };
         let is_used = builds.containers().registry().visible().iter().any(|container| container.image_id == image.id);
-        // What others build on stays, and is no failure.
+        // An image that others are based on stays; that is not an error.
         if image.repo_tags.is_empty()
             && image.repo_digests.is_empty()
             && !is_used

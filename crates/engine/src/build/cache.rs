@@ -1,8 +1,7 @@
-//! Which image a step made before. One small file below the image store.
+//! The step cache: maps each build step to the image it produced. Stored as one small file in the image store.
 //!
-//! A key is a hash over the parent image, the instruction as it is recorded in the
-//! history (for a copy with the digest of what it copied) and the resulting config. The
-//! file is only a help: a lost or damaged one costs time, never correctness.
+//! A key hashes the parent image, the instruction as recorded in the history (for a copy, including the content digest)
+//! and the resulting config. A lost or damaged file only costs time, never correctness.
 
 use super::error::{BuildError, BuildResult};
 use crate::state_file::{self, Unreadable};
@@ -14,7 +13,7 @@ use std::collections::{BTreeSet, HashMap};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// Entries kept; the least recently used go first.
+/// Maximum number of entries. The least recently used are evicted first.
 const ENTRIES_MAX: usize = 4096;
 const FORMAT_VERSION: u32 = 1;
 
@@ -22,24 +21,24 @@ const FORMAT_VERSION: u32 = 1;
 #[serde(default)]
 struct File {
     version: u32,
-    /// Oldest use first.
+    /// Pairs of cache key and image ID, least recently used first.
     entries: Vec<(String, String)>,
 }
 
-/// The cache as one build sees it.
+/// One build's view of the step cache.
 #[derive(Debug)]
 pub(crate) struct Cache {
     path: PathBuf,
-    /// Shared with the threads that copy files.
+    /// Image IDs by cache key. Shared with the threads that copy files.
     known: Arc<HashMap<String, String>>,
-    /// Learned by this build and not yet on disk, in order.
+    /// Entries added by this build and not yet saved, in order.
     learned: Vec<(String, String)>,
 }
 
 /// The inputs that determine a step's result.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Step<'a> {
-    /// Image id, empty for scratch.
+    /// The parent image's ID; empty for `scratch`.
     pub(crate) parent: &'a str,
     pub(crate) created_by: &'a str,
     pub(crate) config: &'a ContainerConfig,
@@ -58,7 +57,7 @@ impl Cache {
         self.known.get(key).map(String::as_str)
     }
 
-    /// All that is known now.
+    /// Returns a snapshot of all entries.
     pub(crate) fn known(&self) -> Arc<HashMap<String, String>> {
         Arc::clone(&self.known)
     }
@@ -68,7 +67,7 @@ impl Cache {
         self.learned.push((key, image));
     }
 
-    /// Adds what was learned to what is on disk by now: other builds write too.
+    /// Merges this build's new entries into the file, which other builds may have changed.
     pub(crate) fn save(&mut self) -> BuildResult<()> {
         if self.learned.is_empty() {
             return Ok(());
@@ -84,7 +83,7 @@ impl Cache {
     }
 }
 
-/// Forgets all; returns the images that were known, each once.
+/// Clears the step cache and returns the IDs of the images it referenced.
 pub(crate) fn forget(directory: &Path) -> BuildResult<BTreeSet<String>> {
     let path = file_in(directory);
     let _lock = lock(&path)?;
@@ -97,7 +96,7 @@ fn file_in(directory: &Path) -> PathBuf {
     directory.join("build-cache.json")
 }
 
-/// Keeps other builds from writing for as long as it lives.
+/// Takes an exclusive `flock` that blocks other writers until the returned file is dropped.
 fn lock(path: &Path) -> BuildResult<std::fs::File> {
     let doing = || format!("write {}", path.display());
     let lock = std::fs::OpenOptions::new()
@@ -131,12 +130,12 @@ impl Step<'_> {
     }
 }
 
-/// A missing, damaged or newer file is an empty cache.
+/// Reads the cache file. A missing, damaged or newer-format file counts as empty.
 fn read(path: &Path) -> File {
     understood(path).ok().flatten().unwrap_or_default()
 }
 
-/// As [`read`], and puts aside what is not understood.
+/// Reads the cache file before overwriting it. An unreadable file is renamed aside and counts as empty.
 fn read_to_replace(path: &Path) -> BuildResult<File> {
     let found = understood(path);
     if let Err(error) = &found {

@@ -1,8 +1,8 @@
-//! The directories of `RUN --mount=type=cache`. They outlive builds and daemons.
+//! The directories of `RUN --mount=type=cache`, which persist across builds and daemon restarts.
 //!
-//! Below `<data root>/build/cache`: one directory for each, named after the hash of its id,
-//! with `data/` and what is known of it in `cache.json`. Names that begin with a dot are
-//! half made or half gone, and are removed at start.
+//! Each cache is a directory in `<data root>/build/cache`, named by the hash of its ID, with the content in `data/` and
+//! metadata in `cache.json`. Names starting with a dot are partly created or partly removed, and are deleted at
+//! startup.
 
 use super::error::{BuildError, BuildResult};
 use super::layered;
@@ -22,16 +22,16 @@ use tokio::sync::OwnedMutexGuard;
 
 const RECORD_FILE: &str = "cache.json";
 const DATA: &str = "data";
-/// Characters of the hash that names a directory.
+/// Number of hash characters in a cache directory's name.
 const NAME_LENGTH: usize = 25;
-/// Bytes of a block as `stat` counts them.
+/// The unit of `st_blocks`, in bytes.
 const BLOCK_BYTES: u64 = 512;
 
-/// One cache that a step wants.
+/// A build step's request for a cache mount.
 #[derive(Debug, Clone)]
 pub(crate) struct CacheWish {
     pub(crate) id: String,
-    /// Where it is shown, for people.
+    /// The mount target, used only for display.
     pub(crate) target: String,
     pub(crate) sharing: Sharing,
     pub(crate) mode: u32,
@@ -42,7 +42,7 @@ pub(crate) struct CacheWish {
 /// A cache's initial content: layers, topmost first, and a path in them.
 pub(crate) type Beginning = (Vec<PathBuf>, String);
 
-/// A cache as it is on disk.
+/// Metadata and size of a cache mount on disk.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CacheRecord {
     pub id: String,
@@ -65,7 +65,7 @@ struct Record {
     uses: u64,
 }
 
-/// All caches of this data root.
+/// Manages the cache mounts of one data root.
 #[derive(Debug)]
 pub(crate) struct CacheMounts {
     root: PathBuf,
@@ -74,13 +74,13 @@ pub(crate) struct CacheMounts {
 
 #[derive(Debug, Default)]
 struct State {
-    /// Steps that use a directory now, by its name.
+    /// Number of steps using each cache, by directory name.
     users: HashMap<String, usize>,
     locks: HashMap<String, Arc<tokio::sync::Mutex<()>>>,
     made: u64,
 }
 
-/// A cache in use. It cannot be pruned while this lives.
+/// Handle to a cache in use. The cache cannot be pruned until the handle is dropped.
 #[derive(Debug)]
 pub(crate) struct CacheMount {
     caches: Arc<CacheMounts>,
@@ -111,7 +111,7 @@ impl Drop for CacheMount {
 }
 
 impl CacheMounts {
-    /// Removes what a daemon that was killed left half made. Blocking.
+    /// Opens the directory and removes partial caches left by a killed daemon. Blocking.
     pub(crate) fn open(root: PathBuf) -> Self {
         for entry in std::fs::read_dir(&root).into_iter().flatten().flatten() {
             if entry.file_name().to_string_lossy().starts_with('.')
@@ -123,13 +123,13 @@ impl CacheMounts {
         Self { root, state: Mutex::default() }
     }
 
-    /// Whether a step that wants it locked would have to wait.
+    /// Whether a step currently holds the lock on this cache.
     pub(crate) fn is_locked(&self, id: &str) -> bool {
         self.state().locks.get(&name_of(id)).is_some_and(|lock| lock.try_lock().is_err())
     }
 
-    /// Locks the caches with these ids. A step takes all its locks at once, and every step takes them in the
-    /// same order, so that no two wait for each other.
+    /// Locks the caches with these IDs. Every step takes all its locks at once and in the same order, which prevents
+    /// deadlocks.
     pub(crate) async fn lock(&self, ids: &BTreeSet<String>) -> CacheLocks {
         let mut held = Vec::new();
         for id in ids {
@@ -139,7 +139,7 @@ impl CacheMounts {
         CacheLocks(held)
     }
 
-    /// The cache, made if there is none. One to be locked has been locked before.
+    /// Returns the requested cache, creating it if needed. For `sharing=locked` the caller must already hold the lock.
     pub(crate) async fn take(
         self: &Arc<Self>,
         wish: CacheWish,
@@ -156,7 +156,7 @@ impl CacheMounts {
         preparing.await.map_err(|error| BuildError::io("prepare a cache")(std::io::Error::other(error)))?
     }
 
-    /// Counts a user, and says which cache it is: a private one is one that nobody uses.
+    /// Registers a user of the cache and returns its ID and directory name. `sharing=private` picks an unused instance.
     fn reserve(&self, wish: &CacheWish) -> (String, String) {
         let mut state = self.state();
         let mut number = 1;
@@ -177,7 +177,7 @@ impl CacheMounts {
         let now = now();
         let record = Record { id: id.to_owned(), target: wish.target.clone(), created: now, last_used: now, uses: 1 };
         if directory.exists() {
-            // One whose record is damaged gets a new one.
+            // A damaged record is replaced.
             let known = read(&directory);
             let record = known.map_or(record, |known| Record { last_used: now, uses: known.uses + 1, ..known });
             return write(&directory, &record).map_err(BuildError::io(failed()));
@@ -196,13 +196,13 @@ impl CacheMounts {
         write(&new, &record).map_err(BuildError::io(failed()))?;
         match std::fs::rename(&new, &directory) {
             Ok(()) => Ok(()),
-            // Another step was faster.
+            // Another step created the cache first.
             Err(_) if directory.exists() => std::fs::remove_dir_all(&new).map_err(BuildError::io(failed())),
             Err(error) => Err(BuildError::io(failed())(error)),
         }
     }
 
-    /// All caches, the least recently used first. Blocking: measures them.
+    /// Lists all caches, least recently used first. Blocks while it measures their sizes.
     pub(crate) fn list(&self) -> Vec<CacheRecord> {
         let entries = std::fs::read_dir(&self.root).into_iter().flatten().flatten();
         let mut found: Vec<CacheRecord> = entries
@@ -220,11 +220,11 @@ impl CacheMounts {
         found
     }
 
-    /// Removes one unless a step uses it; says whether it is gone. Blocking.
+    /// Removes a cache. Returns `false` if a step is using it. Blocking.
     pub(crate) fn remove(&self, name: &str) -> std::io::Result<bool> {
         let gone = self.root.join(format!(".gone-{}", self.number()));
         {
-            // No step can begin to use it meanwhile.
+            // Holding the lock stops steps from starting to use the cache.
             let state = self.state();
             if state.users.contains_key(name) {
                 return Ok(false);
@@ -242,7 +242,7 @@ impl CacheMounts {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        // Counts are changed in one step.
+        // Poisoning is harmless: each count changes in a single step.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -253,7 +253,7 @@ fn name_of(id: &str) -> String {
     name
 }
 
-/// Fills a new cache from an image.
+/// Fills a new cache with the directory `path` of an image's layers.
 fn begin(layers: &[PathBuf], path: &str, data: &Path) -> BuildResult<()> {
     let layered::Part::Directories(lower) = layered::find(layers, path)? else {
         return Err(BuildError::Instruction(format!("a cache cannot begin with a file: {path}")));
@@ -264,7 +264,7 @@ fn begin(layers: &[PathBuf], path: &str, data: &Path) -> BuildResult<()> {
     layered::copy(&lower, data)
 }
 
-/// `None` if it cannot be read: it only says how a cache was used.
+/// Reads a cache's usage record. Returns `None` if it is unreadable, since it holds only statistics.
 fn read(directory: &Path) -> Option<Record> {
     let found = state_file::read(&directory.join(RECORD_FILE));
     found.inspect_err(|error| tracing::warn!(%error, "it is not known how a build cache was used")).ok().flatten()
@@ -275,13 +275,13 @@ fn write(directory: &Path, record: &Record) -> std::io::Result<()> {
     if state_file::read::<Record>(&path).is_err() {
         state_file::put_aside(&path)?;
     }
-    // Several steps may use it at a time.
+    // Several steps may use the cache concurrently.
     static WRITER: Mutex<()> = Mutex::new(());
     let _writer = lock(&WRITER);
     state_file::replace_json(&path, &serde_json::to_vec(record)?, Durability::Volatile)
 }
 
-/// Bytes on disk below a directory; what vanishes meanwhile counts nothing.
+/// Returns a directory's disk usage in bytes, ignoring files that disappear meanwhile.
 pub(crate) fn disk_size(directory: &Path) -> u64 {
     let entries = walkdir::WalkDir::new(directory).into_iter().flatten();
     entries.filter_map(|entry| entry.metadata().ok()).map(|metadata| metadata.blocks() * BLOCK_BYTES).sum()

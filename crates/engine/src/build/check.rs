@@ -8,23 +8,23 @@ use std::collections::{BTreeMap, BTreeSet};
 
 const SCRATCH: &str = "scratch";
 const RESERVED_NAMES: [&str; 2] = ["context", SCRATCH];
-/// Parts of a name that say that its value is a secret, and one that says it is none.
+/// Words that mark a variable name as a secret, unless it also contains `PUBLIC_WORD`.
 const SECRET_WORDS: [&str; 10] =
     ["apikey", "auth", "credential", "credentials", "key", "password", "pword", "passwd", "secret", "token"];
 const PUBLIC_WORD: &str = "public";
 
-/// One finding.
+/// A lint warning about a Dockerfile.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Warning {
     pub rule: &'static str,
     pub description: &'static str,
     pub detail: String,
-    /// Counted from 1.
+    /// The line number, starting at 1.
     pub line: usize,
 }
 
 impl Warning {
-    /// Where the rule is explained.
+    /// Returns the URL of the rule's documentation.
     #[must_use]
     pub fn url(&self) -> String {
         let mut name = String::new();
@@ -51,10 +51,10 @@ pub struct Target {
     pub line: usize,
 }
 
-/// The stages of a Dockerfile.
+/// Lists the stages of a Dockerfile.
 ///
 /// # Errors
-/// It is none.
+/// The Dockerfile cannot be parsed.
 pub fn targets(text: &str) -> skep_model::Result<Vec<Target>> {
     let stages = parse::parse(text, "Dockerfile").map_err(super::BuildError::from)?.stages;
     let last = stages.len().saturating_sub(1);
@@ -72,16 +72,17 @@ pub fn targets(text: &str) -> skep_model::Result<Vec<Target>> {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Checked {
     pub warnings: Vec<Warning>,
-    /// Why the file cannot be built at all, with its line where one is to blame.
+    /// The parse error that prevents any build, with its line number if it has one.
     pub error: Option<(String, usize)>,
-    /// The file is not to be built with a warning.
+    /// Whether warnings fail the build (`error=true`).
     pub is_strict: bool,
 }
 
-/// Build argument in the place of the file's own settings.
+/// The build argument that overrides the Dockerfile's `# check=` directive.
 const SETTINGS_ARGUMENT: &str = "BUILDKIT_DOCKERFILE_CHECK";
 
-/// Checks a Dockerfile. `variables` gives those of an image, as `NAME=value`; `None` where it is not known.
+/// Lints a Dockerfile. `variables` returns an image's environment as `NAME=value` entries, or `None` for an unknown
+/// image.
 #[must_use]
 pub fn check(
     text: &str,
@@ -106,7 +107,7 @@ pub fn check(
     Checked { warnings, error, is_strict: setting(settings, "error").any(|value| value == "true") }
 }
 
-/// `skip=A,B;error=true` of a line `# check=...` at the top.
+/// Returns the value of a leading `# check=...` directive, such as `skip=A,B;error=true`.
 fn own_settings(text: &str) -> Option<&str> {
     let mut top = text.lines().map_while(|line| line.strip_prefix('#')).map(str::trim);
     top.find_map(|line| line.strip_prefix("check="))
@@ -224,7 +225,7 @@ impl Findings {
                 ),
             );
         }
-        // A stage for one platform says so in its name.
+        // A constant platform is allowed if the stage's name mentions it.
         let is_named = |name: &str| platform.split('/').any(|part| name.contains(part));
         if !platform.contains('$') && !stage.name.as_deref().is_some_and(is_named) {
             self.add(
@@ -352,7 +353,7 @@ impl Findings {
         }
     }
 
-    /// `ENV name value`
+    /// Warns about the legacy `ENV name value` syntax.
     fn legacy(&mut self, step: &Step, keyword: &str) {
         if step.text.split_whitespace().nth(1).is_some_and(|first| !first.contains('=')) {
             self.add(
@@ -365,10 +366,10 @@ impl Findings {
     }
 }
 
-/// Facts that a stage passes on to the stages based on it.
+/// The lint state that a stage passes on to the stages based on it.
 #[derive(Debug, Clone, Default)]
 struct Known {
-    /// Variables; `None` where the base image is not here.
+    /// Names of the defined environment variables; `None` if the base image is not available locally.
     names: Option<BTreeSet<String>>,
     has_workdir: bool,
     has_shell: bool,
@@ -378,7 +379,7 @@ fn name_of(entry: &str) -> String {
     entry.split('=').next().unwrap_or_default().to_owned()
 }
 
-/// Words in which a build expands variables.
+/// Returns the instruction's words that undergo variable expansion.
 fn words_with_variables(instruction: &Instruction) -> Vec<&str> {
     match instruction {
         Instruction::Env(pairs) | Instruction::Label(pairs) => pairs.iter().map(|(_, value)| value.as_str()).collect(),
@@ -395,7 +396,7 @@ fn words_with_variables(instruction: &Instruction) -> Vec<&str> {
     }
 }
 
-/// Names in `$NAME` and `${NAME}`. One with a default, `${NAME:-x}`, may be undefined.
+/// Returns the names used as `$NAME` or `${NAME}`. Skips `${NAME:-x}`, which may be undefined.
 fn plain_variables(text: &str, escape: char) -> Vec<String> {
     let mut names = Vec::new();
     let mut rest = text.chars().peekable();

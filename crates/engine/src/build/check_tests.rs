@@ -1,6 +1,6 @@
 use super::*;
 
-/// Rules with their lines, in order.
+/// Returns the violated rules with their line numbers, in order.
 fn found(text: &str) -> Vec<String> {
     let checked =
         check(text, &BTreeMap::new(), &|image| (image == "known").then(|| vec!["PATH=/bin".into(), "HOME=/".into()]));

@@ -8,33 +8,33 @@ use std::path::PathBuf;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::UnixStream;
 
-/// Bytes a secret may have, as in BuildKit.
+/// Maximum size of a build secret, as in BuildKit.
 pub const SECRET_BYTES_MAX: usize = 500 * 1024;
 
 /// A connection to an SSH agent.
 pub trait AgentStream: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> AgentStream for T {}
 
-/// The client's side of a build.
+/// Provides a build with the client's secrets, SSH agents and registry credentials.
 #[async_trait]
 pub trait BuildClient: Send + Sync + 'static {
-    /// A secret's content; `None` if the client has none of that id.
+    /// Returns a secret's content, or `None` if the client has no secret with this ID.
     async fn secret(&self, id: &str) -> Result<Option<Vec<u8>>>;
     /// Whether there is an SSH agent of that id.
     async fn has_agent(&self, id: &str) -> Result<bool>;
-    /// A new connection to it.
+    /// Opens a new connection to the SSH agent with this ID.
     async fn connect_agent(&self, id: &str) -> Result<Box<dyn AgentStream>>;
-    /// Credentials for a registry (`host[:port]`, for Docker Hub its old address).
+    /// Returns the credentials for a registry, given as `host[:port]` or as Docker Hub's legacy index URL.
     async fn credentials(&self, registry: &str) -> Result<Option<RegistryAuth>>;
 }
 
-/// A client that sent all it has with its request.
+/// A [`BuildClient`] whose secrets, agents and credentials were all supplied with the request.
 #[derive(Clone, Default)]
 pub struct Given {
     pub secrets: BTreeMap<String, Vec<u8>>,
-    /// Sockets of agents on this machine.
+    /// Paths of SSH agent sockets on this host, by ID.
     pub agents: BTreeMap<String, PathBuf>,
-    /// Registry host to its credentials.
+    /// Credentials by registry host.
     pub auth: BTreeMap<String, RegistryAuth>,
 }
 

@@ -13,9 +13,9 @@ use std::path::Path;
 use tokio::io::AsyncRead;
 use tokio_util::io::SyncIoBridge;
 
-/// Bytes of a context after decompression.
+/// Maximum size of a build context after decompression.
 const CONTEXT_BYTES_MAX: u64 = 64 << 30;
-/// Receives the stream into `directory`, an empty directory.
+/// Unpacks the context's tar stream into the empty `directory`.
 pub(crate) async fn receive(
     stream: impl AsyncRead + Send + Unpin + 'static,
     directory: &Path,
@@ -37,9 +37,9 @@ fn unpack_all(stream: impl Read, target: &Path) -> BuildResult<()> {
     unpack::unpack(Limited::new(plain, CONTEXT_BYTES_MAX), target).map(drop).map_err(|error| failed(error.into()))
 }
 
-/// Removes what `.dockerignore` excludes. The Dockerfile has been read by then.
+/// Removes the files that `.dockerignore` excludes. Call this after reading the Dockerfile.
 pub(crate) fn apply_ignore(tree: &SourceTree, dockerfile: &str) -> BuildResult<()> {
-    // Rules that belong to one Dockerfile win over the common ones.
+    // A Dockerfile's own ignore file takes precedence over `.dockerignore`.
     let own = format!("{dockerfile}.dockerignore");
     let text = match read_text(tree, &own, IGNORE_BYTES_MAX)? {
         Some(text) => Some(text),
@@ -52,7 +52,7 @@ pub(crate) fn apply_ignore(tree: &SourceTree, dockerfile: &str) -> BuildResult<(
     Ok(())
 }
 
-/// Files first: a directory goes only when nothing in it stayed.
+/// Removes excluded entries depth-first. A directory is removed only if it ends up empty.
 fn remove_excluded(root: &Path, ignore: &Ignore) -> BuildResult<()> {
     for found in walkdir::WalkDir::new(root).min_depth(1).contents_first(true) {
         let found = found.map_err(|error| BuildError::io("list the build context")(error))?;
@@ -73,7 +73,7 @@ fn remove_excluded(root: &Path, ignore: &Ignore) -> BuildResult<()> {
     Ok(())
 }
 
-/// The Dockerfile's text; to be read before anything is excluded.
+/// Reads the Dockerfile from the context. Call this before ignored files are removed.
 pub(crate) fn read_dockerfile(tree: &SourceTree, name: &str) -> BuildResult<String> {
     match read_text(tree, name, DOCKERFILE_BYTES_MAX)? {
         Some(text) => Ok(text),
@@ -92,6 +92,6 @@ fn read_text(tree: &SourceTree, name: &str, bytes_max: u64) -> BuildResult<Optio
     if bytes.len() as u64 > bytes_max {
         return Err(BuildError::Context(format!("{name} has more than {bytes_max} bytes")));
     }
-    // A name in a comment or a label may be in an old encoding.
+    // Decode lossily: a comment or label may use a legacy encoding.
     Ok(Some(String::from_utf8_lossy(&bytes).into_owned()))
 }

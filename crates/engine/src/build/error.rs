@@ -15,17 +15,17 @@ pub(crate) enum BuildError {
     Expand { word: String, source: ExpandError },
     #[error("Cannot locate specified Dockerfile: {0}")]
     MissingDockerfile(String),
-    /// The context itself is wrong or hostile.
+    /// The build context is invalid or malicious.
     #[error("{0}")]
     Context(String),
-    /// An instruction asks for what cannot be.
+    /// An instruction cannot be executed.
     #[error("{0}")]
     Instruction(String),
     #[error("{0}")]
     Unsupported(String),
     #[error("The command '{command}' returned a non-zero code: {code}")]
     Command { command: String, code: i32 },
-    /// The receiver of the output is gone.
+    /// The receiver of the build output was dropped.
     #[error("Build cancelled")]
     Cancelled,
     #[error("No image was generated. Is your Dockerfile empty?")]
@@ -37,7 +37,7 @@ pub(crate) enum BuildError {
 }
 
 impl BuildError {
-    /// With the line of the Dockerfile, for what Docker has no words of its own for.
+    /// Adds the Dockerfile line number to an `Unsupported` error, for which Docker has no message to match.
     pub(crate) fn at_line(self, line: usize) -> Self {
         match self {
             Self::Unsupported(message) if line > 0 => ParseError::Unsupported { line, message }.into(),
@@ -45,7 +45,7 @@ impl BuildError {
         }
     }
 
-    /// For `map_err`: the failed system call with what it was for.
+    /// Returns a `map_err` closure that wraps an I/O error with a description of the operation.
     pub(crate) fn io<E: Into<io::Error>>(doing: impl Into<String>) -> impl FnOnce(E) -> Self {
         let doing = doing.into();
         move |source| Self::Io { doing, source: source.into() }

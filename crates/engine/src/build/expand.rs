@@ -1,9 +1,8 @@
-//! Variable expansion and quote removal in Dockerfile words, as Docker's own small shell
-//! does it. Pure.
+//! Variable expansion and quote removal in Dockerfile words, matching Docker's shell lexer. Pure.
 
-/// Deepest nesting of `${a:-${b:-...}}`.
+/// Maximum nesting depth of `${a:-${b:-...}}`.
 const DEPTH_MAX: usize = 64;
-/// Characters an expanded word may have: `ENV a=$a$a` doubles with every line.
+/// Maximum length of an expanded word. Without a limit, `ENV a=$a$a` would double it on every line.
 const EXPANDED_LENGTH_MAX: usize = 1 << 20;
 
 /// Why a word cannot be expanded.
@@ -17,7 +16,7 @@ pub(crate) enum ExpandError {
     BadSubstitution,
     #[error("unsupported modifier ({0}) in substitution")]
     Modifier(String),
-    /// `${x?text}` with x unset.
+    /// The variable in `${x?text}` is unset.
     #[error("{0}: {1}")]
     Required(String, String),
     #[error("variables are nested more than {DEPTH_MAX} deep")]
@@ -26,7 +25,7 @@ pub(crate) enum ExpandError {
     TooLong,
 }
 
-/// A variable's value; `None` is unset.
+/// Looks up a variable's value. Returns `None` if it is unset.
 pub(crate) type Lookup<'a> = &'a dyn Fn(&str) -> Option<String>;
 
 /// Expands variables and removes quotes and escapes.
@@ -36,7 +35,7 @@ pub(crate) fn word(text: &str, escape: char, lookup: Lookup<'_>) -> Result<Strin
     Ok(expander.out.text)
 }
 
-/// Like [`word`]; unquoted blanks, also those that come from variables, separate words.
+/// Expands `text` and splits it into words at unquoted whitespace, including whitespace from variables.
 pub(crate) fn words(text: &str, escape: char, lookup: Lookup<'_>) -> Result<Vec<String>, ExpandError> {
     let mut expander = Expander::new(text, escape, lookup);
     expander.until(None)?;
@@ -44,7 +43,7 @@ pub(crate) fn words(text: &str, escape: char, lookup: Lookup<'_>) -> Result<Vec<
     Ok(expander.out.words)
 }
 
-/// Expands variables only; quotes and other escapes stay. For here-documents.
+/// Expands only the variables of a here-document, keeping quotes and other escapes.
 pub(crate) fn text(text: &str, escape: char, lookup: Lookup<'_>) -> Result<String, ExpandError> {
     let mut expander = Expander::new(text, escape, lookup);
     while let Some(c) = expander.peek(0) {
@@ -60,7 +59,7 @@ pub(crate) fn text(text: &str, escape: char, lookup: Lookup<'_>) -> Result<Strin
     Ok(expander.out.text)
 }
 
-/// Output so far, as one text and as words.
+/// The expansion so far, both as one string and split into words.
 #[derive(Default)]
 struct Out {
     text: String,
@@ -117,7 +116,7 @@ impl<'a> Expander<'a> {
         Some(c)
     }
 
-    /// Takes one character as it is.
+    /// Copies the next character to the output unchanged.
     fn literal(&mut self) -> Result<(), ExpandError> {
         match self.next() {
             Some(c) => self.out.push(c.encode_utf8(&mut [0; 4]), true),
@@ -171,7 +170,7 @@ impl<'a> Expander<'a> {
                 Some('"') => break,
                 Some('$') => self.dollar(true)?,
                 Some(c) if c == self.escape => {
-                    // Only what means something in double quotes can be escaped.
+                    // Inside double quotes, only `"`, `$` and the escape character can be escaped.
                     if self.peek(1).is_some_and(|next| matches!(next, '"' | '$') || next == self.escape) {
                         self.position += 1;
                     }
@@ -200,7 +199,7 @@ impl<'a> Expander<'a> {
         self.out.push(&value, quoted)
     }
 
-    /// A variable's name, a number, or one of the special characters.
+    /// Consumes a variable name: an identifier, a number or a special parameter such as `@`.
     fn name(&mut self) -> String {
         let Some(first) = self.peek(0) else { return String::new() };
         if "@*#?-!$".contains(first) {
@@ -220,7 +219,7 @@ impl<'a> Expander<'a> {
         name
     }
 
-    /// Expands `${...}`; the opening is already consumed.
+    /// Expands `${...}`. The opening `${` has already been consumed.
     fn braces(&mut self) -> Result<String, ExpandError> {
         match self.peek(0) {
             None => return Err(ExpandError::MissingBrace),
@@ -275,7 +274,7 @@ impl<'a> Expander<'a> {
         }
     }
 
-    /// Expands up to the closing brace, apart from the output so far.
+    /// Expands up to the closing brace and returns the result without adding it to the output.
     fn nested(&mut self) -> Result<String, ExpandError> {
         if self.depth == DEPTH_MAX {
             return Err(ExpandError::TooDeep);
@@ -288,7 +287,7 @@ impl<'a> Expander<'a> {
         result.map(|()| inner.text)
     }
 
-    /// A shell pattern up to the closing brace, or up to `stop`.
+    /// Parses a shell pattern up to the closing brace, or up to `stop`.
     fn pattern(&mut self, stop: Option<char>) -> Result<Vec<Token>, ExpandError> {
         let mut tokens = Vec::new();
         loop {
@@ -325,7 +324,7 @@ enum Token {
     Any,
 }
 
-/// Ends (character counts, ascending) at which a prefix of `text` matches the whole pattern.
+/// Returns the lengths, in characters and ascending, of the prefixes of `text` that match the pattern.
 fn prefix_matches(text: &[char], pattern: &[Token]) -> Vec<usize> {
     let mut reachable = vec![false; text.len() + 1];
     reachable[0] = true;

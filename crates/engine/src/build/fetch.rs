@@ -1,4 +1,4 @@
-//! `ADD` of a URL: the file behind it, fetched by the daemon.
+//! Downloads the URL of an `ADD` instruction.
 
 use super::copy::SourceTree;
 use super::error::{BuildError, BuildResult};
@@ -9,31 +9,31 @@ use std::time::{Duration, SystemTime};
 use tokio::fs::File;
 use tokio::io::AsyncWriteExt;
 
-/// Bytes a fetched file may have.
+/// Maximum size of a downloaded file.
 const FILE_BYTES_MAX: u64 = 16 << 30;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
-/// A server that sends nothing for so long is given up.
+/// The read timeout of a download.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(60);
 const REDIRECTS_MAX: usize = 10;
-/// Permissions of a fetched file: readable for nobody but its owner, as in Docker.
+/// Mode of a downloaded file: accessible only to its owner, as in Docker.
 const FILE_MODE: u32 = 0o600;
-/// The name under which it is kept until it is copied.
+/// The temporary file name of a download until it is copied.
 pub(crate) const CONTENT: &str = "content";
 
-/// A fetched file: the only one of its tree, called [`CONTENT`].
+/// A downloaded file, stored as [`CONTENT`] in a source tree of its own.
 #[derive(Debug)]
 pub(crate) struct Fetched {
     pub(crate) tree: SourceTree,
-    /// The last part of the URL's path; empty if it has none.
+    /// The last segment of the URL's path; empty if there is none.
     pub(crate) name: String,
 }
 
-/// Whether `ADD` takes the source from the network. `git` repositories are told apart by the caller.
+/// Whether an `ADD` source is an HTTP(S) URL. The caller must check for Git repositories separately.
 pub(crate) fn is_url(source: &str) -> bool {
     source.starts_with("http://") || source.starts_with("https://")
 }
 
-/// Fetches into `directory`, which is made. `checksum`: `sha256:` and the digest of the content.
+/// Creates `directory` and downloads `url` into it. `checksum` is the expected `sha256:` digest of the content.
 pub(crate) async fn fetch(url: &str, directory: &Path, checksum: Option<&str>) -> BuildResult<Fetched> {
     let failed = |what: String| BuildError::Instruction(format!("ADD failed: {what}"));
     let parsed = url::Url::parse(url).map_err(|error| failed(format!("parse {url:?}: {error}")))?;
@@ -64,7 +64,7 @@ pub(crate) async fn fetch(url: &str, directory: &Path, checksum: Option<&str>) -
     Ok(Fetched { tree, name })
 }
 
-/// The last part of the address's path, as people read it.
+/// Returns the percent-decoded last segment of the URL's path.
 fn file_name(url: &url::Url) -> String {
     let path = percent_decode_str(url.path()).decode_utf8_lossy().into_owned();
     let name = path.rsplit('/').next().unwrap_or_default();
@@ -80,9 +80,9 @@ fn check_form(checksum: &str) -> Result<(), String> {
     }
 }
 
-/// Returns when the file was changed, as the server says, and the digest of what came.
+/// Downloads `url` to `path`. Returns its `Last-Modified` time and the digest of the content.
 async fn download(url: url::Url, path: &Path) -> Result<(SystemTime, String), String> {
-    // Another part of the program may have done it before.
+    // The provider may already be installed.
     let _ = rustls::crypto::ring::default_provider().install_default();
     let explain = |error: reqwest::Error| {
         let mut text = error.to_string();

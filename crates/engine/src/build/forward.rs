@@ -1,4 +1,4 @@
-//! A socket that leads to the client's SSH agent, for as long as a step runs.
+//! Forwards a Unix socket to the client's SSH agent while a build step runs.
 
 use super::client::BuildClient;
 use super::error::{BuildError, BuildResult};
@@ -7,11 +7,11 @@ use std::sync::Arc;
 use tokio::net::UnixListener;
 use tokio::task::{JoinHandle, JoinSet};
 
-/// Connections to an agent at a time, per step.
+/// Maximum number of concurrent agent connections per step.
 const CONNECTIONS_MAX: usize = 64;
 const NAME: &str = "agent.sock";
 
-/// Closed, with all its connections, when it is dropped.
+/// A socket forwarded to the client's SSH agent. Dropping it closes the socket and all its connections.
 #[derive(Debug)]
 pub(crate) struct AgentSocket {
     path: PathBuf,
@@ -19,10 +19,10 @@ pub(crate) struct AgentSocket {
 }
 
 impl AgentSocket {
-    /// Listens in a directory of its own.
+    /// Starts listening on a socket in `directory`, which must not be shared.
     pub(crate) fn listen(directory: &Path, client: Arc<dyn BuildClient>, id: String) -> BuildResult<Self> {
         let doing = || "make a socket for an SSH agent";
-        // A socket's address is short; the directory's path need not be.
+        // Bind through `/proc/self/fd`, because the directory's path may exceed the socket address limit.
         let open = std::fs::File::open(directory).map_err(BuildError::io(doing()))?;
         let address = crate::sys::mounts::fd_path(&open).join(NAME);
         let listener = UnixListener::bind(address).map_err(BuildError::io(doing()))?;

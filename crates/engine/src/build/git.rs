@@ -1,4 +1,4 @@
-//! `ADD` of a git repository, fetched by the machine's own `git` program.
+//! Clones a Git repository for `ADD`, using the host's `git` binary.
 
 use super::copy::SourceTree;
 use super::error::{BuildError, BuildResult};
@@ -7,25 +7,25 @@ use std::process::Stdio;
 use std::time::Duration;
 use tokio::process::Command;
 
-/// Longest a fetch may take.
+/// The timeout for one `git` command.
 const FETCH_MAX: Duration = Duration::from_secs(600);
-/// Bytes of git's own words that are shown when it fails.
+/// Maximum number of bytes of git's stderr included in an error.
 const ERROR_BYTES_MAX: usize = 2000;
-/// Fewest hexadecimal digits that can be a commit's name.
+/// Minimum length of an abbreviated commit hash.
 const COMMIT_LENGTH_MIN: usize = 7;
 
-/// `https://host/x.git#branch:directory`
+/// A parsed Git source such as `https://host/x.git#branch:directory`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Repository {
     remote: String,
-    /// Branch, tag or commit; empty is the remote's own choice.
+    /// A branch, tag or commit; empty for the remote's `HEAD`.
     reference: String,
-    /// Directory of the repository; empty is all of it.
+    /// The subdirectory to use; empty for the whole repository.
     directory: String,
 }
 
 impl Repository {
-    /// `None` for what is no repository's address.
+    /// Parses a Git URL. Returns `None` if `source` is not one.
     pub(crate) fn parse(source: &str) -> Option<Self> {
         let (remote, fragment) = source.split_once('#').unwrap_or((source, ""));
         let is_http = remote.starts_with("http://") || remote.starts_with("https://");
@@ -40,10 +40,10 @@ impl Repository {
     }
 }
 
-/// Fetches into `directory`, which is made. `checksum` is the commit that must come of it.
+/// Creates `directory` and clones the repository into it. `checksum` is the expected commit hash.
 ///
 /// # Errors
-/// There is no `git` on this machine, or it failed.
+/// `git` is not installed or fails.
 pub(crate) async fn clone(
     repository: &Repository,
     directory: &Path,
@@ -54,14 +54,14 @@ pub(crate) async fn clone(
     std::fs::create_dir(directory).map_err(BuildError::io("create a directory for ADD"))?;
     git(directory, &["init", "--quiet", "."]).await?;
     let reference = if reference.is_empty() { "HEAD" } else { reference };
-    // What begins with a dash would be an option.
+    // A leading dash would be parsed as an option.
     if reference.starts_with('-') || remote.starts_with('-') {
         return Err(failed(remote, "invalid reference"));
     }
     git(directory, &["remote", "add", "origin", remote]).await?;
     let shallow = git(directory, &["fetch", "--quiet", "--depth=1", "origin", reference]).await;
     if let Err(error) = shallow {
-        // Not every server gives a commit by its name: then all is fetched.
+        // Not every server allows fetching a commit by hash, so fall back to a full fetch.
         let is_commit = reference.len() >= COMMIT_LENGTH_MIN && reference.bytes().all(|b| b.is_ascii_hexdigit());
         if !is_commit {
             return Err(error);
@@ -110,7 +110,7 @@ fn finish(directory: &Path, wanted: &str, keep_git_dir: bool, remote: &str) -> B
     }
 }
 
-/// Runs git without the machine's own settings, and without questions.
+/// Runs `git` non-interactively, ignoring the host's system and global configuration.
 async fn git(directory: &Path, arguments: &[&str]) -> BuildResult<String> {
     let mut command = Command::new("git");
     command
@@ -120,7 +120,7 @@ async fn git(directory: &Path, arguments: &[&str]) -> BuildResult<String> {
         .env("GIT_CONFIG_NOSYSTEM", "1")
         .env("GIT_CONFIG_GLOBAL", "/dev/null")
         .env("GIT_SSH_COMMAND", "ssh -o BatchMode=yes")
-        // Neither files of this machine nor programs of the address's choice.
+        // Forbid transports that read local files or run commands named by the URL.
         .env("GIT_ALLOW_PROTOCOL", "http:https:git:ssh")
         .env_remove("GIT_DIR")
         .env_remove("GIT_WORK_TREE")

@@ -12,12 +12,12 @@ use std::io::Read;
 use std::path::{Path, PathBuf};
 use tokio::io::AsyncRead;
 
-/// Addresses of repositories that need no scheme.
+/// The prefix of repository addresses that may omit the URL scheme.
 const PLAIN_HOST: &str = "github.com/";
 
-/// The files that `COPY` copies from.
+/// The source of a build context, the files that `COPY` reads.
 pub enum Context {
-    /// Possibly compressed.
+    /// A tar stream, optionally compressed.
     Tar(Box<dyn AsyncRead + Send + Unpin>),
     /// The URL of a git repository, an archive, or a Dockerfile that needs no files.
     Address(String),
@@ -26,26 +26,26 @@ pub enum Context {
 /// A source for `FROM` and `--from` that overrides stages and images of its name.
 pub enum NamedContext {
     Image(String),
-    /// A folder of the context itself, which then is no part of it.
+    /// A directory of the main context, which is then removed from that context.
     Folder(String),
     Files(Context),
 }
 
-/// A [`NamedContext`] that is here.
+/// A [`NamedContext`] whose files have been received.
 #[derive(Debug, Clone)]
 pub(crate) enum Named {
     Image(String),
     Files(SourceTree),
 }
 
-/// A [`Context`] that is here.
+/// A [`Context`] that has been unpacked on disk.
 pub(crate) struct Received {
     pub(crate) tree: SourceTree,
-    /// Where the address was that of a Dockerfile.
+    /// The Dockerfile's text, if the context URL pointed to a Dockerfile.
     pub(crate) dockerfile: Option<String>,
 }
 
-/// Puts the files into `directory`, which is made.
+/// Creates `directory` and unpacks, clones or downloads the context into it.
 pub(crate) async fn receive(context: Context, directory: &Path) -> BuildResult<Received> {
     let address = match context {
         Context::Tar(stream) => return unpacked(stream, directory).await,
@@ -60,7 +60,7 @@ pub(crate) async fn receive(context: Context, directory: &Path) -> BuildResult<R
     };
     if let Some(repository) = repository(&address) {
         let tree = git::clone(&repository, directory, false, None).await.map_err(failed)?;
-        // Its files are those of a context, whoever owns them here.
+        // Open the clone as a context, so that its files count as owned by root.
         return Ok(Received { tree: SourceTree::open(tree.path(), true)?, dockerfile: None });
     }
     if !fetch::is_url(&address) {
@@ -80,7 +80,7 @@ pub(crate) async fn receive(context: Context, directory: &Path) -> BuildResult<R
     Ok(Received { tree: SourceTree::open(directory, true)?, dockerfile: Some(text) })
 }
 
-/// All that names mean, each in a folder of its own below `directory`.
+/// Receives all named contexts, each into its own subdirectory of `directory`.
 pub(crate) async fn receive_named(
     contexts: BTreeMap<String, NamedContext>,
     context: &SourceTree,
@@ -107,12 +107,12 @@ fn taken_out(context: &SourceTree, path: &str, to: &Path) -> BuildResult<SourceT
     let inside = inside.ok_or_else(|| BuildError::Context(format!("the context has no folder {path}")))?;
     let from = context.path().join(&inside);
     std::fs::rename(&from, to).map_err(BuildError::io(format!("take {path} out of the context")))?;
-    // The last one takes the folder around them along.
+    // Remove the parent directory once the last named context has been moved out of it.
     let _ = from.parent().filter(|parent| *parent != context.path()).map(std::fs::remove_dir);
     SourceTree::open(to, true)
 }
 
-/// A name as it is looked up: `alpine`, `alpine:latest` and `docker.io/library/alpine` are one.
+/// Normalizes a context name, so that `alpine`, `alpine:latest` and `docker.io/library/alpine` are equal.
 pub(crate) fn normal(name: &str) -> String {
     let familiar = Reference::parse(name).map(|reference| reference.familiar());
     let name = familiar.unwrap_or_else(|_| name.to_lowercase());

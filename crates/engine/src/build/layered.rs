@@ -1,4 +1,4 @@
-//! A path of stacked layers without mounting them: what to stack to see it alone.
+//! Resolves a path in overlayfs layers without mounting them, so that it can be mounted on its own.
 
 use super::error::{BuildError, BuildResult};
 use crate::image::is_opaque;
@@ -13,15 +13,15 @@ use std::path::{Component, Path, PathBuf};
 /// The content at a path of stacked layers.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Part {
-    /// Directories to be stacked, topmost first.
+    /// The layers' directories that together form this directory, topmost first.
     Directories(Vec<PathBuf>),
     File(PathBuf),
 }
 
-/// Looks up `path` in the layers (topmost first). Links are followed as in the image.
+/// Looks up `path` in the layers (topmost first), resolving symlinks inside the image.
 ///
 /// # Errors
-/// It is not there.
+/// The path does not exist.
 pub(crate) fn find(layers: &[PathBuf], path: &str) -> BuildResult<Part> {
     let real = real_path(layers, path)?;
     let mut directories = Vec::new();
@@ -30,7 +30,7 @@ pub(crate) fn find(layers: &[PathBuf], path: &str) -> BuildResult<Part> {
             Look::Nothing => {}
             Look::Hidden => break,
             Look::File(path) if directories.is_empty() => return Ok(Part::File(path)),
-            // A file below a directory is covered by it.
+            // A directory in a higher layer hides this file.
             Look::File(_) => break,
             Look::Directory { path, is_bottom } => {
                 directories.push(path);
@@ -46,7 +46,7 @@ pub(crate) fn find(layers: &[PathBuf], path: &str) -> BuildResult<Part> {
     Ok(Part::Directories(directories))
 }
 
-/// Copies what the layers (topmost first) show as one into an empty directory.
+/// Copies the merged content of the layers (topmost first) into an empty directory.
 pub(crate) fn copy(layers: &[PathBuf], to: &Path) -> BuildResult<()> {
     let doing = || "copy layers of an image";
     let tree = Tree::of_layers(layers).map_err(BuildError::io(doing()))?;
@@ -54,7 +54,7 @@ pub(crate) fn copy(layers: &[PathBuf], to: &Path) -> BuildResult<()> {
     copy_tree(&fd_path(&root), to).map_err(BuildError::io(doing()))
 }
 
-/// Gives a new directory the owner and permissions of another.
+/// Copies the owner and mode of `other` to the directory `new`.
 pub(crate) fn like(new: &Path, other: &Path) -> BuildResult<()> {
     let doing = || format!("prepare {}", new.display());
     let found = std::fs::metadata(other).map_err(BuildError::io(doing()))?;
@@ -62,7 +62,7 @@ pub(crate) fn like(new: &Path, other: &Path) -> BuildResult<()> {
     std::fs::set_permissions(new, Permissions::from_mode(found.mode() & 0o7777)).map_err(BuildError::io(doing()))
 }
 
-/// The path below the root, without links on the way.
+/// Returns `path` relative to the image's root, with symlinks resolved.
 fn real_path(layers: &[PathBuf], path: &str) -> BuildResult<PathBuf> {
     let names = Path::new(path).components().filter(|part| matches!(part, Component::Normal(_) | Component::ParentDir));
     if layers.is_empty() || names.count() == 0 {
@@ -79,10 +79,10 @@ fn missing(path: &str) -> BuildError {
 /// The result of looking up a path in one layer.
 enum Look {
     Nothing,
-    /// Gone in this layer: those below do not count.
+    /// The path is deleted or hidden in this layer, so lower layers are ignored.
     Hidden,
     File(PathBuf),
-    /// `is_bottom`: layers below do not show through.
+    /// A directory. `is_bottom` means that it or a parent is opaque and hides lower layers.
     Directory {
         path: PathBuf,
         is_bottom: bool,

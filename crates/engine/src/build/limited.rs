@@ -2,7 +2,7 @@
 
 use std::io::{self, Read};
 
-/// Fails, rather than ends, after so many bytes.
+/// A reader that returns an error, rather than EOF, when a size limit is exceeded.
 pub(crate) struct Limited<R> {
     inner: R,
     left: u64,

@@ -1,10 +1,9 @@
-//! The builder: a Dockerfile and a context become an image.
+//! Builds an image from a Dockerfile and a context.
 //!
-//! [`parse`], [`expand`], [`args`] and [`stages`] decide and are pure; [`given`], [`context`], [`fetch`], [`git`],
-//! [`copy`], [`layered`] and [`space`] touch files;
-//! [`cache`] and [`cache_mounts`] remember; [`execute`] goes through the stages. Everything
-//! temporary is one directory of the image store, removed at the end; RUN's containers are
-//! removed by the step that made them.
+//! [`parse`], [`expand`], [`args`] and [`stages`] are pure. [`given`], [`context`], [`fetch`], [`git`], [`copy`],
+//! [`layered`] and [`space`] work on files. [`cache`] and [`cache_mounts`] hold the caches, and [`execute`] runs the
+//! stages. Temporary files live in one directory of the image store, which is removed at the end. Each `RUN` step
+//! removes its own container.
 
 mod args;
 mod builds;
@@ -58,8 +57,7 @@ use tokio::io::AsyncRead;
 /// The sources of a build, and its client.
 pub struct BuildInput {
     pub context: Context,
-    /// The Dockerfile's text if it is not in the context. The context is then taken as it
-    /// is: its sender has left out what is to be ignored.
+    /// The Dockerfile's text, if it is not in the context. In that case the sender has already applied `.dockerignore`.
     pub dockerfile: Option<String>,
     /// Named contexts (`--build-context`).
     pub named: BTreeMap<String, NamedContext>,
@@ -67,73 +65,73 @@ pub struct BuildInput {
 }
 
 impl BuildInput {
-    /// A tar with a Dockerfile in it.
+    /// Creates the input from a tar stream that contains the Dockerfile.
     #[must_use]
     pub fn of_tar(tar: Box<dyn AsyncRead + Send + Unpin>, client: Arc<dyn BuildClient>) -> Self {
         Self { context: Context::Tar(tar), dockerfile: None, named: BTreeMap::new(), client }
     }
 }
 
-/// Docker has two builders, and a Dockerfile means another thing to each in a few places.
+/// Selects which of Docker's two builders to imitate where they interpret a Dockerfile differently.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Rules {
     #[default]
     Classic,
-    /// A `VOLUME` is a plain folder to `RUN`; `WORKDIR` belongs to the user; a user's name alone stands for its
-    /// own group, too; a pattern may match nothing.
+    /// BuildKit semantics: `RUN` sees a `VOLUME` as a plain directory, `WORKDIR` is owned by the current user, a user
+    /// name alone implies its primary group, and a pattern may match nothing.
     BuildKit,
 }
 
-/// How to build.
+/// The options of a build.
 #[derive(Debug, Clone, Default)]
 pub struct BuildOptions {
     pub rules: Rules,
-    /// Path of the Dockerfile inside the context; empty is `Dockerfile`.
+    /// Path of the Dockerfile inside the context; empty means `Dockerfile`.
     pub dockerfile: String,
     pub tags: Vec<String>,
     pub build_args: BTreeMap<String, Option<String>>,
     pub labels: BTreeMap<String, String>,
     pub target: String,
     pub no_cache: bool,
-    /// Images whose steps may be taken instead of running them; pulled if need be.
+    /// Images whose steps can be reused as a cache. They are pulled if necessary.
     pub cache_from: Vec<String>,
     pub pull: bool,
     pub style: Style,
     pub network_mode: String,
     pub extra_hosts: Vec<String>,
-    /// `os/architecture[/variant]`, several with commas between; empty is this machine's.
+    /// A comma-separated list of `os/architecture[/variant]`; empty for the host's platform.
     pub platform: String,
     pub memory_bytes: i64,
     pub cpu_shares: i64,
     pub shm_size: u64,
 }
 
-/// The rules of a `.dockerignore` as clean patterns in order, `!` before exceptions.
+/// Parses a `.dockerignore` file into normalized patterns, in order. Exceptions start with `!`.
 ///
 /// # Errors
-/// Names the malformed pattern.
+/// A pattern is malformed.
 pub fn ignore_patterns(text: &str) -> Result<Vec<String>> {
     skep_model::ignore::patterns(text).map_err(Error::invalid)
 }
 
 const DEFAULT_DOCKERFILE: &str = "Dockerfile";
 
-/// The images that a build made.
+/// The images that a build produced.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Built {
-    /// Id of the image that has the tags: the one that runs here, else the first.
+    /// ID of the tagged image: the one for the host's platform, or else the first.
     pub image: String,
-    /// Ids of the images for all platforms, in the order in which these were asked for.
+    /// Image IDs for all platforms, in the requested order.
     pub images: Vec<String>,
 }
 
-/// Builds; progress carries Docker's step lines, or events.
+/// Runs a build and sends Docker's step lines or build events to `progress`.
 ///
-/// Dropping the receiver of the progress cancels the build: it then cleans up and ends.
+/// Dropping the progress receiver cancels the build, which then cleans up.
 ///
 /// # Errors
-/// `InvalidArgument` for a bad Dockerfile, context or tag, `NotImplemented` for what this
-/// builder cannot do, else what went wrong in the step; tags are untouched then.
+/// `InvalidArgument` for a bad Dockerfile, context or tag, `NotImplemented` for an unsupported feature, or the failed
+/// step's error. Tags are unchanged on failure.
 pub fn build(
     builds: &(dyn AsRef<Builds> + Sync),
     input: BuildInput,
@@ -143,7 +141,7 @@ pub fn build(
     Box::pin(async move {
         let builds = builds.as_ref().clone();
         let runtime = builds.runtime().clone();
-        // A task of its own: a caller that goes away must not leave a container behind.
+        // Spawn a task so that containers are cleaned up even if the caller is cancelled.
         let task = runtime.spawn(async move {
             let mut printer = Printer::new(progress, options.style);
             let result = build_in_temporary(builds, input, options, &mut printer).await;
@@ -175,7 +173,7 @@ async fn build_in_temporary(
         Ok(built)
     };
     let result = result.await;
-    // Many files to unlink: not on a thread that serves others.
+    // Unlinking many files must not block a runtime thread.
     let removed = tokio::task::spawn_blocking(move || drop(temporary)).await;
     if let Err(error) = removed {
         tracing::warn!(%error, "the build's temporary directory may remain until the next start");
@@ -191,7 +189,7 @@ async fn receive_and_run(
     printer: &mut Printer,
 ) -> BuildResult<Built> {
     let directory = temporary.path();
-    // Set-user-id files of a context must be out of reach for everybody else.
+    // Mode 0700 keeps a context's setuid files away from other users.
     std::fs::DirBuilder::new().mode(0o700).create(directory).map_err(BuildError::io("create a build directory"))?;
     let client = input.client.clone();
     let platforms = platforms(&options.platform)?;
@@ -215,15 +213,15 @@ async fn receive_and_run(
     Ok(Built { image: images[runs_here].clone(), images })
 }
 
-/// Refuses a list of platforms in which one is unknown.
+/// Validates a comma-separated list of platforms.
 ///
 /// # Errors
-/// Names it.
+/// A platform is unknown.
 pub fn check_platforms(list: &str) -> Result<()> {
     platforms(list).map(drop)
 }
 
-/// The platforms of a list with commas, each once and in one form; nothing is this machine's.
+/// Parses a comma-separated platform list, normalized and deduplicated. An empty list means the host's platform.
 fn platforms(list: &str) -> Result<Vec<String>> {
     let mut platforms: Vec<String> = Vec::new();
     for platform in list.split(',').map(str::trim).filter(|platform| !platform.is_empty()) {
@@ -245,7 +243,7 @@ async fn receive(
     directory: &Path,
 ) -> BuildResult<(Dockerfile, Files)> {
     let name = if options.dockerfile.is_empty() { DEFAULT_DOCKERFILE.to_owned() } else { options.dockerfile.clone() };
-    // What cannot be built need not be sent.
+    // Parse first, so that an invalid Dockerfile fails before the context is transferred.
     let strict =
         Strict { images: builds.images().clone(), arguments: options.build_args.clone(), rules: options.rules };
     let dockerfile = input.dockerfile.map(|text| strict.parse(&text, &name)).transpose()?;
@@ -269,7 +267,7 @@ async fn receive(
         .map_err(|error| BuildError::io("read the Dockerfile")(std::io::Error::other(error)))?
 }
 
-/// Parses, and refuses what a file with `# check=error=true` says of itself that it must not have.
+/// Parses a Dockerfile and rejects lint warnings if it contains `# check=error=true`.
 struct Strict {
     images: ImageStore,
     arguments: BTreeMap<String, Option<String>>,
@@ -301,7 +299,7 @@ fn tag_name(tag: &str) -> BuildResult<Reference> {
     Ok(reference.with_default_tag())
 }
 
-/// All parsers of the builder, over one text.
+/// Fuzz target that runs all of the builder's parsers on one input.
 #[cfg(fuzzing)]
 pub(crate) fn fuzz(input: &str) {
     let _ = parse::parse(input, DEFAULT_DOCKERFILE);

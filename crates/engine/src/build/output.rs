@@ -1,8 +1,7 @@
 //! Prints a build's progress.
 //!
-//! Stages run side by side. As text their lines come in the order of the Dockerfile: each
-//! stage writes into a lane of its own, and the [`Printer`] empties lane after lane. As
-//! events each is told at once, with the number of its step.
+//! Stages run concurrently. Text output follows Dockerfile order: each stage writes to its own buffer, and the
+//! [`Printer`] drains them one after another. Events are sent immediately, tagged with their step number.
 
 use super::error::{BuildError, BuildResult};
 use crate::progress::{BuildEvent, Progress, ProgressSender};
@@ -14,40 +13,40 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
-/// Hexadecimal digits of an id in the output.
+/// Number of hex digits of an ID shown in the output.
 const SHORT_ID_LENGTH: usize = 12;
-/// Bytes of output a quiet build keeps to show if it fails.
+/// Maximum bytes of output that a quiet build buffers to show on failure.
 const HELD_BYTES_MAX: usize = 1 << 20;
-/// Pieces of output on their way from a stage.
+/// Capacity of a stage's output channel.
 const LANE_PIECES_MAX: usize = 256;
-/// Bytes of a stage's output that wait for the stages before it. What comes after them is left out:
-/// if the stage waited, it could hold a cache that those before it need to end.
+/// Maximum bytes of a stage's output buffered while earlier stages run. Further output is dropped, because a blocked
+/// stage could hold a cache lock that an earlier stage needs.
 const LANE_BYTES_MAX: usize = 64 << 20;
-/// Numbers of warnings among the steps, far from those of the Dockerfile.
+/// Base step number for warnings, far above the Dockerfile's step numbers.
 const FIRST_WARNING: u32 = 1 << 21;
-/// Progress of a pull on its way to be told as events.
+/// Capacity of the queue of pull progress reports waiting to become events.
 const PULL_REPORTS_MAX: usize = 16;
 
-/// How a build is told.
+/// The output format of a build.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Style {
     /// The classic builder's lines.
     #[default]
     Text,
-    /// Only the image's id, and all lines if the build fails.
+    /// Only the image ID, or the full output if the build fails.
     Quiet,
-    /// [`BuildEvent`]s.
+    /// Structured [`BuildEvent`]s.
     Events,
 }
 
-/// Tells the client; there is one a build.
+/// Sends a build's output to the client. There is one per build.
 #[derive(Debug)]
 pub(crate) struct Printer {
     sender: ProgressSender,
     style: Style,
     held: String,
     warnings: u32,
-    /// Steps told so far.
+    /// Number of steps reported so far.
     steps: Arc<AtomicU32>,
     /// The current platform of a multi-platform build.
     platform: String,
@@ -87,7 +86,7 @@ impl Lane {
     }
 }
 
-/// Where one stage tells what it does.
+/// The handle through which one stage reports its progress.
 #[derive(Debug, Clone)]
 pub(crate) struct Output {
     sender: ProgressSender,
@@ -95,7 +94,7 @@ pub(crate) struct Output {
     stopped: CancellationToken,
     steps: Arc<AtomicU32>,
     platform: String,
-    /// The step under way.
+    /// The number of the running step.
     step: Option<u32>,
 }
 
@@ -104,12 +103,13 @@ impl Printer {
         Self { sender, style, held: String::new(), warnings: 0, steps: Arc::default(), platform: String::new() }
     }
 
-    /// The steps from here on are for this platform, and say so.
+    /// Labels the following steps with this platform.
     pub(crate) fn name_platform(&mut self, platform: &str) {
         self.platform = format!("{platform} ");
     }
 
-    /// Outputs for so many stages, and what [`Printer::relay`] is to be given. `stopped` ends them all.
+    /// Creates outputs for `count` stages and the receivers to pass to [`Printer::relay`]. `stopped` cancels all of
+    /// them.
     pub(crate) fn lanes(
         &self,
         count: usize,
@@ -130,7 +130,7 @@ impl Printer {
         lanes.map(|(sender, receiver)| (output(sender), receiver)).unzip()
     }
 
-    /// Tells what comes out of the lanes, one after the other, until all are closed.
+    /// Forwards the stages' output to the client in stage order, until all channels are closed.
     pub(crate) async fn relay(&mut self, lanes: Vec<mpsc::Receiver<Progress>>) {
         let mut held: Vec<Lane> = lanes.iter().map(|_| Lane::default()).collect();
         let mut arriving = select_all(lanes.into_iter().enumerate().map(|(number, mut lane)| {
@@ -141,7 +141,7 @@ impl Printer {
         while let Some(lane) = held.get_mut(current) {
             while let Some(progress) = lane.pop() {
                 if self.tell(progress).await.is_err() {
-                    // Dropping the lanes tells the stages.
+                    // Dropping the receivers cancels the stages.
                     return;
                 }
             }
@@ -151,7 +151,7 @@ impl Printer {
             }
             let arrived = tokio::select! {
                 arrived = arriving.next() => arrived,
-                // A silent command would keep a build that nobody waits for.
+                // Otherwise a command without output would keep running after the client has left.
                 () = self.sender.closed() => return,
             };
             let Some((number, piece)) = arrived else { return };
@@ -162,12 +162,12 @@ impl Printer {
         }
     }
 
-    /// A line of the classic output.
+    /// Prints text in the classic output format. Does nothing in event mode.
     pub(crate) async fn print(&mut self, text: impl Into<String>) -> BuildResult<()> {
         if self.style == Style::Events { Ok(()) } else { self.tell(Progress::Stream(text.into())).await }
     }
 
-    /// Something the user should know of the whole build.
+    /// Reports a warning about the whole build.
     pub(crate) async fn warn(&mut self, text: &str) -> BuildResult<()> {
         if self.style != Style::Events {
             return self.tell(Progress::Stream(format!("[Warning] {text}\n"))).await;
@@ -180,16 +180,16 @@ impl Printer {
         self.send(Progress::Build(ended)).await
     }
 
-    /// The one line of a quiet build.
+    /// Prints the image ID if the build is quiet.
     pub(crate) async fn result(&mut self, id: &str) -> BuildResult<()> {
         if self.style == Style::Quiet { self.send(Progress::Stream(format!("{id}\n"))).await } else { Ok(()) }
     }
 
-    /// Shows what a quiet build held back.
+    /// Prints the output that a quiet build has buffered.
     pub(crate) async fn reveal(&mut self) {
         let held = std::mem::take(&mut self.held);
         if !held.is_empty() {
-            // The build has failed already; a client that left changes nothing.
+            // The build has already failed, so a disconnected client does not matter.
             let _ = self.send(Progress::Stream(held)).await;
         }
     }
@@ -215,7 +215,7 @@ impl Printer {
 }
 
 impl Output {
-    /// A line of the classic output, or a piece of one.
+    /// Prints text in the classic output format. In event mode, only checks for cancellation.
     pub(crate) async fn print(&self, text: impl Into<String>) -> BuildResult<()> {
         if self.style == Style::Events { self.check() } else { self.send(Progress::Stream(text.into())).await }
     }
@@ -223,19 +223,19 @@ impl Output {
     /// Prints a command's output, or a warning.
     pub(crate) async fn log(&self, text: String, is_error: bool) -> BuildResult<()> {
         if self.style != Style::Events {
-            // In red, as the classic builder has it, whoever reads it.
+            // The classic builder prints stderr in red, even to non-terminals.
             return self.print(if is_error { format!("\x1b[91m{text}\x1b[0m") } else { text }).await;
         }
         let step = self.step.unwrap_or_default();
         self.event(BuildEvent::Log { step, is_error, data: text.into_bytes(), at: now() }).await
     }
 
-    /// The id of a finished stage.
+    /// Reports the image ID of a finished stage.
     pub(crate) async fn image(&self, id: &str) -> BuildResult<()> {
         if self.style == Style::Events { Ok(()) } else { self.send(Progress::ImageId(id.to_owned())).await }
     }
 
-    /// A step begins, of which a stage says `[place] text`; only events tell.
+    /// Emits the start event of a step named `[place] text`. Prints nothing in text mode.
     pub(crate) async fn begin(&mut self, place: &str, text: &str) -> BuildResult<()> {
         let name = format!("[{}{place}] {text}", self.platform);
         let step = self.steps.fetch_add(1, Ordering::Relaxed) + 1;
@@ -243,14 +243,14 @@ impl Output {
         self.event(BuildEvent::Started { step, name, at: now() }).await
     }
 
-    /// The step under way ended.
+    /// Emits the finish event of the running step.
     pub(crate) async fn finish(&mut self, cached: bool, error: Option<&BuildError>) -> BuildResult<()> {
         let Some(step) = self.step.take() else { return Ok(()) };
         let error = error.map(ToString::to_string).unwrap_or_default();
         self.event(BuildEvent::Finished { step, cached, error, at: now() }).await
     }
 
-    /// Runs a pull with its progress told.
+    /// Runs a pull and reports its progress as build output.
     pub(crate) async fn pulling<T, F: Future<Output = T>>(&self, pull: impl FnOnce(ProgressSender) -> F) -> T {
         if self.style != Style::Events {
             return pull(self.sender.clone()).await;
@@ -262,7 +262,7 @@ impl Output {
                 let Progress::Status { id: Some(id), status, current, total } = report else { continue };
                 let event = BuildEvent::Transfer { step, id, what: status, current, total, at: now() };
                 if self.event(event).await.is_err() {
-                    // Dropping the receiver ends the pull.
+                    // Dropping the receiver cancels the pull.
                     return;
                 }
             }
@@ -271,7 +271,7 @@ impl Output {
         pulled
     }
 
-    /// Resolves once nobody listens any more, or another stage failed.
+    /// Resolves when the client disconnects or another stage fails.
     pub(crate) async fn ended(&self) {
         tokio::select! {
             () = self.sender.closed() => {}
@@ -292,7 +292,7 @@ impl Output {
     }
 }
 
-/// `sha256:0123…` as `0123456789ab`.
+/// Shortens `sha256:0123…` to `0123456789ab`.
 pub(crate) fn short_id(id: &str) -> &str {
     let hex = id.strip_prefix("sha256:").unwrap_or(id);
     hex.get(..SHORT_ID_LENGTH).unwrap_or(hex)
@@ -333,7 +333,7 @@ mod tests {
                 }
                 release.send(()).unwrap();
             };
-            // As one that needs a cache which the other has locked.
+            // Simulates a stage waiting for a cache that the other stage has locked.
             let earlier = async move {
                 released.await.unwrap();
                 first.print("earlier\n").await.unwrap();
@@ -379,7 +379,7 @@ mod tests {
         let mut printer = Printer::new(sender, Style::Text);
         let (outputs, lanes) = printer.lanes(2, &CancellationToken::new());
         outputs[0].print("x").await.unwrap();
-        // The first is told, and then the stages are silent when the client goes.
+        // The client reads the first message and disconnects while the stages are silent.
         let leaving = async move {
             let mut told = told;
             told.recv().await.unwrap();

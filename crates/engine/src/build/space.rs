@@ -1,8 +1,7 @@
-//! File work inside an image's tree, in a mount namespace of its own.
+//! Runs file operations inside an image's file system, in a private mount namespace.
 //!
-//! The work runs on one short-lived thread. Its mounts are visible to no other thread
-//! or process and vanish with it, also when the daemon is killed; its root directory
-//! may be changed into the tree, so that a symbolic link in the image cannot lead out.
+//! The work runs on a short-lived thread. Its mounts are invisible to other threads and processes and disappear with
+//! it, even if the daemon is killed. The thread can `chroot` into the image so that symlinks cannot escape.
 
 use super::error::{BuildError, BuildResult};
 use crate::rootfs::Stack;
@@ -15,10 +14,10 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use tokio::sync::oneshot;
 
-/// Permissions of an image's root when nothing is below it.
+/// Mode of the root directory of an image without layers.
 const ROOT_MODE: u32 = 0o755;
 
-/// Operations that the work may use beyond plain file calls.
+/// A thread's private mount namespace, in which image layers can be mounted and entered.
 #[derive(Debug, Default)]
 pub(crate) struct Space {
     is_private: bool,
@@ -32,7 +31,7 @@ pub(crate) async fn run<T: Send + 'static>(
     work: impl FnOnce(&mut Space) -> BuildResult<T> + Send + 'static,
 ) -> BuildResult<T> {
     let (done, result) = oneshot::channel();
-    // The thread ends with the work; the channel tells when.
+    // The thread exits when the work is done and sends the result over the channel.
     std::thread::Builder::new()
         .name("build-files".into())
         .spawn(move || {
@@ -49,7 +48,7 @@ pub(crate) async fn run<T: Send + 'static>(
 }
 
 impl Space {
-    /// The tree of stacked layers (topmost first), to be read only. `at` is an empty directory.
+    /// Mounts the layers (topmost first) read-only and returns their root. `at` is an empty directory.
     pub(crate) fn mount_read_only(&mut self, layers: &[PathBuf], at: &Path) -> BuildResult<PathBuf> {
         match layers {
             [] => Ok(at.to_owned()),
@@ -61,7 +60,8 @@ impl Space {
         }
     }
 
-    /// The tree of stacked layers with changes going to `upper`. Without layers that is `upper` itself.
+    /// Mounts the layers with writes going to `upper` and returns their root. Without layers, the root is `upper`
+    /// itself.
     pub(crate) fn mount_writable(
         &mut self,
         layers: &[PathBuf],
@@ -77,7 +77,7 @@ impl Space {
         Ok(at.to_owned())
     }
 
-    /// Makes the tree this thread's root directory.
+    /// Changes this thread's root directory to `tree`.
     pub(crate) fn enter(&mut self, tree: &Path) -> BuildResult<()> {
         self.make_private()?;
         let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
@@ -114,16 +114,16 @@ impl Space {
         if self.is_private {
             return Ok(());
         }
-        // Also takes this thread's root and working directory away from the other threads.
+        // `CLONE_FS` also gives this thread its own root and working directory.
         unshare(CloneFlags::CLONE_NEWNS | CloneFlags::CLONE_FS)
             .map_err(|errno| BuildError::io("make a mount namespace")(std::io::Error::from(errno)))?;
         self.is_private = true;
-        // Ours never leave; the host's unmounts still arrive, so that no disk is held busy.
+        // Our mounts do not propagate out, but the host's unmounts propagate in, so no disk stays busy.
         rustix::mount::mount_change("/", MountPropagationFlags::DOWNSTREAM | MountPropagationFlags::REC)
             .map_err(BuildError::io("make the mount namespace private"))
     }
 
-    /// Leaves the tree and unmounts. What fails is undone by the end of the thread.
+    /// Leaves the chroot and unmounts. Anything that fails is cleaned up when the thread exits.
     fn close(&mut self) {
         if let Err(error) = self.leave() {
             tracing::debug!(%error, "could not leave an image's tree");
@@ -136,7 +136,7 @@ impl Space {
     }
 }
 
-/// The upper directory shows as the root, so it takes over what the root was below.
+/// Copies the top layer's root owner and mode to `upper`, which provides the overlay's root attributes.
 fn like_the_root_below(upper: &Path, top_layer: Option<&Path>) -> BuildResult<()> {
     let doing = || format!("prepare {}", upper.display());
     let below = top_layer.map(std::fs::metadata).transpose().map_err(BuildError::io(doing()))?;

@@ -1,10 +1,10 @@
-//! Which stages a target needs. Pure.
+//! Computes the stages that a build target depends on. Pure.
 
 use super::error::{BuildError, BuildResult};
 use super::parse::{Instruction, Stage};
 
-/// The stages to build, in order of the file; the last is the target. `images` are the
-/// stages' base names after expansion.
+/// Returns the indexes of the stages to build, in file order, ending with the target. `images` holds each stage's
+/// expanded base name.
 pub(crate) fn needed(stages: &[Stage], images: &[String], target: &str) -> BuildResult<Vec<usize>> {
     let target = if target.is_empty() {
         stages.len() - 1
@@ -36,13 +36,13 @@ pub(crate) fn needed(stages: &[Stage], images: &[String], target: &str) -> Build
     Ok((0..stages.len()).filter(|index| wanted[*index]).collect())
 }
 
-/// A stage before `end` by name, as `FROM` sees it.
+/// Finds a stage before `end` by name, as `FROM` does.
 pub(crate) fn by_name(stages: &[Stage], end: usize, name: &str) -> Option<usize> {
     let name = name.to_lowercase();
     stages[..end].iter().position(|stage| stage.name.as_deref() == Some(name.as_str()))
 }
 
-/// A stage before `end` by name or index, as `COPY --from` and `--target` see it.
+/// Finds a stage before `end` by name or index, as `COPY --from` and `--target` do.
 pub(crate) fn find(stages: &[Stage], end: usize, name: &str) -> Option<usize> {
     by_name(stages, end, name).or_else(|| name.parse().ok().filter(|index| *index < end))
 }

@@ -8,7 +8,7 @@ use skep_model::container::ContainerSpec;
 use skep_model::id::ContainerId;
 use std::sync::Arc;
 
-/// The builder's access to containers. Each verb runs to its end even if the build is cancelled.
+/// The builder's access to containers. Each operation completes even if the build is cancelled.
 pub(crate) struct StepContainers {
     registry: Arc<Registry>,
     containers: Arc<Containers>,

@@ -11,15 +11,15 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::sync::Mutex;
 
-/// Docker's name, which users' files and tools refer to.
+/// The default profile. It has Docker's name, because users' files and tools refer to it.
 pub(super) const DEFAULT: &str = "docker-default";
-/// The default for a container with `CAP_SYS_ADMIN`, which is given that capability in order to mount.
+/// The default profile for containers with `CAP_SYS_ADMIN`. It allows the mounts for which that capability is granted.
 const DEFAULT_WITH_MOUNT: &str = "skep-mount";
 pub(super) const UNCONFINED: &str = "unconfined";
 
 const ENABLED: &str = "/sys/module/apparmor/parameters/enabled";
 const LOADED_PROFILES: &str = "/sys/kernel/security/apparmor/profiles";
-/// Pins the meaning of the rules where the parser knows later ones.
+/// The policy ABI that pins the meaning of the rules on newer parsers.
 const ABI_FILE: &str = "/etc/apparmor.d/abi/3.0";
 const PARSER: &str = "apparmor_parser";
 const RULES: &str = include_str!("apparmor.rules");
@@ -54,7 +54,8 @@ impl AppArmor {
         crate::mutex::lock(&self.status).clone()
     }
 
-    /// Returns the profile to apply for the one that a container was created with. Blocks while the parser runs.
+    /// Returns the profile to apply to a container configured with `profile`, or `None` to run unconfined. Blocks while
+    /// the parser runs.
     ///
     /// # Errors
     /// The user named a profile that is not loaded.
@@ -78,7 +79,7 @@ impl AppArmor {
         )))
     }
 
-    /// Returns the profile that `inspect` shows for the one that a container was created with.
+    /// Returns the profile that `inspect` shows for a container configured with `profile`.
     pub(crate) fn shown<'a>(&self, profile: &'a str) -> &'a str {
         match self.status() {
             AppArmorStatus::Disabled => "",
@@ -87,7 +88,7 @@ impl AppArmor {
         }
     }
 
-    /// A profile that is loaded already stays: it may be Docker's, or the operator's own version.
+    /// Loads missing default profiles. A loaded one is kept, since it may be Docker's or the operator's version.
     fn load_defaults(&self) {
         let mut missing = [DEFAULT, DEFAULT_WITH_MOUNT].into_iter().filter(|name| !is_loaded(name));
         let loaded = missing.try_for_each(|name| load(&profile_text(name, Path::new(ABI_FILE).exists())));
@@ -124,7 +125,7 @@ fn is_default(profile: &str) -> bool {
     matches!(profile, DEFAULT | DEFAULT_WITH_MOUNT)
 }
 
-/// The kernel lists `name (mode)`, one profile a line. Without that list no profile is known to be loaded.
+/// Whether the kernel lists the profile (one `name (mode)` per line). Returns `false` if the list is unreadable.
 fn is_loaded(profile: &str) -> bool {
     let list = std::fs::read_to_string(LOADED_PROFILES).unwrap_or_default();
     list.lines().any(|line| line.rsplit_once(" (").is_some_and(|(name, _)| name == profile))
@@ -138,7 +139,7 @@ fn profile_text(name: &str, has_abi: bool) -> String {
     format!("{abi}profile {name} flags=(attach_disconnected,mediate_deleted) {{\n{RULES}{mount}{peers}}}\n")
 }
 
-/// Compiles a profile and gives it to the kernel; the error is the reason.
+/// Compiles a profile and loads it into the kernel. The error is the reason for the failure.
 fn load(text: &str) -> Result<(), String> {
     let run = |program: &Path| {
         let mut parser = Command::new(program);
@@ -146,7 +147,7 @@ fn load(text: &str) -> Result<(), String> {
         let mut child = parser.spawn()?;
         let written = child.stdin.take().map_or(Ok(()), |mut input| input.write_all(text.as_bytes()));
         let output = child.wait_with_output()?;
-        // A parser that refuses may close its input early; its own message says more.
+        // A failing parser may close stdin early; its own message is more useful than the write error.
         if output.status.success() { written.map(|()| output) } else { Ok(output) }
     };
     // The PATH of a daemon that was started by hand may lack sbin.

@@ -1,4 +1,4 @@
-//! Clients at a process's standard streams.
+//! Attaches clients to a process's standard streams.
 
 use crate::container::channels::{PendingAttach, channels};
 use crate::container::registry::Container;
@@ -18,9 +18,9 @@ use tokio::net::UnixStream;
 use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::sync::mpsc;
 
-/// Clients waiting for one container to start.
+/// Maximum number of attached clients waiting for one container to start.
 const PENDING_MAX: usize = 64;
-/// A frame larger than this is no frame of a shim.
+/// Maximum length of an output frame from a shim. Longer frames are invalid.
 const FRAME_LENGTH_MAX: usize = 1024 * 1024;
 
 /// Attaches clients to containers' standard streams.
@@ -64,7 +64,7 @@ impl Stdio {
             None
         };
         let run_dir = self.paths.run_dir(&info.id);
-        // Nobody may start it between our look and our place in the queue.
+        // Hold the lock so that the container cannot start between this check and joining the queue.
         let guard = container.lock().await;
         let running = guard.running.is_some();
         if !running && options.stream {
@@ -77,7 +77,7 @@ impl Stdio {
                 queue.push(pending);
                 return Ok(attached);
             };
-            // The log first, then what the process writes once it runs.
+            // Replay the log first, then forward the live output once the process runs.
             let (behind, waiting) = channels(info.config.tty, options);
             queue.push(PendingAttach { input: pending.input, ..waiting });
             drop(queue);
@@ -118,7 +118,7 @@ impl Stdio {
     }
 }
 
-/// Connects those who wait, before the process runs.
+/// Connects the waiting clients to the shim, before the process starts.
 pub(crate) async fn connect_pending(container: &Arc<Container>, run_dir: &Path) -> Result<()> {
     for pending in container.take_pending() {
         if pending.output.is_closed() {
@@ -132,7 +132,7 @@ pub(crate) async fn connect_pending(container: &Arc<Container>, run_dir: &Path) 
     Ok(())
 }
 
-/// Tells a shim the new size of its terminal.
+/// Asks a shim to resize its terminal.
 pub(crate) async fn resize_process(run_dir: &Path, height: u16, width: u16) -> Result<()> {
     match shim::request(run_dir, &ShimRequest::Resize { height, width }).await {
         Ok(ShimReply::Ok | ShimReply::Exited(_)) => Ok(()),
@@ -141,7 +141,7 @@ pub(crate) async fn resize_process(run_dir: &Path, height: u16, width: u16) -> R
     }
 }
 
-/// Whether the client is still there.
+/// Sends log lines to the client. Returns `false` if the client has disconnected.
 async fn replay_lines(mut lines: mpsc::Receiver<LogLine>, to: &mpsc::Sender<Chunk>) -> bool {
     while let Some(line) = lines.recv().await {
         if to.send(Chunk { stream: line.stream, data: line.data }).await.is_err() {
@@ -164,8 +164,8 @@ async fn pass_on(mut output: mpsc::Receiver<Chunk>, to: &mpsc::Sender<Chunk>) {
     }
 }
 
-/// [`bridge`] to a container's own process. Programs ask for the exit code as soon as the output ends: the client
-/// sees the end only when that is known.
+/// Runs [`bridge`] for a container's main process. Delays the end of the output until the exit is recorded, because
+/// clients then ask for the exit code immediately.
 async fn bridge_to_the_end(container: &Container, stream: BufReader<UnixStream>, client: PendingAttach) {
     let mut snapshots = container.subscribe();
     let (exits, hold) = (snapshots.borrow().exits, client.hold());
@@ -176,7 +176,7 @@ async fn bridge_to_the_end(container: &Container, stream: BufReader<UnixStream>,
     }
 }
 
-/// Moves bytes both ways until the process's output ends or the client leaves.
+/// Copies data between a shim and a client until the process's output ends or the client disconnects.
 pub(crate) async fn bridge(stream: BufReader<UnixStream>, client: PendingAttach) {
     let buffered = stream.buffer().to_vec();
     let (read, write) = stream.into_inner().into_split();
@@ -184,10 +184,10 @@ pub(crate) async fn bridge(stream: BufReader<UnixStream>, client: PendingAttach)
     let gone = output.clone();
     let forward_input = async move {
         if let Some(mut input) = input {
-            // An error means that the process ended, which the other half will see.
+            // An error means that the process exited, which the output half will notice.
             let _ = write_input(&mut input, write).await;
         } else {
-            // Kept open: closing our half would mean end of input.
+            // Keep the write half open: closing it would signal EOF on stdin.
             let _write = write;
             std::future::pending::<()>().await;
         }
@@ -221,7 +221,7 @@ async fn read_output(buffered: Vec<u8>, mut read: OwnedReadHalf, output: mpsc::S
     }
 }
 
-/// The next whole frame, if it has arrived.
+/// Removes the next frame from the buffer, or returns `None` if it is incomplete.
 fn take_frame(buffer: &mut BytesMut) -> std::io::Result<Option<Chunk>> {
     const HEADER: usize = 8;
     if buffer.len() < HEADER {

@@ -4,10 +4,10 @@ use crate::container::{AttachOptions, Attached, Chunk};
 use bytes::Bytes;
 use tokio::sync::mpsc;
 
-/// Chunks between a shim and a client; a chunk is at most 32 KiB.
+/// Capacity of the channels between a shim and a client. A chunk is at most 32 KiB.
 const CHUNKS_MAX: usize = 16;
 
-/// A client that attached before there is a process.
+/// The process side of an attachment, which may still be waiting for the process to start.
 #[derive(Debug)]
 pub(crate) struct PendingAttach {
     pub(super) options: AttachOptions,
@@ -16,13 +16,13 @@ pub(crate) struct PendingAttach {
 }
 
 impl PendingAttach {
-    /// Held by whoever must finish before the client may see the end of the output.
+    /// Returns a sender that keeps the client's output stream open until it is dropped.
     pub(crate) fn hold(&self) -> mpsc::Sender<Chunk> {
         self.output.clone()
     }
 }
 
-/// A client's end and the process's.
+/// Creates the client side and the process side of an attachment.
 pub(crate) fn channels(tty: bool, options: AttachOptions) -> (Attached, PendingAttach) {
     let (output_sender, output) = mpsc::channel(CHUNKS_MAX);
     let (input, input_receiver) = match options.stdin {

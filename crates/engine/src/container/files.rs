@@ -1,5 +1,5 @@
-//! Files given to a container by value. They may be secrets, so they live in memory that
-//! is never swapped out: a tmpfs that says so, or a ramfs where the kernel has no such tmpfs.
+//! Injects in-memory files such as secrets and configs into a container. They are stored in memory that is never
+//! swapped: a `noswap` tmpfs, or a ramfs on older kernels.
 
 use crate::container::spec::BindFile;
 use crate::container::{subpaths, user};
@@ -16,7 +16,7 @@ const DIRECTORY: &str = "files";
 /// The directory that a container with `--ipc shareable` mounts at `/dev/shm`.
 pub(crate) const SHARED_MEMORY: &str = "shm";
 
-/// Writes `files` below `run_dir` and says where in the container they go.
+/// Writes `files` below `run_dir` and returns their bind mounts.
 pub(crate) fn inject(run_dir: &Path, files: &[InjectedFile]) -> Result<Vec<BindFile>> {
     if files.is_empty() {
         return Ok(Vec::new());
@@ -39,7 +39,7 @@ pub(crate) fn inject(run_dir: &Path, files: &[InjectedFile]) -> Result<Vec<BindF
     Ok(out)
 }
 
-/// `NAME=value` of what is given as a variable.
+/// Formats a secret that is injected as an environment variable as `NAME=value`.
 pub(crate) fn variable(file: &InjectedFile) -> Result<String> {
     let name = file.variable.as_deref().unwrap_or_default();
     match std::str::from_utf8(&file.data) {
@@ -48,7 +48,7 @@ pub(crate) fn variable(file: &InjectedFile) -> Result<String> {
     }
 }
 
-/// Mounts the shared memory that a container offers to others.
+/// Mounts the `/dev/shm` tmpfs that a container shares with others.
 pub(crate) fn share_memory(run_dir: &Path, bytes: u64) -> Result<PathBuf> {
     let dir = run_dir.join(SHARED_MEMORY);
     std::fs::create_dir_all(&dir)?;
@@ -59,7 +59,7 @@ pub(crate) fn share_memory(run_dir: &Path, bytes: u64) -> Result<PathBuf> {
     Ok(dir)
 }
 
-/// Takes the mounts away again, if there are any.
+/// Unmounts everything that may be mounted in a run directory.
 pub(crate) fn unmount(run_dir: &Path) {
     let own = [DIRECTORY, SHARED_MEMORY, "rootfs"].map(|name| run_dir.join(name));
     // The shim's mounts propagate to the host if the container shares a directory above the exec root (`rshared`).
@@ -73,7 +73,7 @@ pub(crate) fn unmount(run_dir: &Path) {
 
 fn mount_memory(dir: &Path) -> Result<()> {
     let flags = MsFlags::MS_NODEV | MsFlags::MS_NOSUID | MsFlags::MS_NOEXEC;
-    // Since Linux 6.4; before that the option is unknown.
+    // `noswap` requires Linux 6.4.
     let mounted = mount(Some("skep-files"), dir, Some("tmpfs"), flags, Some("mode=700,noswap"));
     let mounted = mounted.or_else(|_| mount(Some("skep-files"), dir, Some("ramfs"), flags, Some("mode=700")));
     mounted.map_err(|errno| Error::internal(format!("mount memory for secrets: {errno}")))

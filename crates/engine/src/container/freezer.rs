@@ -1,4 +1,4 @@
-//! Stops and continues all processes of a control group.
+//! Freezes and thaws all processes of a cgroup.
 
 use crate::sys::kernel::Kernel;
 use crate::sys::process;
@@ -7,12 +7,12 @@ use std::path::Path;
 use std::time::Duration;
 use tokio::io::Interest;
 
-/// A process in an uninterruptible call can hold up a freeze.
+/// The timeout for a freeze, which a process in uninterruptible sleep can delay.
 const FREEZE_MAX: Duration = Duration::from_secs(10);
-/// Version 1 has no event for "frozen"; the state is read again this often.
+/// How often to poll the freezer state on cgroup v1, which has no notification.
 const STATE_INTERVAL: Duration = Duration::from_millis(1);
 
-/// Returns when every process is in the wanted state; `false` when there is none any more.
+/// Freezes or thaws a cgroup and waits for the change. Returns `false` if the cgroup no longer exists.
 pub(crate) async fn set(kernel: &Kernel, cgroup_path: &str, frozen: bool) -> Result<bool> {
     let dir = kernel.cgroup_dir("freezer", cgroup_path);
     let done = async { if kernel.cgroup_v2 { set_v2(&dir, frozen).await } else { set_v1(&dir, frozen).await } };
@@ -28,7 +28,7 @@ async fn set_v1(dir: &Path, frozen: bool) -> std::io::Result<()> {
     let path = dir.join("freezer.state");
     let wanted = if frozen { "FROZEN" } else { "THAWED" };
     loop {
-        // Written again in each round: a process that forks meanwhile escapes the first.
+        // Write again each round: a process that forks meanwhile escapes the first freeze.
         std::fs::write(&path, wanted)?;
         if std::fs::read_to_string(&path)?.trim() == wanted {
             return Ok(());

@@ -1,5 +1,5 @@
-//! Images that a container mounts beside its own. Its shim mounts their layers in the run directory, where
-//! nobody else sees them, and from there they are bound into the container.
+//! Image mounts (`type=image`). The shim mounts the image's layers in the run directory, in its own mount namespace,
+//! and they are bind-mounted from there into the container.
 
 use crate::container::mounts::Wish;
 use crate::image::ImageStore;
@@ -11,10 +11,10 @@ use skep_model::{Error, Result};
 use std::borrow::Cow;
 use std::path::{Path, PathBuf};
 
-/// A mount of an image that is here.
+/// Resolves an image mount against the local image store.
 ///
 /// # Errors
-/// There is no such image, or nothing at the path in it.
+/// The image or the subpath does not exist.
 pub(super) fn image_point(store: &ImageStore, wish: Wish) -> Result<MountPoint> {
     let image = store.resolve(&wish.source)?;
     let tree = Tree::of_layers(&store.layer_dirs(&image.id)?)?;
@@ -38,14 +38,14 @@ pub(super) fn prepare(store: &ImageStore, info: &ContainerInfo, run_dir: &Path) 
         let mut lower = lower.map_err(|error| error.context(format!("mount image {}", point.source)))?;
         let target = directory(run_dir, number);
         std::fs::create_dir_all(&target)?;
-        // Overlayfs wants a second one; nothing is in it.
+        // Overlayfs needs at least two lower layers, so add an empty one.
         lower.push(target.clone());
         mounts.push(ImageMount { lower, target });
     }
     Ok(mounts)
 }
 
-/// The record as the container's specification needs it: images are directories of the shim's.
+/// Returns `info` with image mounts replaced by bind mounts of the shim's directories, for building the OCI spec.
 pub(super) fn shown<'a>(info: &'a ContainerInfo, run_dir: &Path) -> Cow<'a, ContainerInfo> {
     if images(info).next().is_none() {
         return Cow::Borrowed(info);

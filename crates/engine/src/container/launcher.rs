@@ -19,9 +19,9 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// The file in the run directory that holds a start's network plan.
+/// The file in the run directory that stores the network plan of the current run.
 const PLAN: &str = "network.json";
-/// Below the exec root: empty but in the mounts of a container's shim.
+/// A directory in the exec root that is empty except inside a shim's mount namespace.
 const USERS_DIR: &str = "users";
 
 /// Launches the shims of containers and execs.
@@ -71,7 +71,7 @@ impl Launcher {
         plan: &Plan,
         subpaths: &Subpaths,
     ) -> Result<ShimConfig> {
-        // Read before their pids go into the specification: the shim then notices any end in between.
+        // Read these before their PIDs go into the spec, so that the shim notices an exit in between.
         let joined = self.joined_processes(info)?;
         let run_dir = self.paths.run_dir(&info.id);
         self.prepare_run_dir(container, info, plan, subpaths, &run_dir)?;
@@ -83,7 +83,7 @@ impl Launcher {
         let mut joined = Vec::new();
         for name in joined_containers(info) {
             let other = self.registry.info(name)?;
-            // `namespaces_of` refuses a container that does not run, in Docker's words.
+            // `namespaces_of` rejects a stopped container, with Docker's message.
             if other.state.pid != 0 {
                 joined.push(shim::running_process(&self.paths.run_dir(&other.id), &other)?);
             }
@@ -91,7 +91,7 @@ impl Launcher {
         Ok(joined)
     }
 
-    /// Bundle, files given by value, and the network's files in the container's directory.
+    /// Writes the OCI bundle, the injected files and the container's network files.
     fn prepare_run_dir(
         &self,
         container: &Container,
@@ -166,7 +166,7 @@ impl Launcher {
         })
     }
 
-    /// Stores the profile for the shim.
+    /// Stores a seccomp profile where the shim can read it.
     pub(super) fn seccomp_profile(&self, profile: Option<&serde_json::Value>) -> Result<Option<SeccompProfile>> {
         let directory = self.config.exec_root.join("seccomp");
         profile.map(|profile| confinement::store_profile(&directory, profile)).transpose()
@@ -179,7 +179,7 @@ impl Launcher {
         };
         let place = self.config.exec_root.join(USERS_DIR);
         roots::make(&place)?;
-        // Whose namespaces it shares has the rights over them.
+        // Joining another container's namespaces requires being in the user namespace that owns them.
         let other = joined_containers(info).next();
         let other = other.map(|other| self.registry.find(other).map(|other| other.info().state.pid)).transpose()?;
         let namespace = other.filter(|pid| *pid != 0).map(|pid| format!("/proc/{pid}/ns/user").into());
@@ -198,7 +198,7 @@ impl Launcher {
             Ok(Namespace::Of(format!("/proc/{}/ns/{kind}", other.state.pid)))
         };
         let network = match of_other(&info.host.network_mode, "net")? {
-            // The shim has made it already.
+            // The shim has already created the network namespace.
             Namespace::Own => Namespace::Inherited,
             other => other,
         };
@@ -214,7 +214,7 @@ impl Launcher {
         })
     }
 
-    /// Returns the shared memory that this container offers, or that it sees with another.
+    /// Returns the `/dev/shm` directory that this container shares or joins, if any.
     fn shared_memory(&self, info: &ContainerInfo, run_dir: &Path) -> Result<Option<PathBuf>> {
         if let Some(other) = info.host.ipc_mode.strip_prefix("container:") {
             let shared = self.paths.run_dir(&self.registry.info(other)?.id).join(files::SHARED_MEMORY);
@@ -224,7 +224,7 @@ impl Launcher {
         offers.then(|| files::share_memory(run_dir, info.host.shm_size)).transpose()
     }
 
-    /// Only who offers it has its IPC namespace joined.
+    /// Rejects `--ipc container:NAME` unless that container's IPC namespace is shareable.
     fn check_shareable(&self, mode: &str) -> Result<()> {
         let Some(other) = mode.strip_prefix("container:") else { return Ok(()) };
         let other = self.registry.info(other)?;
@@ -235,7 +235,7 @@ impl Launcher {
         Ok(())
     }
 
-    /// Writes `hostname`, `hosts` and `resolv.conf`, and says where they go.
+    /// Writes `hostname`, `hosts` and `resolv.conf` and returns their bind mounts.
     fn write_network_files(&self, info: &ContainerInfo, plan: &Plan) -> Result<Vec<BindFile>> {
         let readonly = info.host.readonly_rootfs;
         let hostname = format!("{}\n", info.config.hostname);
@@ -259,7 +259,7 @@ pub(crate) fn joined_containers(info: &ContainerInfo) -> impl Iterator<Item = &s
     modes.into_iter().filter_map(|mode| mode.strip_prefix("container:"))
 }
 
-/// Removes a run directory, and the mount that may be in it.
+/// Unmounts and removes a run directory.
 pub(crate) fn clear_run_dir(run_dir: &Path) {
     files::unmount(run_dir);
     if let Err(error) = std::fs::remove_dir_all(run_dir)

@@ -1,5 +1,5 @@
-//! Log drivers: what their options mean. All but `none` keep a file, which `logs` reads; log services
-//! get each line too, from the shim where they take datagrams, else by `shipping`.
+//! Log drivers and their options. Every driver except `none` writes a file that `logs` reads. External log services
+//! also receive each line: from the shim if they accept datagrams, otherwise through `shipping`.
 
 use super::log_options::{chosen, facility, option, pattern, short_id, split_address, syslog_format, tag};
 use super::shipping::Service;
@@ -21,8 +21,10 @@ const JOURNAL_SOCKET: &str = "/run/systemd/journal/socket";
 const SYSLOG_SOCKETS: [&str; 3] = ["/dev/log", "/var/run/syslog", "/var/run/log"];
 const SYSLOG_PORT: u16 = 514;
 
+/// Validates a log configuration.
+///
 /// # Errors
-/// A driver that is not there, or options that it does not know.
+/// The driver or one of its options is unknown or invalid.
 pub(crate) fn check(config: &LogConfig) -> Result<()> {
     if !LOG_DRIVERS.contains(&config.driver.as_str()) {
         return Err(Error::invalid(format!("logger: no log driver named '{}' is registered", config.driver)));
@@ -42,10 +44,10 @@ pub(crate) fn check(config: &LogConfig) -> Result<()> {
     Service::of(&ContainerInfo { host, ..ContainerInfo::default() }).map(drop)
 }
 
-/// Size at which the log is rotated (0 for never), and how many files are kept.
+/// Returns the size at which the log is rotated (0 for never) and the number of files to keep.
 ///
 /// # Errors
-/// Options the driver does not know, or that do not parse.
+/// An option is unknown to the driver or cannot be parsed.
 pub(crate) fn limits(config: &LogConfig) -> Result<(u64, u32)> {
     let (mut size, mut files) =
         if config.driver == "json-file" { (0, FILES_DEFAULT) } else { (ROTATED_BYTES, ROTATED_FILES) };
@@ -68,8 +70,8 @@ pub(crate) fn limits(config: &LogConfig) -> Result<(u64, u32)> {
     Ok((size, files))
 }
 
-/// Options of log services. Those on how long to try again hold nothing up here: what a service misses it
-/// gets when it is back.
+/// Returns the options that a log service driver accepts. Retry options never block the container: a service receives
+/// missed lines when it is back.
 fn service_options(driver: &str) -> &'static [&'static str] {
     match driver {
         "syslog" => &[
@@ -104,10 +106,10 @@ fn service_options(driver: &str) -> &'static [&'static str] {
     }
 }
 
-/// The log service of a container, if its driver is one, and that it is there.
+/// Returns the log service to which the shim forwards lines, if any, after checking that it is reachable.
 ///
 /// # Errors
-/// It is not, with Docker's words.
+/// The service is unreachable. The message matches Docker's.
 pub(crate) async fn forward(info: &ContainerInfo) -> Result<Option<LogForward>> {
     let config = &info.host.log_config;
     let failed = |why: String| {
@@ -138,7 +140,7 @@ pub(crate) async fn forward(info: &ContainerInfo) -> Result<Option<LogForward>> 
     }
 }
 
-/// Whether somebody listens.
+/// Checks that something is listening on a Unix datagram socket.
 fn reach(path: &Path) -> std::io::Result<()> {
     UnixDatagram::unbound()?.connect(path)
 }
@@ -167,7 +169,7 @@ pub fn log_details(info: &ContainerInfo) -> BTreeMap<String, String> {
     details
 }
 
-/// The journal takes capital letters, digits and underscores, and no underscore in front.
+/// Converts a name to a journald field name: uppercase letters, digits and underscores, with no leading underscore.
 fn field_name(name: &str) -> String {
     let letter = |c: char| if c.is_ascii_alphanumeric() { c.to_ascii_uppercase() } else { '_' };
     name.chars().map(letter).collect::<String>().trim_start_matches('_').to_owned()
@@ -193,7 +195,7 @@ fn parse_files(text: &str) -> Result<u32> {
     files.ok_or_else(|| Error::invalid("max-file cannot be less than 1"))
 }
 
-/// `10m`, `1g`, `512k`, `100`.
+/// Parses a size such as `10m`, `1g`, `512k` or `100`.
 fn parse_size(text: &str) -> Result<u64> {
     skep_units::size::parse(text)
         .map(i64::unsigned_abs)

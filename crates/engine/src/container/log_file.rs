@@ -1,5 +1,4 @@
-//! Reading a container's json-file log: the end first if only that is wanted, rotated
-//! files included, and what is being written if followed.
+//! Reads a container's json-file log, including rotated files, with support for `--tail` and `--follow`.
 
 use crate::container::{LogLine, LogOptions, Stream};
 use crate::own_thread;
@@ -14,13 +13,13 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use tokio::sync::mpsc;
 
-/// Lines between reader and client.
+/// Capacity of the channel of log lines to a client.
 pub(super) const LINES_MAX: usize = 256;
-/// Rotated files looked for.
+/// Maximum number of rotated files to look for.
 const ROTATED_MAX: u32 = 100;
-/// Read backwards in pieces of this size.
+/// The block size for reading a log backwards.
 const BLOCK_LENGTH: u64 = 64 * 1024;
-/// An entry is a line of at most 16 KiB, escaped at worst sixfold.
+/// Maximum length of a log entry. A line has at most 16 KiB, and JSON escaping can expand it sixfold.
 const ENTRY_LENGTH_MAX: usize = 256 * 1024;
 
 #[derive(Deserialize)]
@@ -30,13 +29,14 @@ struct Entry {
     time: String,
 }
 
-/// The read position: an open file, and what follows its last whole line.
+/// A read position in the log: the open file and any incomplete last line.
 pub(super) struct Position {
     file: File,
     rest: Vec<u8>,
 }
 
-/// Sends what is there. `None` if the client left or the end of the wanted time was passed.
+/// Sends the existing log lines and returns the position reached. Returns `None` if the client disconnected or `until`
+/// was passed.
 pub(super) async fn read_present(
     path: &Path,
     options: LogOptions,
@@ -51,7 +51,7 @@ pub(super) async fn read_present(
             .take_while(|path| path.exists())
             .collect();
         files.reverse();
-        // What is written from here on is no part of it: a container may write faster than anyone reads.
+        // Stop at the current end, because a container may write faster than the client reads.
         let end = current.metadata()?.len();
         let skip = match options.since {
             Some(since) => skip_until(&files, &mut current, end, since)?,
@@ -66,15 +66,15 @@ pub(super) async fn read_present(
     own_thread::start("log", work)?.await.map_err(std::io::Error::other)?
 }
 
-/// A log nobody has written yet is an empty one.
+/// Opens the log, creating an empty one if it does not exist yet.
 fn open_log(path: &Path) -> std::io::Result<File> {
     std::fs::OpenOptions::new().read(true).append(true).create(true).open(path)
 }
 
-/// A place in the log: index into the rotated files (their number is the current one) and offset.
+/// A position in the log: a file index and a byte offset. The index after the last rotated file is the current file.
 type Offset = (usize, u64);
 
-/// Finds where the lines from `since` on begin: times only grow.
+/// Finds the first line at or after `since`, relying on timestamps being in order.
 fn skip_until(files: &[PathBuf], current: &mut File, end: u64, since: Timestamp) -> std::io::Result<Offset> {
     let mut place = (files.len(), offset_of(current, end, since)?);
     for (index, path) in files.iter().enumerate().rev() {
@@ -92,9 +92,9 @@ fn skip_until(files: &[PathBuf], current: &mut File, end: u64, since: Timestamp)
     Ok(place)
 }
 
-/// Offset of the first line before `end` that is not older than `since`; `end` without any.
+/// Binary-searches for the offset of the first line not older than `since`. Returns `end` if there is none.
 fn offset_of(file: &mut File, end: u64, since: Timestamp) -> std::io::Result<u64> {
-    // Lines that begin before `low` are older, those from `high` on are not.
+    // Invariant: lines starting before `low` are older; those from `high` on are not.
     let (mut low, mut high) = (0, end);
     while low < high {
         let middle = low + (high - low) / 2;
@@ -122,7 +122,7 @@ fn offset_of(file: &mut File, end: u64, since: Timestamp) -> std::io::Result<u64
     Ok(low)
 }
 
-/// Finds where the last `count` wanted lines begin, but not before `first`. The current file is read to `end`.
+/// Finds the start of the last `count` matching lines, but not before `first`. The current file is read up to `end`.
 fn skip_for_tail(
     files: &[PathBuf],
     current: &mut File,
@@ -153,7 +153,7 @@ fn skip_for_tail(
     Ok(first)
 }
 
-/// Offset at which the last `count` wanted lines of a part of the file begin, and how many there are.
+/// Returns the offset of the last `count` matching lines in `part` of the file, and how many were found.
 fn tail_offset(file: &mut File, part: Range<u64>, count: u64, options: LogOptions) -> std::io::Result<(u64, u64)> {
     let Range { start: begin, mut end } = part;
     let mut carried: Vec<u8> = Vec::new();
@@ -216,10 +216,10 @@ fn send_from(
     Ok(Some(Position { file: reader.into_inner().into_inner(), rest }))
 }
 
-/// Takes lines for the client.
+/// Sends log lines to a client, optionally up to a limit.
 struct Lines<'a> {
     sender: &'a mpsc::Sender<LogLine>,
-    /// How many may be sent without waiting for the client; `None` to wait.
+    /// How many more lines can be sent without blocking; `None` allows blocking.
     room: Option<usize>,
 }
 
@@ -232,15 +232,15 @@ impl<'a> Lines<'a> {
 /// Why sending stopped.
 #[derive(PartialEq, Eq)]
 enum Sent {
-    /// All that is there was sent.
+    /// All available lines were sent.
     All,
-    /// The client has no room for more.
+    /// The client's channel is full.
     Full,
-    /// The client left, or the end of the wanted time was passed.
+    /// The client disconnected or `until` was passed.
     Enough,
 }
 
-/// Sends whole lines to the end of the file; what is unfinished stays in `rest`.
+/// Sends complete lines up to the end of the file. An incomplete last line stays in `rest`.
 fn send_lines(
     reader: &mut impl BufRead,
     rest: &mut Vec<u8>,
@@ -283,7 +283,7 @@ fn is_wanted(line: &LogLine, options: LogOptions) -> bool {
     stream && options.since.is_none_or(|since| line.at >= since) && options.until.is_none_or(|until| line.at <= until)
 }
 
-/// Sends what is appended, over rotations, until the container has ended.
+/// Streams new log lines, across rotations, until the container exits.
 pub(super) async fn follow(
     path: &Path,
     mut position: Position,
@@ -294,13 +294,13 @@ pub(super) async fn follow(
     use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify};
     let inotify = Inotify::init(InitFlags::IN_NONBLOCK | InitFlags::IN_CLOEXEC)?;
     let dir = path.parent().unwrap_or(path);
-    // The directory, so that a rotation is seen as well as a write.
+    // Watch the directory, to see rotations as well as writes.
     inotify.add_watch(dir, AddWatchFlags::IN_MODIFY | AddWatchFlags::IN_CREATE | AddWatchFlags::IN_MOVED_TO)?;
     let events = crate::sys::process::watch(inotify.as_fd().try_clone_to_owned()?, tokio::io::Interest::READABLE)?;
     tokio::pin!(ended);
     let mut over = false;
     loop {
-        // Threads for file work do not wait for clients: only what there is room for is read.
+        // Blocking threads must not wait for clients, so read only as much as the channel can hold.
         if sender.reserve().await.is_err() {
             return Ok(());
         }
@@ -318,7 +318,7 @@ pub(super) async fn follow(
             return Ok(());
         }
         tokio::select! {
-            // One more round after the end: the last lines were written before it.
+            // Read once more after the exit, to pick up the last lines.
             () = &mut ended => over = true,
             ready = events.readable() => {
                 let _ = inotify.read_events();
@@ -328,7 +328,7 @@ pub(super) async fn follow(
     }
 }
 
-/// Sends what there is room for. Gives where it stopped, and whether that is the end.
+/// Sends as many new lines as fit. Returns the new position and whether the end was reached.
 fn catch_up(
     path: &Path,
     mut position: Position,
@@ -336,7 +336,7 @@ fn catch_up(
     lines: &mut Lines<'_>,
 ) -> std::io::Result<Option<(Position, bool)>> {
     if position.file.metadata()?.len() < position.file.stream_position()? {
-        // Truncated: the log keeps a single file.
+        // The file was truncated, which is how a single-file log rotates.
         position.file.seek(SeekFrom::Start(0))?;
         position.rest.clear();
     }
@@ -357,7 +357,7 @@ fn advance(
     let Position { file, mut rest } = position;
     let mut reader = BufReader::new(file);
     let sent = send_lines(&mut reader, &mut rest, options, lines)?;
-    // Without what the reader has read ahead.
+    // Rewind past the data that was buffered but not consumed.
     let at = reader.stream_position()?;
     let mut file = reader.into_inner();
     file.seek(SeekFrom::Start(at))?;
@@ -439,7 +439,7 @@ mod tests {
     async fn what_is_written_while_somebody_reads_is_left_out() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("x.log");
-        // More than there is room for on the way: the reader has not reached the end when the first line comes.
+        // More lines than the channel holds, so the reader is not done when the first line arrives.
         write_log(&path, 0..1000);
         let (sender, mut receiver) = mpsc::channel(LINES_MAX);
         let reading = tokio::spawn(async move { read_present(&path, BOTH, &sender).await.unwrap().is_some() });

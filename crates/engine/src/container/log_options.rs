@@ -1,4 +1,4 @@
-//! Values of `--log-opt` that several log drivers understand.
+//! Parsing of the `--log-opt` values shared by several log drivers.
 
 use regex::Regex;
 use skep_model::container::{ContainerInfo, LogConfig};
@@ -6,20 +6,20 @@ use skep_model::shim::SyslogFormat;
 use skep_model::{Error, Result};
 use std::collections::BTreeMap;
 
-/// Names of syslog's facilities by number.
+/// Syslog facility names, indexed by facility number.
 const FACILITIES: [&str; 24] = [
     "kern", "user", "mail", "daemon", "auth", "syslog", "lpr", "news", "uucp", "cron", "authpriv", "ftp", "", "", "",
     "", "local0", "local1", "local2", "local3", "local4", "local5", "local6", "local7",
 ];
 const FACILITY_DEFAULT: u8 = 3;
-/// Letters of an id that people see.
+/// Length of a short container or image ID.
 const SHORT_ID_LETTERS: usize = 12;
 
 pub(super) fn option<'c>(config: &'c LogConfig, key: &str) -> &'c str {
     config.options.get(key).map(String::as_str).unwrap_or_default()
 }
 
-/// Labels and variables that the log's options name, one by one or by a pattern.
+/// Returns the labels and environment variables that the log options select by name or regex.
 pub(super) fn chosen(info: &ContainerInfo) -> BTreeMap<String, String> {
     let options = &info.host.log_config;
     let wanted = |list: &str, regex: &str| {
@@ -44,7 +44,7 @@ pub(super) fn pattern(text: &str) -> Result<Option<Regex>> {
     Regex::new(text).map(Some).map_err(bad)
 }
 
-/// `{{.Name}}/{{.ID}}`; the short id where there is none.
+/// Renders a log tag template such as `{{.Name}}/{{.ID}}`. An empty template yields the short ID.
 pub(super) fn tag(template: &str, info: &ContainerInfo) -> Result<String> {
     if template.is_empty() {
         return Ok(short_id(info));
@@ -83,7 +83,7 @@ pub(super) fn facility(name: &str) -> Result<u8> {
     number.ok_or_else(|| Error::invalid("invalid syslog facility"))
 }
 
-/// The kind of an address, and the rest of it.
+/// Splits a syslog address into its protocol and the rest.
 pub(super) fn split_address(given: &str) -> Result<(&str, &str)> {
     match given.split_once("://") {
         None if given.is_empty() => Ok(("unix", "")),

@@ -1,10 +1,10 @@
-//! The image's config and the user's become the container's.
+//! Merges the image's config and the user's config into the container's.
 
 use skep_model::container::{ContainerConfig, HealthConfig};
 use skep_model::{Error, Result};
 
-/// Docker's rules: a value of the user's wins, lists of keys are united, an entrypoint
-/// of the user's makes the image's command void.
+/// Merges an image's config into the user's by Docker's rules: user values win, keyed lists are combined, and a user
+/// entrypoint discards the image's command.
 pub(crate) fn with_image(mut user: ContainerConfig, image: &ContainerConfig) -> ContainerConfig {
     let or = |own: &mut String, theirs: &String| {
         if own.is_empty() {
@@ -26,7 +26,7 @@ pub(crate) fn with_image(mut user: ContainerConfig, image: &ContainerConfig) -> 
         }
         user.entrypoint.clone_from(&image.entrypoint);
     }
-    // None at all resets the image's, and leaves its command; `--entrypoint ""` resets both.
+    // An empty list resets the image's entrypoint but keeps its command; `--entrypoint ""` resets both.
     if user.entrypoint.as_ref().is_some_and(Vec::is_empty) {
         if user.cmd.as_ref().is_none_or(Vec::is_empty) {
             user.cmd.clone_from(&image.cmd);
@@ -46,10 +46,10 @@ pub(crate) fn with_image(mut user: ContainerConfig, image: &ContainerConfig) -> 
     user
 }
 
-/// Executable and arguments.
+/// Returns the container's executable and arguments.
 ///
 /// # Errors
-/// Neither an entrypoint nor a command.
+/// The config has neither an entrypoint nor a command.
 pub(crate) fn command(config: &ContainerConfig) -> Result<(String, Vec<String>)> {
     let entrypoint = config.entrypoint.iter().flatten();
     let mut words = entrypoint.chain(config.cmd.iter().flatten()).cloned();
@@ -61,8 +61,8 @@ fn key(entry: &str) -> &str {
     entry.split_once('=').map_or(entry, |(key, _)| key)
 }
 
-/// The user's entries, then those of the image the user does not mention. A name alone stays: it takes away
-/// what every container gets, too.
+/// Returns the user's variables followed by the image's other ones. A name without a value is kept, because it also
+/// unsets the default variables.
 fn environment(user: &[String], image: &[String]) -> Vec<String> {
     let inherited = image.iter().filter(|entry| !user.iter().any(|own| key(own) == key(entry)));
     user.iter().chain(inherited).cloned().collect()

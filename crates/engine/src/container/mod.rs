@@ -1,7 +1,7 @@
-//! Containers from wish to exit record.
+//! Containers, from creation to exit.
 //!
-//! `Registry` holds them and `Containers` moves them through their states. `Execs`, `Archives`, `Logs` and `Stdio`
-//! serve clients beside it, and cannot start, stop or remove a container.
+//! `Registry` stores them and `Containers` drives their state changes. `Execs`, `Archives`, `Logs` and `Stdio` serve
+//! clients, and cannot start, stop or remove a container.
 
 mod apparmor;
 mod archive;
@@ -64,10 +64,10 @@ use bytes::Bytes;
 use skep_model::Timestamp;
 use tokio::sync::mpsc;
 
-/// A name for something whose user gave none. Two may be equal.
+/// Generates a random name for an unnamed object. The name is not guaranteed to be unique.
 #[must_use]
 pub fn random_name() -> String {
-    // With a digit, as nobody here can ask whether the plain name is taken.
+    // Add digits, because collisions cannot be checked here.
     names::generate(rand::random(), 1)
 }
 
@@ -78,20 +78,20 @@ pub enum Stream {
     Stderr,
 }
 
-/// A piece of output.
+/// A chunk of a process's stdout or stderr.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Chunk {
     pub stream: Stream,
     pub data: Bytes,
 }
 
-/// Both directions of an attached process. Dropping `input` half-closes stdin; `output`
-/// ends when the process's output does.
+/// A client's channels to an attached process. Dropping `input` closes stdin; `output` ends when the process's output
+/// does.
 #[derive(Debug)]
 pub struct Attached {
     pub tty: bool,
     pub output: mpsc::Receiver<Chunk>,
-    /// `None` when stdin was not asked for or is not open.
+    /// The process's stdin; `None` if it was not requested or is not open.
     pub input: Option<mpsc::Sender<Bytes>>,
 }
 
@@ -100,9 +100,9 @@ pub struct AttachOptions {
     pub stdin: bool,
     pub stdout: bool,
     pub stderr: bool,
-    /// Replay the log first.
+    /// Whether to replay the log first.
     pub logs: bool,
-    /// Follow the live output.
+    /// Whether to stream live output.
     pub stream: bool,
 }
 
@@ -113,7 +113,7 @@ pub struct LogOptions {
     pub follow: bool,
     pub since: Option<Timestamp>,
     pub until: Option<Timestamp>,
-    /// Last so many lines; `None` is all.
+    /// The number of lines to show from the end; `None` shows all.
     pub tail: Option<u64>,
 }
 
@@ -142,6 +142,6 @@ pub struct WaitResult {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct RemoveOptions {
     pub force: bool,
-    /// Anonymous volumes too.
+    /// Whether to also remove the container's anonymous volumes.
     pub volumes: bool,
 }

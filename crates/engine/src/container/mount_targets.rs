@@ -1,10 +1,11 @@
-//! Refuses mount targets in `/proc` and `/sys` that would deceive programs, or cannot be created.
+//! Rejects mount targets in `/proc` and `/sys` that would mislead programs or cannot be created.
 
 use skep_model::container::{ContainerInfo, MountKind};
 use skep_model::{Error, Result};
 use std::path::Path;
 
-/// Files that programs like lxcfs replace, to show the container's share instead of the machine's.
+/// Files in `/proc` that may be mounted over. Tools such as lxcfs replace them to show the container's resources
+/// instead of the host's.
 const REPLACED: [&str; 11] = [
     "/proc/cpuinfo",
     "/proc/diskstats",
@@ -20,10 +21,10 @@ const REPLACED: [&str; 11] = [
 ];
 const GROUPS: &str = "/sys/fs/cgroup";
 
-/// Refuses what the kernel's files have no place for.
+/// Checks a container's mount targets in `/proc` and `/sys`.
 ///
 /// # Errors
-/// Names source, place and reason.
+/// A target is not allowed. The message names the source, target and reason.
 pub(super) fn check(info: &ContainerInfo) -> Result<()> {
     let binds = info.mounts.iter().filter(|point| point.kind != MountKind::Tmpfs);
     let binds = binds.map(|point| (point.source.as_str(), point.destination.as_str()));
@@ -48,14 +49,14 @@ pub(super) fn check(info: &ContainerInfo) -> Result<()> {
 fn reason(source: &str, place: &Path) -> Option<String> {
     let is_proc = || rustix::fs::statfs(source).is_ok_and(|found| found.f_type == rustix::fs::PROC_SUPER_MAGIC);
     if place == Path::new("/proc") {
-        // Without the kernel's own files there no program starts.
+        // Programs cannot start without a real procfs.
         return (!is_proc()).then(|| "it cannot be mounted because it is not of type proc".to_owned());
     }
     if place.starts_with("/proc") {
         let may_be = REPLACED.iter().any(|known| place == Path::new(known));
         return (!may_be).then(|| "it cannot be mounted because it is inside /proc".to_owned());
     }
-    // Nobody can make a folder there; control groups stand in a file system of ours.
+    // Directories cannot be created in sysfs. `/sys/fs/cgroup` is a separate mount of ours.
     let is_missing = place.starts_with("/sys") && !place.starts_with(GROUPS) && !place.exists();
     is_missing.then(|| format!("mkdir {}: operation not permitted", place.display()))
 }

@@ -1,4 +1,4 @@
-//! Parses and validates requested mounts, before any effect.
+//! Parses and validates requested mounts, without side effects.
 
 use crate::paths::clean;
 use crate::volume::driver::check_volume_name;
@@ -6,7 +6,7 @@ use skep_model::container::{BindReach, ContainerConfig, HostConfig, Mount, Mount
 use skep_model::{Error, Result};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// One mount, checked.
+/// A validated mount request.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct Wish {
     pub(crate) kind: MountKind,
@@ -14,11 +14,11 @@ pub(crate) struct Wish {
     pub(crate) source: String,
     pub(crate) target: String,
     pub(crate) rw: bool,
-    /// As the user wrote them.
+    /// The mount options as the user wrote them.
     pub(crate) mode: String,
     pub(crate) propagation: String,
     pub(crate) no_copy: bool,
-    /// A missing host directory is made (`-v`), or an error (`--mount`).
+    /// Whether a missing host directory is created (`-v`) rather than rejected (`--mount`).
     pub(crate) create_source: bool,
     pub(crate) labels: BTreeMap<String, String>,
     pub(crate) driver: String,
@@ -27,10 +27,10 @@ pub(crate) struct Wish {
     pub(crate) reach: BindReach,
 }
 
-/// All wishes of a container; `-v` and `--mount` before the image's volumes.
+/// Returns all mounts requested for a container: `-v` and `--mount` first, then the image's volumes.
 ///
 /// # Errors
-/// Docker's texts for malformed, missing or duplicate mounts.
+/// A mount is malformed, incomplete or duplicated. The messages match Docker's.
 pub(crate) fn wishes(config: &ContainerConfig, host: &HostConfig) -> Result<Vec<Wish>> {
     let mut out = Vec::new();
     for bind in &host.binds {
@@ -63,7 +63,7 @@ pub(crate) fn wishes(config: &ContainerConfig, host: &HostConfig) -> Result<Vec<
     Ok(out)
 }
 
-/// `source:target[:options]`, or `target` for an anonymous volume.
+/// Parses `source:target[:options]`, or just `target` for an anonymous volume.
 fn parse_bind(text: &str) -> Result<Wish> {
     let bad = || Error::invalid(format!("invalid volume specification: '{text}'"));
     let parts: Vec<&str> = text.split(':').collect();

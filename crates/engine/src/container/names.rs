@@ -1,4 +1,4 @@
-//! Names for containers whose users gave none: an adjective and a creature.
+//! Generates default container names from an adjective and an animal.
 
 const LEFT: [&str; 32] = [
     "amber", "brave", "bright", "busy", "calm", "clever", "cosmic", "crisp", "dapper", "eager", "fuzzy", "gentle",
@@ -11,7 +11,7 @@ const RIGHT: [&str; 32] = [
     "otter", "queen", "robin", "sparrow", "swallow", "wasp", "worker",
 ];
 
-/// A name from a random number; later attempts carry a digit.
+/// Generates a name from a random number. Attempts after the first append digits.
 pub(crate) fn generate(random: u32, attempt: u32) -> String {
     let pick = |list: &[&'static str; 32], number: u32| list[(number % 32) as usize];
     let name = format!("{}_{}", pick(&LEFT, random), pick(&RIGHT, random >> 8));

@@ -1,4 +1,4 @@
-//! A container's root filesystem: its image's layers below its own.
+//! A container's root file system: an overlay of its writable layer on the image's layers.
 
 use crate::config::EngineConfig;
 use crate::container::user::{self, User};
@@ -27,7 +27,8 @@ impl Overlays {
         Self { images, config: shared.config.clone(), paths: shared.paths.clone() }
     }
 
-    /// Layers are asked for anew: the record's are for people.
+    /// Returns the container's overlay directories. Layers come from the image store; the paths in the record are only
+    /// informational.
     pub(super) fn overlay_of(&self, info: &ContainerInfo) -> Result<OverlayMount> {
         let mut lower = self.images.layer_dirs(&info.image_id)?;
         let overlay = self.paths.overlay_dir(&info.id);
@@ -35,7 +36,7 @@ impl Overlays {
         Ok(OverlayMount { lower, upper: overlay.join("diff"), work: overlay.join("work") })
     }
 
-    /// The container's files while it does not run.
+    /// Opens the container's file system: the live root if it is running, otherwise its overlay.
     pub(super) fn tree_of(&self, info: &ContainerInfo) -> Result<Tree> {
         if let Some(tree) = self.running_tree(info)? {
             return Ok(tree);
@@ -68,7 +69,7 @@ impl Overlays {
         user::resolve(&info.config.user, &info.host.group_add, &passwd, &group)
     }
 
-    /// Modes of the image's folders that a tmpfs covers without one of its own.
+    /// Returns the modes of the image directories covered by a tmpfs that has no explicit mode.
     pub(super) fn covered_modes(&self, info: &ContainerInfo) -> Result<BTreeMap<String, u32>> {
         let mut wanted = spec::tmpfs_without_mode(info).peekable();
         if wanted.peek().is_none() {
@@ -83,13 +84,14 @@ impl Overlays {
         Ok(wanted.filter_map(mode).collect())
     }
 
-    /// Prepares the images that a container mounts beside its own.
+    /// Prepares the container's image mounts (`type=image`).
     pub(super) fn image_mounts(&self, info: &ContainerInfo) -> Result<Vec<ImageMount>> {
         image_mounts::prepare(&self.images, info, &self.paths.run_dir(&info.id))
     }
 }
 
-/// The layer below every image: what programs look for in a container and images lack.
+/// Returns the layer below every image, creating it if needed. It provides `/.dockerenv` and `/etc/mtab`, which
+/// programs expect in a container.
 fn base_layer(data_root: &Path) -> Result<PathBuf> {
     let layer = data_root.join("base-layer");
     let (mark, mounts) = (layer.join(".dockerenv"), layer.join("etc/mtab"));

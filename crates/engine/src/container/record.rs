@@ -8,12 +8,11 @@ use std::fs::{self, File};
 use std::path::Path;
 
 pub(crate) const RECORD: &str = "container.json";
-/// The record as it was when something about the container was last acknowledged.
+/// A backup of the last durably written record.
 pub(crate) const ACKNOWLEDGED: &str = "container.json.acknowledged";
 
-/// Writes the record whole or not at all. `durable`: when the container is made or changed. Starts
-/// and ends do not wait for the disk: the shim's records tell them too, and should a power cut leave
-/// an empty record, the one of before is beside it.
+/// Writes the record atomically. Use `durable` when a container is created or changed. Starts and exits skip the fsync:
+/// the shim records them too, and if a power cut leaves the record empty, the last durable one is used.
 pub(crate) fn save(dir: &Path, info: &ContainerInfo, durable: bool) -> Result<()> {
     let bytes = serde_json::to_vec(info).map_err(|e| Error::internal(e.to_string()))?;
     let path = dir.join(RECORD);
@@ -25,7 +24,7 @@ pub(crate) fn save(dir: &Path, info: &ContainerInfo, durable: bool) -> Result<()
     kept.map_err(|error| Error::from(error).context(path.display()))
 }
 
-/// Gives the record a second name, which later ones do not take away.
+/// Hard-links the record to its backup name, which non-durable saves do not replace.
 fn keep(dir: &Path) -> std::io::Result<()> {
     let temporary = dir.join(format!("{ACKNOWLEDGED}.tmp"));
     let _ = fs::remove_file(&temporary);
@@ -33,18 +32,19 @@ fn keep(dir: &Path) -> std::io::Result<()> {
     fs::rename(temporary, dir.join(ACKNOWLEDGED))
 }
 
-/// Reads a record; `None` if the folder has none.
+/// Reads a container's record, falling back to the backup if a power cut lost it. Returns `None` if the directory has
+/// none.
 pub(crate) fn load(dir: &Path) -> Result<Option<ContainerInfo>, Unreadable> {
     let found = state_file::read(&dir.join(RECORD));
     let is_lost = match &found {
         Ok(found) => found.is_none(),
-        // Blocks that were never written are zeros.
+        // Blocks that were never written read as zeros.
         Err(error) => error.bytes.iter().all(|byte| *byte == 0),
     };
     match state_file::read::<ContainerInfo>(&dir.join(ACKNOWLEDGED)) {
         Ok(Some(mut before)) if is_lost => {
             tracing::warn!(container = %before.id, "the container's record was lost in a power cut: the one before is used");
-            // It was started since, or there would be no later record.
+            // The container must have been started since, or there would be no later record.
             before.state.status = ContainerStatus::Running;
             Ok(Some(before))
         }
@@ -71,7 +71,7 @@ mod tests {
             let found = load(dir).unwrap().unwrap();
             assert_eq!((found.name.as_str(), found.state.status), ("made", ContainerStatus::Running));
         }
-        // Somebody else's damage is not a reason to go back.
+        // Other kinds of damage do not trigger the fallback.
         fs::write(dir.join(RECORD), "{\"id\":").unwrap();
         assert!(load(dir).is_err());
     }

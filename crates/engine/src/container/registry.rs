@@ -1,4 +1,4 @@
-//! All containers of this machine, by id and by name.
+//! The in-memory index of this host's containers, by ID and by name.
 
 use crate::container::channels::PendingAttach;
 use crate::mutex::lock;
@@ -18,45 +18,45 @@ use tokio_util::sync::CancellationToken;
 #[derive(Debug, Clone)]
 pub(crate) struct Snapshot {
     pub(crate) info: Arc<ContainerInfo>,
-    /// Times its process ended since the engine opened.
+    /// How many times the process has exited since the engine started.
     pub(crate) exits: u64,
     pub(crate) removed: bool,
 }
 
-/// One container. Its verbs take [`Container::lock`] one after the other; everybody
-/// reads [`Container::info`].
+/// A container in the registry. Operations are serialized by [`Container::lock`]; [`Container::info`] can be read at
+/// any time.
 #[derive(Debug)]
 pub(crate) struct Container {
     snapshot: watch::Sender<Snapshot>,
     verbs: Arc<tokio::sync::Mutex<Owned>>,
-    /// Attached before there is a process.
+    /// Clients that attached before the process started.
     pub(crate) pending: Mutex<Vec<PendingAttach>>,
     files: Mutex<GivenFiles>,
-    /// Cancelled and replaced when a user wants no (further) automatic restart.
+    /// Cancelled and replaced to abort a pending automatic restart.
     restart: Mutex<CancellationToken>,
-    /// Whether anybody was told that this run was out of memory.
+    /// Whether an `oom` event was emitted for the current run.
     out_of_memory: AtomicBool,
-    /// Held by who sends its log to a service.
+    /// Held by the task that ships this container's log to a log service.
     pub(crate) shipping: Arc<tokio::sync::Mutex<()>>,
 }
 
-/// Files given by value; never on disk, so lost with the engine.
+/// Injected files such as secrets. They are never written to disk, so they are lost when the engine exits.
 #[derive(Debug)]
 enum GivenFiles {
     Here(Vec<InjectedFile>),
-    /// Secrets must not outlive the run that they were given for.
+    /// The files were dropped, because secrets must not outlive the run they were provided for.
     Forgotten,
 }
 
 /// State guarded by the container's lock.
 #[derive(Debug, Default)]
 pub(crate) struct Owned {
-    /// Set while a process runs.
+    /// The running process and its shim, if any.
     pub(crate) running: Option<Started>,
-    /// Stops the health probes of the present run.
+    /// Cancelled when the current run ends, which stops its health probes.
     pub(crate) run_ended: CancellationToken,
     pub(crate) backoff: Option<Backoff>,
-    /// The shim of the last run, which may still hold the root filesystem.
+    /// PID and start time of the latest shim, which may still hold the root file system.
     pub(crate) last_shim: Option<(u32, u64)>,
 }
 
@@ -74,10 +74,10 @@ impl Container {
         })
     }
 
-    /// The files that were given by value.
+    /// Returns the injected files.
     ///
     /// # Errors
-    /// They were forgotten after the run that they were for.
+    /// They were dropped after the run they were provided for.
     pub(crate) fn files(&self) -> Result<Vec<InjectedFile>> {
         match &*lock(&self.files) {
             GivenFiles::Here(files) => Ok(files.clone()),
@@ -87,7 +87,7 @@ impl Container {
         }
     }
 
-    /// After the last run: what may be secret is not kept.
+    /// Drops the injected files, which may be secrets, after the container's last run.
     pub(crate) fn forget_files(&self) {
         let mut files = lock(&self.files);
         if matches!(&*files, GivenFiles::Here(files) if !files.is_empty()) {
@@ -95,7 +95,7 @@ impl Container {
         }
     }
 
-    /// As it is now.
+    /// Returns the container's current state.
     pub(crate) fn info(&self) -> Arc<ContainerInfo> {
         self.snapshot.borrow().info.clone()
     }
@@ -104,12 +104,12 @@ impl Container {
         self.snapshot.subscribe()
     }
 
-    /// Waits for its turn.
+    /// Acquires the lock that serializes operations on this container.
     pub(crate) async fn lock(&self) -> OwnedMutexGuard<Owned> {
         self.verbs.clone().lock_owned().await
     }
 
-    /// Changes what everybody sees, and returns it.
+    /// Modifies the container's in-memory state, notifies subscribers and returns the new state.
     pub(crate) fn change(&self, edit: impl FnOnce(&mut ContainerInfo)) -> Arc<ContainerInfo> {
         let mut edit = Some(edit);
         self.snapshot.send_modify(|snapshot| {
@@ -120,7 +120,7 @@ impl Container {
         self.info()
     }
 
-    /// As [`Container::change`], at the end of a process.
+    /// Modifies the container's state like [`Container::change`] and also counts a process exit.
     pub(crate) fn change_at_exit(&self, edit: impl FnOnce(&mut ContainerInfo)) -> Arc<ContainerInfo> {
         let mut edit = Some(edit);
         self.snapshot.send_modify(|snapshot| {
@@ -132,12 +132,12 @@ impl Container {
         self.info()
     }
 
-    /// In a new run nobody was told yet.
+    /// Lets the next run emit its own `oom` event.
     pub(crate) fn forget_out_of_memory(&self) {
         self.out_of_memory.store(false, Ordering::Relaxed);
     }
 
-    /// Notes that it is told; answers whether it was before.
+    /// Marks this run's `oom` event as emitted. Returns whether it already was.
     pub(crate) fn tell_out_of_memory(&self) -> bool {
         self.out_of_memory.swap(true, Ordering::Relaxed)
     }
@@ -150,7 +150,7 @@ impl Container {
         self.snapshot.send_modify(|snapshot| snapshot.removed = true);
     }
 
-    /// Ends a restart that is waiting for its time.
+    /// Cancels a pending automatic restart.
     pub(crate) fn cancel_restart(&self) {
         let mut token = lock(&self.restart);
         token.cancel();
@@ -170,17 +170,17 @@ impl Container {
 #[derive(Debug, Default)]
 struct Index {
     by_id: BTreeMap<String, Arc<Container>>,
-    /// Names include those of containers that are being created.
+    /// Container IDs by name, including names reserved for containers being created.
     names: BTreeMap<String, String>,
 }
 
-/// The index. Never locked across an await.
+/// The index of all containers. Its lock is never held across an await.
 #[derive(Debug, Default)]
 pub(crate) struct Registry {
     index: RwLock<Index>,
 }
 
-/// A name taken for a container that does not exist yet; given back when dropped.
+/// A name reserved for a container that is being created. Released on drop.
 pub(crate) struct NameReservation<'a> {
     registry: &'a Registry,
     name: String,
@@ -196,10 +196,10 @@ impl Registry {
         self.index.write().unwrap_or_else(std::sync::PoisonError::into_inner)
     }
 
-    /// As [`Registry::find_any`], for whoever wants to do something with it.
+    /// Finds a container by ID, name or ID prefix in order to operate on it.
     ///
     /// # Errors
-    /// Also when its record cannot be read.
+    /// The container does not exist, or its record cannot be read.
     pub(crate) fn find(&self, name: &str) -> Result<Arc<Container>> {
         let container = self.find_any(name)?;
         match refusal(&container.info()) {
@@ -208,7 +208,8 @@ impl Registry {
         }
     }
 
-    /// By id, name (with or without slash) or unique id prefix, in this order.
+    /// Finds a container by ID, name (with or without a slash) or unique ID prefix, in that order. Includes those with
+    /// unreadable records.
     pub(crate) fn find_any(&self, name: &str) -> Result<Arc<Container>> {
         let index = self.read();
         let wanted = name.strip_prefix('/').unwrap_or(name);
@@ -227,32 +228,32 @@ impl Registry {
         }
     }
 
-    /// All, newest first.
+    /// Returns all containers, newest first.
     pub(crate) fn all(&self) -> Vec<Arc<Container>> {
         let mut all: Vec<_> = self.read().by_id.values().cloned().collect();
         all.sort_by_key(|container| std::cmp::Reverse(container.info().created));
         all
     }
 
-    /// Returns the present state of the container that [`Registry::find`] finds.
+    /// Returns the current state of the container that [`Registry::find`] finds.
     pub(crate) fn info(&self, name: &str) -> Result<Arc<ContainerInfo>> {
         Ok(self.find(name)?.info())
     }
 
-    /// Returns the present state of all, newest first.
+    /// Returns the current state of all containers, newest first.
     pub(crate) fn infos(&self) -> Vec<Arc<ContainerInfo>> {
         self.all().iter().map(|container| container.info()).collect()
     }
 
-    /// As [`Registry::infos`], without the containers of plugins.
+    /// Returns the current state of all containers except those of plugins, newest first.
     pub(crate) fn visible(&self) -> Vec<Arc<ContainerInfo>> {
         self.infos().into_iter().filter(|info| info.plugin.is_empty()).collect()
     }
 
-    /// Takes a name.
+    /// Reserves a container name.
     ///
     /// # Errors
-    /// 409 with Docker's text.
+    /// The name is in use (409, with Docker's message).
     pub(crate) fn reserve(&self, name: &str, id: &ContainerId) -> Result<NameReservation<'_>> {
         let mut index = self.write();
         if let Some(holder) = index.names.get(name) {
@@ -277,14 +278,14 @@ impl Registry {
         index.names.retain(|_, holder| *holder != id.0);
     }
 
-    /// Gives back the name a container no longer has.
+    /// Releases a name that a container no longer uses.
     pub(crate) fn forget_name(&self, name: &str) {
         self.write().names.remove(name);
     }
 }
 
 impl NameReservation<'_> {
-    /// The container exists now.
+    /// Makes the reservation permanent.
     pub(crate) fn keep(mut self) {
         self.kept = true;
     }

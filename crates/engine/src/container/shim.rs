@@ -1,4 +1,4 @@
-//! The engine's end of the contract with shims.
+//! The engine's side of the shim protocol.
 
 use crate::state_file::{self, Unreadable};
 use crate::sys::mounts::Tree;
@@ -18,12 +18,12 @@ const SHIM_SOCKET: &str = "shim.sock";
 const EXIT_RECORD: &str = "exit.json";
 const STARTED_RECORD: &str = "started.json";
 const COMPLAINTS: &str = "shim.err";
-/// One record or report.
+/// Maximum length of one message from a shim.
 const LINE_LENGTH_MAX: u64 = 256 * 1024;
-/// A shim that ended without a record takes its container with it by SIGKILL.
+/// The exit code (SIGKILL) reported when a shim dies without an exit record, since its container is then killed.
 const EXIT_CODE_LOST: i32 = 137;
 
-/// A shim that was spawned and is not told to go yet. Dropping it ends it.
+/// A shim that is ready but has not been told to start its process. Dropping this makes the shim exit.
 pub(crate) struct Starting {
     pub(crate) pid: u32,
     channel: BufReader<UnixStream>,
@@ -35,7 +35,7 @@ pub(crate) enum Outcome {
     Failed(ExitRecord),
 }
 
-/// Prepares the kernel for a shim that puts a container into its control groups soon.
+/// Warms up the kernel's cgroup migration lock for a shim that is about to start a container.
 pub(crate) fn expect_start() {
     drop(tokio::task::spawn_blocking(skep_cgroup::prepare_moves));
 }
@@ -47,12 +47,11 @@ pub(crate) async fn spawn(program: &Program, run_dir: &Path, config: &ShimConfig
     ours.set_nonblocking(true)?;
     let complaints = std::fs::File::create(run_dir.join(COMPLAINTS))?;
     let mut command = std::process::Command::new(program.executable());
-    // No hook between fork and exec: this way the child is spawned without copying our
-    // page tables.
+    // Without a `pre_exec` hook, the child is spawned without copying our page tables.
     command.arg0("skep").arg("shim").arg(run_dir).stdin(Stdio::from(std::os::fd::OwnedFd::from(theirs)));
     command.stdout(program.monitor()?).stderr(complaints);
     let mut child = Command::from(command).spawn().map_err(|e| Error::internal(format!("start shim: {e}")))?;
-    // A child of ours until the engine ends; somebody has to reap it.
+    // The shim is our child until the engine exits, so it must be reaped.
     tokio::spawn(async move {
         let _ = child.wait().await;
     });
@@ -64,7 +63,7 @@ pub(crate) async fn spawn(program: &Program, run_dir: &Path, config: &ShimConfig
 }
 
 impl Starting {
-    /// Lets the process run.
+    /// Tells the shim to start the process and waits for the outcome.
     pub(crate) async fn go(mut self, run_dir: &Path) -> Result<Outcome> {
         let mut line = serde_json::to_vec(&StartCommand::Go).map_err(|e| Error::internal(e.to_string()))?;
         line.push(b'\n');
@@ -94,8 +93,7 @@ fn complaint(run_dir: &Path) -> String {
     if text.is_empty() { "the shim ended without a reason".to_owned() } else { text.to_owned() }
 }
 
-/// Writes a file that appears whole. Run directories do not survive a reboot, so
-/// nothing is synced.
+/// Writes a JSON file atomically. Run directories do not survive a reboot, so nothing is synced.
 pub(crate) fn write_json(path: &Path, value: &impl serde::Serialize) -> Result<()> {
     let bytes = serde_json::to_vec(value).map_err(|e| Error::internal(e.to_string()))?;
     Ok(AtomicFile::new(path).mode(0o666).durability(Durability::Volatile).write(&bytes)?)
@@ -118,13 +116,13 @@ async fn read_reply(stream: &mut BufReader<UnixStream>) -> std::io::Result<ShimR
     Ok(serde_json::from_slice(&line)?)
 }
 
-/// Sends one request and returns its answer.
+/// Sends one request to a shim and returns its reply.
 pub(crate) async fn request(run_dir: &Path, request: &ShimRequest) -> std::io::Result<ShimReply> {
     let mut stream = connect(run_dir, request).await?;
     read_reply(&mut stream).await
 }
 
-/// Opens a stream of frames.
+/// Attaches to a shim and returns the stream of output frames.
 pub(crate) async fn attach(
     run_dir: &Path,
     stdin: bool,
@@ -139,18 +137,18 @@ pub(crate) async fn attach(
     }
 }
 
-/// Waits until the process has ended. `None` if its shim was killed: nobody can tell any more
-/// how it ends, so it is killed too.
+/// Waits for the process to exit. If its shim was killed, the exit status is unobtainable, so this kills the process
+/// and returns `None`.
 pub(crate) async fn wait_exit(run_dir: &Path, started: &Started) -> Option<ExitRecord> {
     if let Ok(ShimReply::Exited(record)) = request(run_dir, &ShimRequest::Wait).await {
         return Some(record);
     }
-    // It wrote its record before it stopped listening. Its own end takes some milliseconds more: the kernel
-    // takes the namespaces down.
+    // The shim writes its record before it stops listening. It exits a few milliseconds later, once the kernel has torn
+    // down the namespaces.
     if let Some(record) = read_exit(run_dir) {
         return Some(record);
     }
-    // It was killed, or is about to leave without a record.
+    // The shim was killed, or is about to exit without a record.
     wait_gone(started.shim_pid, started.shim_start_ticks).await;
     let record = read_exit(run_dir);
     if record.is_none() {
@@ -170,10 +168,10 @@ pub(crate) fn lost() -> ExitRecord {
     }
 }
 
-/// Waits until that very process has ended.
+/// Waits until the process with this PID and start time has exited.
 pub(crate) async fn wait_gone(pid: u32, ticks: u64) {
     let Ok(fd) = process::open_pid(pid) else { return };
-    // Opened first, compared after: the handle is the right process's or nobody's.
+    // Check after opening, so that the pidfd cannot refer to a process that reused the PID.
     if !process::is_alive(pid, ticks) {
         return;
     }
@@ -207,8 +205,10 @@ pub(crate) fn read_exit(run_dir: &Path) -> Option<ExitRecord> {
     serde_json::from_slice(&std::fs::read(run_dir.join(EXIT_RECORD)).ok()?).ok()
 }
 
+/// Reads a shim's start record, or returns `None` if there is none.
+///
 /// # Errors
-/// It is there and cannot be read: then nobody knows whether the process runs.
+/// The record exists but cannot be read, so it is unknown whether the process is running.
 pub(crate) fn read_started(run_dir: &Path) -> Result<Option<Started>, Unreadable> {
     state_file::read(&run_dir.join(STARTED_RECORD))
 }

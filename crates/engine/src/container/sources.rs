@@ -1,5 +1,5 @@
-//! Paths of the host that containers mount. One may lie on the file system of another machine that does
-//! not answer: only threads that nobody else waits for look at them.
+//! Checks the host paths that containers mount. A path may be on an unresponsive network file system, so it is accessed
+//! only from dedicated threads with a timeout.
 
 use super::mounts::Wish;
 use super::subpaths::Subpaths;
@@ -9,10 +9,10 @@ use skep_model::{Error, Result};
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// For one path.
+/// The timeout for accessing one host path.
 const LOOK_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Makes the directories that `-v` promises, and refuses what `--mount` does not find.
+/// Creates missing source directories for `-v` and rejects missing sources for `--mount`.
 pub(super) async fn prepare(wishes: &[Wish]) -> Result<()> {
     for wish in wishes.iter().filter(|wish| wish.kind == MountKind::Bind) {
         if exists(&wish.source).await? {
@@ -31,7 +31,7 @@ pub(super) async fn prepare(wishes: &[Wish]) -> Result<()> {
     Ok(())
 }
 
-/// Tells by name, not by errno, which source vanished since the container was created.
+/// Checks that all mount sources still exist, so that the error can name a missing one.
 pub(super) async fn check(points: &[MountPoint], subpaths: &Subpaths) -> Result<()> {
     for (index, point) in points.iter().enumerate() {
         if point.kind.has_path() && !subpaths.contains(index) && !exists(&point.source).await? {

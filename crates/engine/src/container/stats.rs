@@ -9,17 +9,17 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 
-/// Counters at one moment; all since the start of the container.
+/// A snapshot of a container's resource usage. Counters are cumulative since its start.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Stats {
     pub at: Timestamp,
     pub cpu: CpuCounters,
     pub memory: MemoryCounters,
     pub pids: u64,
-    /// 0 for no limit.
+    /// The maximum number of processes; 0 for no limit.
     pub pids_limit: u64,
     pub block: BlockCounters,
-    /// By name inside the container.
+    /// Network counters by interface name inside the container.
     pub interfaces: BTreeMap<String, InterfaceCounters>,
 }
 
@@ -28,7 +28,7 @@ pub struct CpuCounters {
     pub total_ns: u64,
     pub user_ns: u64,
     pub system_ns: u64,
-    /// CPU time of the whole machine, over all processors.
+    /// CPU time of the whole host, summed over all CPUs.
     pub machine_ns: u64,
     pub online: u32,
     pub periods: u64,
@@ -39,11 +39,11 @@ pub struct CpuCounters {
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct MemoryCounters {
     pub usage_bytes: u64,
-    /// Page cache that could go at once; clients subtract it.
+    /// Reclaimable page cache, which clients subtract from the usage.
     pub inactive_file_bytes: u64,
     pub limit_bytes: u64,
     pub max_usage_bytes: u64,
-    /// `memory.stat` as the kernel has it.
+    /// The raw entries of `memory.stat`.
     pub detail: BTreeMap<String, u64>,
 }
 
@@ -93,12 +93,12 @@ fn text(path: &Path) -> String {
     fs::read_to_string(path).unwrap_or_default()
 }
 
-/// A file with one number; `max` and nonsense are 0.
+/// Reads a file that holds one number. `max` and invalid content yield 0.
 fn number(path: &Path) -> u64 {
     text(path).trim().parse().unwrap_or(0)
 }
 
-/// Lines of a name and a number.
+/// Reads a file of `name number` lines.
 fn table(path: &Path) -> BTreeMap<String, u64> {
     let parse = |line: &str| {
         let (name, value) = line.split_once(' ')?;
@@ -166,7 +166,7 @@ fn read_v2(dir: &Path, stats: &mut Stats) {
     }
 }
 
-/// Busy and idle time of all processors: what Docker's clients divide by.
+/// Returns the busy plus idle time of all CPUs, which Docker clients use to compute CPU percentages.
 fn machine_cpu_ns(stat: &str) -> u64 {
     let line = stat.lines().find_map(|line| line.strip_prefix("cpu "));
     let ticks = line.into_iter().flat_map(str::split_ascii_whitespace).take(8);

@@ -1,6 +1,6 @@
-//! Mounts of a part of a volume (`volume-subpath`). Any container that has the volume can replace that part by a
-//! link to the host's files, so the path in the record is never opened: each use resolves the subpath inside the
-//! volume and works on the descriptor.
+//! Mounts of a subdirectory of a volume (`volume-subpath`). Any container with that volume can replace the subpath with
+//! a symlink to host files, so the recorded path is never opened: each use resolves the subpath inside the volume and
+//! works on the descriptor.
 
 use crate::own_thread;
 use crate::volume::Volumes;
@@ -12,9 +12,9 @@ use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// Holds the shim's mount points, in the run directory.
+/// The subdirectory of the run directory that holds the shim's subpath mount points.
 pub(super) const DIRECTORY: &str = "subpaths";
-/// A volume may be on a machine that does not respond.
+/// The timeout for opening a subpath, since a volume may be on an unresponsive remote host.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The source of a volume mount.
@@ -22,15 +22,15 @@ const OPEN_TIMEOUT: Duration = Duration::from_secs(30);
 pub(crate) struct VolumeSource {
     /// The volume's directory, which no container can replace.
     pub(crate) root: PathBuf,
-    /// Empty for the whole volume.
+    /// The path within the volume; empty for the whole volume.
     pub(crate) subpath: PathBuf,
 }
 
 impl VolumeSource {
-    /// Splits the source of one of a container's volume mounts. The volume must be mounted.
+    /// Splits the source of a volume mount into the volume's root and a subpath. The volume must be mounted.
     ///
     /// # Errors
-    /// The recorded source is not in the volume.
+    /// The recorded source is outside the volume.
     pub(crate) fn of(volumes: &Volumes, info: &ContainerInfo, point: &MountPoint) -> Result<Self> {
         let mut requested = info.host.mounts.iter().filter(|mount| mount.kind == MountKind::Volume);
         let requested = requested.find(|mount| crate::paths::clean(&mount.target) == point.destination);
@@ -42,7 +42,7 @@ impl VolumeSource {
             None if info.host.volumes_from.is_empty() => return Ok(whole),
             None => {}
         }
-        // `--volumes-from` copies only the other container's source, in which links were resolved.
+        // `--volumes-from` copies only the other container's source path, with symlinks already resolved.
         let source = Path::new(&point.source);
         let below = source.strip_prefix(&root).ok().or_else(|| source.strip_prefix(root.canonicalize().ok()?).ok());
         let outside = || {
@@ -65,7 +65,7 @@ impl VolumeSource {
     /// Returns an `O_PATH` descriptor of the source.
     ///
     /// # Errors
-    /// It is missing, or leads outside the volume.
+    /// The source is missing or resolves to a path outside the volume.
     pub(crate) async fn open(&self, volume: &str) -> Result<OwnedFd> {
         let Self { root, subpath } = self.clone();
         let opened = own_thread::within(OPEN_TIMEOUT, "mount", move || skep_os::open_subpath(&root, &subpath)).await?;
@@ -75,11 +75,11 @@ impl VolumeSource {
     }
 }
 
-/// The subpaths that one start of a container mounts.
+/// The volume subpaths mounted for one run of a container.
 pub(super) struct Subpaths(Vec<(usize, SubpathMount)>);
 
 impl Subpaths {
-    /// Lists a container's subpaths, and refuses one that cannot be opened now with an error that names the volume.
+    /// Lists a container's volume subpaths. Fails, naming the volume, if one cannot be opened now.
     pub(super) async fn of(volumes: &Volumes, info: &ContainerInfo, run_dir: &Path) -> Result<Self> {
         let mut mounts = Vec::new();
         for (index, point) in info.mounts.iter().enumerate().filter(|(_, point)| point.kind == MountKind::Volume) {
@@ -93,7 +93,7 @@ impl Subpaths {
         Ok(Self(mounts))
     }
 
-    /// Returns the record as the OCI specification needs it: subpaths are mount points of the shim.
+    /// Returns `info` with each subpath's source replaced by the shim's mount point, for building the OCI spec.
     pub(super) fn apply<'a>(&self, mut info: Cow<'a, ContainerInfo>) -> Cow<'a, ContainerInfo> {
         for (index, mount) in &self.0 {
             info.to_mut().mounts[*index].source = mount.target.to_string_lossy().into_owned();
@@ -109,7 +109,7 @@ impl Subpaths {
         Ok(self.0.iter().map(|(_, mount)| mount.clone()).collect())
     }
 
-    /// Says whether the mount with this index in the record is a subpath.
+    /// Whether the mount at this index in the record is a subpath.
     pub(super) fn contains(&self, index: usize) -> bool {
         self.0.iter().any(|(known, _)| *known == index)
     }

@@ -1,4 +1,4 @@
-//! Kernel settings of a container (`--sysctl`): each belongs to a namespace, and holds for all that share it.
+//! A container's kernel parameters (`--sysctl`). Each belongs to a namespace and affects everything that shares it.
 
 use skep_model::container::{ContainerInfo, HostConfig};
 use skep_model::{Error, Result};
@@ -16,10 +16,10 @@ const OF_IPC: [&str; 8] = [
     "kernel.shm_rmid_forced",
 ];
 
-/// Refuses what would change the machine instead of the container.
+/// Rejects sysctls that would change the host instead of the container.
 ///
 /// # Errors
-/// Names the setting.
+/// A sysctl belongs to a namespace that is shared with the host.
 pub(super) fn check(host: &HostConfig) -> Result<()> {
     for name in host.sysctls.keys() {
         let is_of_ipc = OF_IPC.contains(&name.as_str()) || name.starts_with("fs.mqueue.");
@@ -49,7 +49,7 @@ fn defaults(info: &ContainerInfo, is_new: bool) -> BTreeMap<String, String> {
     let ping = ("net.ipv4.ping_group_range", "0 2147483647");
     let wanted = match info.host.network_mode.as_str() {
         _ if !is_new => Vec::new(),
-        // Groups that a machine in a container does not have cannot be named.
+        // On a host that is itself a container, unmapped GIDs cannot be used in `ping_group_range`.
         "none" if !has_all_groups() => Vec::new(),
         _ if !has_all_groups() => vec![ports],
         "none" => vec![ping],
@@ -58,7 +58,7 @@ fn defaults(info: &ContainerInfo, is_new: bool) -> BTreeMap<String, String> {
     wanted.into_iter().map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
 }
 
-/// Whether this is the machine's own user namespace.
+/// Whether this process is in the initial user namespace, where all GIDs are mapped.
 fn has_all_groups() -> bool {
     let map = std::fs::read_to_string("/proc/self/gid_map").unwrap_or_default();
     map.split_whitespace().eq(["0", "0", "4294967295"])

@@ -1,4 +1,4 @@
-//! `top`: what `ps` would print of a container's processes.
+//! Implements `top`: lists a container's processes in the format of `ps`.
 
 use crate::events::Events;
 use crate::paths::Paths;
@@ -10,10 +10,10 @@ use std::collections::BTreeMap;
 use std::fs;
 
 const TITLES: [&str; 8] = ["UID", "PID", "PPID", "C", "STIME", "TTY", "TIME", "CMD"];
-/// Clock ticks per second, fixed on Linux for what `/proc` shows.
+/// Clock ticks per second in `/proc` (`USER_HZ`), which is fixed on Linux.
 const TICKS_PER_SECOND: u64 = 100;
 
-/// One process as `/proc` tells it.
+/// One process's data from `/proc`.
 struct Row {
     uid: u32,
     pid: u32,
@@ -48,7 +48,7 @@ pub(crate) fn top(
     Ok((columns.iter().map(|column| title(column)).collect(), rows))
 }
 
-/// Processes in a control group, children of it included.
+/// Returns the PIDs in a cgroup and its descendants.
 fn pids_of(kernel: &Kernel, cgroup_path: &str) -> Vec<u32> {
     let controller = ["pids", "memory", "cpu", "freezer"].iter().find(|name| kernel.controllers.contains(**name));
     let dir = kernel.cgroup_dir(controller.unwrap_or(&"pids"), cgroup_path);
@@ -63,7 +63,7 @@ fn pids_of(kernel: &Kernel, cgroup_path: &str) -> Vec<u32> {
     pids
 }
 
-/// Columns for the arguments of `ps` people use: `-ef` (the default), `aux`, `-o a,b`.
+/// Returns the columns for common `ps` arguments: `-ef` (the default), `aux` and `-o a,b`.
 fn columns(ps_args: &str) -> Result<Vec<String>> {
     let words: Vec<&str> = ps_args.split_whitespace().collect();
     let own = |list: &[&str]| list.iter().map(|&name| name.to_owned()).collect();
@@ -134,7 +134,7 @@ fn clock(seconds: u64) -> String {
     format!("{:02}:{:02}:{:02}", seconds / 3600, seconds / 60 % 60, seconds % 60)
 }
 
-/// The hour of a process of today, else the day.
+/// Formats a start time as the time of day if it is today, otherwise as the date.
 fn start_text(start_s: i64) -> String {
     let Some(start) = Local.timestamp_opt(start_s, 0).single() else { return "?".into() };
     let today = Local::now().date_naive() == start.date_naive();
@@ -186,7 +186,7 @@ fn boot_time_s() -> i64 {
     stat.lines().find_map(|line| line.strip_prefix("btime ")?.trim().parse().ok()).unwrap_or(0)
 }
 
-/// Names of the host's users, as `ps` on the host shows them.
+/// Returns the host's user names by UID, as `ps` on the host shows them.
 fn users() -> BTreeMap<u32, String> {
     let text = fs::read("/etc/passwd").unwrap_or_default();
     let text = String::from_utf8_lossy(&text);

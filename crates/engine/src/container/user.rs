@@ -28,7 +28,7 @@ struct GroupEntry<'a> {
 /// Resolves `user[:group]` (names or numbers, empty for root) and extra groups.
 ///
 /// # Errors
-/// A name that the files do not know, in Docker's words.
+/// A name is not in the container's passwd or group file. The message matches Docker's.
 pub(crate) fn resolve(wanted: &str, extra_groups: &[String], passwd: &str, group: &str) -> Result<User> {
     let (user, group_wanted) = match wanted.split_once(':') {
         Some((user, group)) => (user, Some(group).filter(|group| !group.is_empty())),
@@ -51,7 +51,7 @@ pub(crate) fn resolve(wanted: &str, extra_groups: &[String], passwd: &str, group
     };
     if let Some(wanted) = group_wanted {
         resolved.gid = group_number(wanted, group)?;
-        // An explicit group replaces all that the files say.
+        // An explicit group replaces all group memberships from the files.
         resolved.groups.clear();
     }
     for extra in extra_groups {
@@ -67,7 +67,8 @@ pub(crate) fn resolve(wanted: &str, extra_groups: &[String], passwd: &str, group
     Ok(resolved)
 }
 
-/// Refuses the id that means "leave unchanged" to setresuid(2) and chown(2): the process or file would stay root's.
+/// Rejects the ID that setresuid(2) and chown(2) treat as "leave unchanged", which would leave the process or file
+/// owned by root.
 pub(crate) fn check_ids(ids: impl IntoIterator<Item = u32>) -> Result<()> {
     if ids.into_iter().any(|id| id == u32::MAX) {
         let (reserved, highest) = (u32::MAX, u32::MAX - 1);

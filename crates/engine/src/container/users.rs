@@ -1,11 +1,13 @@
-//! Containers whose users are others of the host (`userns-remap`).
+//! Checks for containers with user namespace remapping (`userns-remap`).
 
 use crate::config::Defaults;
 use skep_model::container::HostConfig;
 use skep_model::{Error, Result};
 
+/// Rejects options that are incompatible with user namespace remapping.
+///
 /// # Errors
-/// An option that needs privileges on the host, in Docker's words.
+/// An option needs privileges on the host. The message matches Docker's.
 pub(crate) fn check_users(defaults: &Defaults, host: &HostConfig) -> Result<()> {
     if defaults.user_range(host).is_none() {
         return Ok(());

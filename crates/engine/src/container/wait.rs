@@ -1,11 +1,12 @@
-//! Waiting for what becomes of a container.
+//! Waits for a container to exit or be removed.
 
 use crate::container::registry::Snapshot;
 use crate::container::{Registry, WaitCondition, WaitResult};
 use skep_model::Result;
 use tokio::sync::watch;
 
-/// Registers now, so that nothing between the call and the first poll is missed.
+/// Returns a future that resolves when `condition` is met. Subscribes immediately, so that nothing before the first
+/// poll is missed.
 pub(crate) fn wait(
     registry: &Registry,
     name: &str,
@@ -19,7 +20,7 @@ pub(crate) fn wait(
 
 async fn wait_for(mut snapshots: watch::Receiver<Snapshot>, condition: WaitCondition, exits: u64) -> WaitResult {
     let met = |snapshot: &Snapshot| match condition {
-        // An end counts, also where the policy starts it again.
+        // An exit counts even if the restart policy starts the container again.
         WaitCondition::NotRunning => {
             snapshot.removed || !snapshot.info.state.status.is_running() || snapshot.exits > exits
         }
@@ -28,7 +29,7 @@ async fn wait_for(mut snapshots: watch::Receiver<Snapshot>, condition: WaitCondi
     };
     let result = |snapshot: &Snapshot| WaitResult {
         exit_code: snapshot.info.state.exit_code,
-        // The call that started it answers with the reason: clients would print it twice.
+        // A failed start already returns its error, which clients would otherwise print twice.
         error: match snapshot.info.state.started_at.is_set() {
             true => snapshot.info.state.error.clone(),
             false => String::new(),
@@ -37,7 +38,7 @@ async fn wait_for(mut snapshots: watch::Receiver<Snapshot>, condition: WaitCondi
     if let Ok(snapshot) = snapshots.wait_for(met).await {
         return result(&snapshot);
     }
-    // The container is gone; what was last known of it holds.
+    // The container is gone, so use its last known state.
     let last = snapshots.borrow();
     result(&last)
 }

@@ -1,4 +1,4 @@
-//! Verbs on containers. `name` is an id, a unique id prefix, or a name with or without a slash.
+//! The engine's container operations. `name` is an ID, a unique ID prefix, or a name with or without a slash.
 
 use super::Engine;
 use crate::container::{
@@ -13,8 +13,8 @@ use std::sync::Arc;
 use tokio::sync::mpsc;
 
 impl Engine {
-    /// Returns the id and warnings. 404 `No such image: x:latest`; 409 `Conflict. The
-    /// container name "/x" is already in use by container "ID". ...`
+    /// Creates a container and returns its ID and any warnings. Fails with 404 if the image is missing and 409 if the
+    /// name is in use.
     pub fn create(&self, spec: ContainerSpec) -> BoxFuture<'_, Result<(ContainerId, Vec<String>)>> {
         Box::pin(async move {
             let containers = self.containers.clone();
@@ -22,14 +22,14 @@ impl Engine {
         })
     }
 
-    /// `NotModified` when it runs already.
+    /// Starts a container. Fails with `NotModified` if it is already running.
     pub async fn start(&self, name: &str) -> Result<()> {
         let containers = self.containers.clone();
         let name = name.to_owned();
         self.shared.tasks.run(async move { containers.start(&name).await }).await
     }
 
-    /// Signal, wait, SIGKILL. `timeout_s`: `None` is the container's own, -1 waits for ever.
+    /// Sends the stop signal, then SIGKILL after `timeout_s`. `None` uses the container's timeout; -1 waits forever.
     pub async fn stop(&self, name: &str, timeout_s: Option<i64>, signal: Option<&str>) -> Result<()> {
         let containers = self.containers.clone();
         let name = name.to_owned();
@@ -44,7 +44,7 @@ impl Engine {
         self.shared.tasks.run(async move { containers.restart(&name, timeout_s, signal.as_deref()).await }).await
     }
 
-    /// `signal`: name with or without SIG, or number.
+    /// Sends a signal to a container. `signal` is a number, or a name with or without `SIG`.
     pub async fn kill(&self, name: &str, signal: &str) -> Result<()> {
         let containers = self.containers.clone();
         let (name, signal) = (name.to_owned(), signal.to_owned());
@@ -75,17 +75,17 @@ impl Engine {
         self.shared.tasks.run(async move { containers.rename(&name, &new_name).await }).await
     }
 
-    /// Takes a link of `--link` away; a container that runs goes on knowing it until its next start.
+    /// Removes a `--link` alias. A running container keeps it until its next start.
     ///
     /// # Errors
-    /// There is no such container, or it has no such link.
+    /// The container or the link does not exist.
     pub async fn unlink(&self, name: &str, alias: &str) -> Result<()> {
         let containers = self.containers.clone();
         let (name, alias) = (name.to_owned(), alias.to_owned());
         self.shared.tasks.run(async move { containers.unlink(&name, &alias).await }).await
     }
 
-    /// Changes limits and restart policy of a live container; returns warnings.
+    /// Changes a container's resource limits and restart policy, even while it runs. Returns warnings.
     pub async fn update(
         &self,
         name: &str,
@@ -102,7 +102,7 @@ impl Engine {
         self.containers.remount_sockets(sockets).await;
     }
 
-    /// `No such container: x`
+    /// Returns a container's current state. Fails with `No such container: x`.
     pub fn inspect(&self, name: &str) -> Result<Arc<ContainerInfo>> {
         Ok(self.registry.find_any(name)?.info())
     }
@@ -112,12 +112,12 @@ impl Engine {
         self.registry.visible()
     }
 
-    /// Bytes of the writable layer, and of the whole root filesystem.
+    /// Returns the sizes in bytes of the writable layer and of the whole root file system.
     pub async fn size(&self, name: &str) -> Result<(u64, u64)> {
         self.containers.size(name).await
     }
 
-    /// Registers at once (so that nothing between is missed), resolves at the event.
+    /// Returns a future that resolves when `condition` is met. Subscribes immediately, so that no event is missed.
     pub fn wait(
         &self,
         name: &str,
@@ -126,7 +126,8 @@ impl Engine {
         container::wait(&self.registry, name, condition)
     }
 
-    /// Before start too: the clients are connected before the process runs.
+    /// Attaches to a container's standard streams. A client that attaches before the start is connected before the
+    /// process runs.
     pub async fn attach(&self, name: &str, options: AttachOptions) -> Result<Attached> {
         self.stdio.attach(name, options).await
     }
@@ -139,7 +140,7 @@ impl Engine {
         self.logs.read(name, options).await
     }
 
-    /// `ps` titles and rows.
+    /// Lists a container's processes as `ps` column titles and rows.
     pub async fn top(&self, name: &str, ps_args: &str) -> Result<(Vec<String>, Vec<Vec<String>>)> {
         let Shared { kernel, paths, events, .. } = &*self.shared;
         container::top(&*self.registry.info(name)?, ps_args, kernel, paths, events)

@@ -1,4 +1,4 @@
-//! Verbs on execs.
+//! The engine's exec operations.
 
 use super::Engine;
 use crate::container::Attached;
@@ -10,7 +10,7 @@ impl Engine {
         self.execs.create(name, config)
     }
 
-    /// `None` when detached.
+    /// Starts an exec and returns its streams, or `None` if it is detached.
     pub async fn exec_start(&self, id: &str, detach: bool, console_size: (u16, u16)) -> Result<Option<Attached>> {
         let execs = self.execs.clone();
         let id = id.to_owned();

@@ -1,4 +1,4 @@
-//! Verbs on containers' files: `cp`, `export` and `diff`.
+//! The engine's operations on container files: `cp`, `export` and `diff`.
 
 use super::Engine;
 use crate::container::{ArchiveStream, Change, PathStat, PutOptions};
@@ -6,12 +6,12 @@ use skep_model::Result;
 use tokio::io::AsyncBufRead;
 
 impl Engine {
-    /// Returns a path's metadata. `Could not find the file x in container y` is 404.
+    /// Returns a path's metadata. Fails with 404 if the path does not exist in the container.
     pub async fn archive_stat(&self, name: &str, path: &str) -> Result<PathStat> {
         self.archives.stat(name, path).await
     }
 
-    /// A tar archive of a file or directory, named by its last component.
+    /// Streams a file or directory as a tar archive whose top entry is the path's last component.
     pub async fn archive_get(&self, name: &str, path: &str) -> Result<(PathStat, ArchiveStream)> {
         self.archives.get(name, path).await
     }
@@ -27,12 +27,12 @@ impl Engine {
         self.archives.put(name, path, archive, options).await
     }
 
-    /// The whole root filesystem as a tar archive, without what is mounted into it.
+    /// Streams the container's root file system as a tar archive, excluding its mounts.
     pub async fn export(&self, name: &str) -> Result<ArchiveStream> {
         self.archives.export(name).await
     }
 
-    /// Differences to the image, by path.
+    /// Lists the paths that differ from the container's image.
     pub async fn changes(&self, name: &str) -> Result<Vec<Change>> {
         self.archives.changes(name).await
     }

@@ -1,4 +1,4 @@
-//! Verbs on images that involve containers or events.
+//! The engine's image operations that involve containers or events.
 
 use super::Engine;
 use crate::build::{self, PruneOptions, Pruned};
@@ -12,13 +12,13 @@ use skep_model::{Error, Result};
 use std::collections::BTreeSet;
 use std::sync::Weak;
 
-/// Knows of uses of images beyond this machine's containers.
+/// Protects images that are needed for reasons other than this host's containers.
 #[async_trait]
 pub trait ImageGuard: Send + Sync {
-    /// Returns the ids of those of `images` that a prune must leave.
+    /// Returns the IDs of the `images` that a prune must keep.
     async fn needed(&self, images: &[ImageInfo]) -> BTreeSet<String>;
 
-    /// Whether another machine is known to keep an image with its tags. If so, this copy stops counting as one.
+    /// Whether another node is known to keep this image with its tags. If so, the local copy stops counting as a copy.
     async fn is_kept_elsewhere(&self, id: &str) -> bool;
 }
 
@@ -28,30 +28,30 @@ impl Engine {
         self.image_change(move |images, in_use| images.remove(&name, force, in_use)).await
     }
 
-    /// [`Engine::image_remove`] that leaves the untagged images below.
+    /// Removes an image like [`Engine::image_remove`], but keeps its untagged parents.
     pub async fn image_remove_alone(&self, name: &str, force: bool) -> Result<Vec<Removed>> {
         let name = name.to_owned();
         self.image_change(move |images, in_use| images.remove_alone(&name, force, in_use)).await
     }
 
-    /// Removes many images as one change; those that something stands against stay.
+    /// Removes many images in one transaction, skipping those that are in use or needed.
     pub async fn image_prune(&self, mut names: Vec<String>) -> Result<Vec<Removed>> {
         let needed = self.images_needed(&self.with_untagged_parents(&names)).await;
         names.retain(|name| !self.images().resolve(name).is_ok_and(|image| needed.contains(&image.id)));
         self.image_change(move |images, in_use| images.prune(&names, &sparing(&needed, in_use))).await
     }
 
-    /// Removes the caches that no build uses now.
+    /// Removes the build caches that are not in use.
     ///
     /// # Errors
-    /// A cache could not be removed; those before it are gone.
+    /// A cache cannot be removed. Those before it are already gone.
     pub async fn build_prune(&self, options: PruneOptions) -> Result<Pruned> {
         let mut unnamed = self.images().list();
         unnamed.retain(|image| options.all && image.repo_tags.is_empty());
         build::prune(self.builds().clone(), options, self.images_needed(&unnamed).await).await
     }
 
-    /// Returns the ids of those of `images` that a prune must leave; the guard takes the others for gone.
+    /// Returns the IDs of the `images` that a prune must keep. The guard assumes that the rest are removed.
     async fn images_needed(&self, images: &[ImageInfo]) -> BTreeSet<String> {
         let guard = lock(&self.guard).as_ref().and_then(Weak::upgrade);
         match guard {
@@ -60,7 +60,7 @@ impl Engine {
         }
     }
 
-    /// See [`ImageGuard::is_kept_elsewhere`]; never outside of a swarm.
+    /// Whether another node keeps this image (see [`ImageGuard::is_kept_elsewhere`]). Always `false` outside a swarm.
     pub async fn image_is_kept_elsewhere(&self, id: &str) -> bool {
         let guard = lock(&self.guard).as_ref().and_then(Weak::upgrade);
         match guard {
@@ -69,12 +69,12 @@ impl Engine {
         }
     }
 
-    /// Has every prune ask `guard`, for as long as that lives.
+    /// Makes every prune consult `guard` until the guard is dropped.
     pub fn guard_images(&self, guard: Weak<dyn ImageGuard>) {
         *lock(&self.guard) = Some(guard);
     }
 
-    /// Lists the images that go when these are pruned.
+    /// Returns the named images and their untagged parents, which a prune would remove with them.
     fn with_untagged_parents(&self, names: &[String]) -> Vec<ImageInfo> {
         let find = |name: &str| self.images().resolve(name).ok();
         let parent = |image: &ImageInfo| find(&image.parent).filter(|parent| parent.repo_tags.is_empty());
@@ -93,17 +93,17 @@ impl Engine {
         removing.await.map_err(|_| Error::internal("the removal of images was broken off"))?
     }
 
-    /// Gives an image one more name, and tells of it. Blocking, shortly.
+    /// Tags an image and emits an event. Blocks briefly.
     pub fn image_tag(&self, name: &str, target: &str) -> Result<()> {
         self.images.tag(name, target)
     }
 
-    /// Tells of what was done with an image: `pull`, `push`, `load`, `save` or `import`.
+    /// Emits an image event: `pull`, `push`, `load`, `save` or `import`.
     pub fn image_event(&self, action: &str, id: &str, name: &str) {
         self.shared.events.emit_image(action, id, name);
     }
 
-    /// `docker commit`. Returns the image id.
+    /// Creates an image from a container (`docker commit`) and returns its ID.
     pub async fn commit(&self, name: &str, image: NewImage, reference: Option<&str>, pause: bool) -> Result<String> {
         let containers = self.containers.clone();
         let name = name.to_owned();

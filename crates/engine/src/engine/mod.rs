@@ -1,5 +1,5 @@
-//! The engine's public face: each verb finds its container, network or volume, and
-//! runs to its end even if the caller goes away.
+//! The engine's public API. Each operation looks up its container, network or volume and runs to completion even if the
+//! caller is cancelled.
 
 mod containers;
 mod execs;
@@ -33,7 +33,7 @@ use std::sync::{Arc, Mutex, Weak};
 pub use volume_backups::BackupRequest;
 pub use volumes::VolumeWatcher;
 
-/// Everything of this machine. Cheap to clone; all clones are one engine.
+/// The container engine of this host. Cheap to clone; all clones share one state.
 #[derive(Clone)]
 pub struct Engine {
     shared: Arc<Shared>,
@@ -56,10 +56,9 @@ pub struct Engine {
 }
 
 impl Engine {
-    /// Reads the data root, adopts the containers whose shims live, records the exits
-    /// of those that ended meanwhile, tells [`Netd`] the resulting local state,
-    /// removes what nothing refers to, and applies restart policies. Work on
-    /// containers runs on the present runtime, whoever asks for it.
+    /// Opens the engine: reads the data root, adopts running containers, records exits that happened meanwhile, sends
+    /// the local network state to [`Netd`], removes orphaned data and applies restart policies. All container work runs
+    /// on the current Tokio runtime, regardless of the caller.
     pub fn open(config: EngineConfig, netd: Arc<dyn Netd>) -> BoxFuture<'static, Result<Self>> {
         Box::pin(async move {
             let engine = Self::assemble(config, netd).await?;
@@ -78,13 +77,13 @@ impl Engine {
         })
     }
 
-    /// Refuses all starts from now on, restarts by policy included.
+    /// Rejects all further container starts, including restarts by policy.
     pub fn begin_host_shutdown(&self) {
         self.containers.begin_host_shutdown();
     }
 
-    /// Stops the selected containers, those of plugins among them, side by side. Each gets its own signal and
-    /// timeout, and its restart policy applies at the next boot.
+    /// Stops the selected containers concurrently, including those of plugins. Each gets its own signal and timeout,
+    /// and its restart policy applies at the next boot.
     pub async fn stop_for_host_shutdown(&self, is_selected: impl Fn(&ContainerInfo) -> bool) {
         self.containers.stop_for_host_shutdown(is_selected).await;
     }
@@ -102,22 +101,22 @@ impl Engine {
         &self.shared.events
     }
 
-    /// Returns the features of this machine's kernel.
+    /// Returns the features of the host's kernel.
     pub fn kernel(&self) -> &Kernel {
         &self.shared.kernel
     }
 
-    /// Says whether containers are confined by AppArmor on this machine.
+    /// Returns whether containers are confined by AppArmor on this host.
     pub fn apparmor_status(&self) -> AppArmorStatus {
         self.apparmor.status()
     }
 
-    /// Returns the AppArmor profile that a container's processes get on this machine; empty for none.
+    /// Returns the AppArmor profile applied to a container's processes on this host; empty for none.
     pub fn apparmor_profile<'a>(&self, info: &'a ContainerInfo) -> &'a str {
         self.apparmor.shown(&info.apparmor_profile)
     }
 
-    /// Stops accepting work and waits for what is under way. Containers go on.
+    /// Stops accepting work and waits for operations in progress. Containers keep running.
     pub async fn shutdown(&self) {
         self.shared.tasks.shutdown().await;
     }

@@ -1,4 +1,4 @@
-//! Verbs on networks. `name` is a name, an id or a unique id prefix.
+//! The engine's network operations. `name` is a name, an ID or a unique ID prefix.
 
 use super::Engine;
 use skep_model::Result;
@@ -7,7 +7,7 @@ use skep_model::id::NetworkId;
 use skep_model::network::{NetworkInfo, NetworkSpec};
 
 impl Engine {
-    /// `network with name x already exists` is 409.
+    /// Creates a network. Fails with 409 if the name already exists.
     pub async fn network_create(&self, spec: NetworkSpec) -> Result<NetworkId> {
         let networks = self.networks.clone();
         self.shared.tasks.run(async move { networks.create(spec).await }).await
@@ -19,7 +19,7 @@ impl Engine {
         self.shared.tasks.run(async move { networks.remove(&name).await }).await
     }
 
-    /// `network x not found`
+    /// Returns a network's state. Fails with `network x not found`.
     pub fn network_inspect(&self, name: &str) -> Result<NetworkInfo> {
         self.networks.find(name)
     }
@@ -40,14 +40,14 @@ impl Engine {
         self.shared.tasks.run(async move { containers.network_disconnect(&network, &container, force).await }).await
     }
 
-    /// Makes a network of the swarm known, so that containers may be created on it with
-    /// the addresses the swarm chose. netd learns of it from the agent, not from here.
+    /// Registers a swarm network, so that containers can join it with swarm-assigned addresses. The agent, not the
+    /// engine, configures it in netd.
     pub fn network_adopt(&self, info: NetworkInfo) {
         self.networks.adopt(info);
     }
 
-    /// The bridge that gives swarm tasks a way out and takes published ports in
-    /// (`docker_gwbridge`), made at first need.
+    /// Returns `docker_gwbridge`, creating it on first use. It carries swarm tasks' outbound traffic and their
+    /// published ports.
     pub async fn gateway_network(&self) -> Result<NetworkInfo> {
         let networks = self.networks.clone();
         self.shared.tasks.run(async move { networks.gateway().await }).await

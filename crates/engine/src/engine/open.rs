@@ -1,4 +1,4 @@
-//! Wires the parts of the engine, and recovers the state that the last daemon left.
+//! Wires up the engine's components and recovers the state left by the previous daemon.
 
 use super::Engine;
 use crate::build::{self, Builds, StepContainers};
@@ -18,7 +18,7 @@ use std::sync::Arc;
 use tokio_util::sync::CancellationToken;
 
 impl Engine {
-    /// Builds the parts from the bottom up: each can hold only those before it, so there is no cycle.
+    /// Creates the components bottom-up. Each holds only earlier ones, so there are no reference cycles.
     pub(super) async fn assemble(config: EngineConfig, netd: Arc<dyn Netd>) -> Result<Self> {
         roots::prepare(&config.data_root, &config.exec_root)?;
         network::mend(&config.data_root)?;

@@ -1,4 +1,4 @@
-//! Verbs on managed plugins. `name` is a name, an id or a unique id prefix.
+//! The engine's operations on managed plugins. `name` is a name, an ID or a unique ID prefix.
 
 use super::Engine;
 use crate::image::RegistryAuth;
@@ -12,7 +12,7 @@ impl Engine {
         self.installed.list()
     }
 
-    /// `plugin "x" not found`
+    /// Returns a plugin's state. Fails with `plugin "x" not found`.
     pub fn plugin_inspect(&self, name: &str) -> Result<PluginInfo> {
         self.installed.get(name)
     }
@@ -22,7 +22,7 @@ impl Engine {
         self.plugins.privileges(remote, auth).await
     }
 
-    /// Pulls a plugin, disabled. `granted` must be all that it wants.
+    /// Pulls a plugin and leaves it disabled. `granted` must include every privilege it requires.
     pub async fn plugin_install(
         &self,
         remote: &str,
@@ -36,7 +36,7 @@ impl Engine {
         self.shared.tasks.run(async move { plugins.install(&remote, &alias, &granted, auth, progress).await }).await
     }
 
-    /// Puts another version in the place of a plugin that is disabled.
+    /// Replaces a disabled plugin with another version.
     pub async fn plugin_upgrade(
         &self,
         name: &str,
@@ -50,21 +50,21 @@ impl Engine {
         self.shared.tasks.run(async move { plugins.upgrade(&name, &remote, &granted, auth, progress).await }).await
     }
 
-    /// Makes a plugin of an archive with `config.json` and `rootfs/`.
+    /// Creates a plugin from an archive that contains `config.json` and `rootfs/`.
     pub async fn plugin_create(&self, name: &str, archive: impl AsyncRead + Send + Unpin + 'static) -> Result<String> {
         let plugins = self.plugins.clone();
         let name = name.to_owned();
         self.shared.tasks.run(async move { plugins.create(&name, archive).await }).await
     }
 
-    /// Starts it. `timeout_s` for its first answer; 0 is 30.
+    /// Starts a plugin and waits up to `timeout_s` for its first response; 0 means 30 seconds.
     pub async fn plugin_enable(&self, name: &str, timeout_s: u64) -> Result<()> {
         let plugins = self.plugins.clone();
         let name = name.to_owned();
         self.shared.tasks.run(async move { plugins.enable(&name, timeout_s).await }).await
     }
 
-    /// `force`: also while volumes need it.
+    /// Stops a plugin. With `force`, does so even while volumes use it.
     pub async fn plugin_disable(&self, name: &str, force: bool) -> Result<()> {
         let plugins = self.plugins.clone();
         let name = name.to_owned();

@@ -1,4 +1,4 @@
-//! Verbs that back up volumes. All volumes of one backup are read at one instant.
+//! The engine's volume backup operations. All volumes of one backup are captured at the same point in time.
 
 use super::Engine;
 use crate::container::BackupPause;
@@ -23,29 +23,30 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-/// A dump of a large database takes long, but a command that hangs must not hold up all later backups.
+/// The timeout for a backup command. Dumping a large database is slow, but a hung command must not block all later
+/// backups.
 const COMMAND_MAX: Duration = Duration::from_secs(6 * 3600);
 const COMMAND_OUTPUT_MAX: usize = 1024;
-/// Archives are written to the local disk first if it has room for this many times the size of their volumes.
+/// A backup is spooled to the local disk if the free space is this many times the size of its volumes.
 const SPOOL_ROOM_FACTOR: u64 = 2;
 
-/// The volumes of one backup, and the way to make them consistent.
+/// The volumes to back up and how to make them consistent.
 #[derive(Debug, Clone, Default)]
 pub struct BackupRequest {
     pub volumes: Vec<String>,
-    /// Runs first, by `sh -c`, in one container that uses the volumes, and then no container is paused. If it is empty
-    /// or no such container runs, the volumes are read while nothing can write to them.
+    /// A command to run first with `sh -c` in one container that uses the volumes; no container is then paused. If it
+    /// is empty or no such container is running, the volumes are read while nothing can write to them.
     pub command: String,
-    /// Only a container whose name begins with this runs the command.
+    /// The name prefix that a container must have to run the command.
     pub container_prefix: String,
 }
 
-/// A backup under way. Its containers are resumed and its volumes unlocked when it is dropped.
+/// A backup in progress. Dropping it resumes its containers and unlocks its volumes.
 struct Backup {
     sources: Vec<Source>,
-    /// Tells the supervisor of each write.
+    /// Notifies the supervising task of each write.
     progress: watch::Sender<()>,
-    /// Events after which the volumes may change, each with its description.
+    /// Tokens that are cancelled when the volumes may have changed, each with a description of the cause.
     hazards: Vec<(CancellationToken, String)>,
 }
 
@@ -66,7 +67,7 @@ impl Engine {
         archive_stream::stream(move |out| backup.write(&backup.sources[0], out))
     }
 
-    /// Writes the archive of each volume to the file at its position, durably.
+    /// Writes each volume's archive to the corresponding file and syncs it to disk.
     pub async fn volumes_backup_to_files(&self, request: BackupRequest, files: Vec<File>) -> Result<()> {
         let backup = self.begin_backup(request).await?;
         on_own_thread(move || backup.write_files(&files)).await
@@ -75,7 +76,7 @@ impl Engine {
     /// Streams the archives of the volumes for [`crate::volume::backup_frames::read_frame`]. Also returns the size of
     /// the volumes on the disk.
     pub async fn volumes_backup_as_frames(&self, request: BackupRequest) -> Result<(u64, ArchiveStream)> {
-        // Measuring must not lengthen a pause, but it must include the dump that a command writes.
+        // Measure before pausing to keep the pause short, and again after a command to include its dump.
         let names = request.volumes.clone();
         let has_command = !request.command.is_empty();
         let mut bytes = self.volumes_size(&names).await?;
@@ -87,7 +88,7 @@ impl Engine {
             .and_then(|file| Ok(DiskSpace::of(&file)?.has_room_for(bytes * SPOOL_ROOM_FACTOR).then_some(file)))
             .inspect_err(|error| tracing::warn!(%error, "a backup is sent without a temporary file"));
         let stream: ArchiveStream = match spool {
-            // The pause then does not depend on the speed of the upload.
+            // Spooling makes the pause independent of the upload speed.
             Ok(Some(file)) => Box::new(tokio::fs::File::from_std(on_own_thread(move || backup.spool(file)).await?)),
             Ok(None) | Err(_) => archive_stream::stream(move |out| backup.send(out))?,
         };
@@ -141,7 +142,7 @@ impl Engine {
         Ok(None)
     }
 
-    /// Waits while the backup of another volume has a container paused. Returns whether it runs then.
+    /// Waits while another backup has the container paused. Returns whether it is running afterwards.
     async fn runs_after_other_backups(&self, user: &ContainerInfo) -> bool {
         let Ok(container) = self.registry.find(user.id.as_str()) else { return false };
         let mut changes = container.subscribe();
@@ -188,7 +189,7 @@ impl Engine {
         Ok(sources)
     }
 
-    /// Adds to `pauses` also when it fails, so that the caller can end them.
+    /// Pauses the containers that use the volumes. Fills `pauses` even on failure, so that the caller can end them.
     async fn pause_users(
         &self,
         names: &BTreeSet<String>,
@@ -197,7 +198,7 @@ impl Engine {
     ) -> Result<()> {
         for user in self.running_users(names) {
             let name = user.name.trim_start_matches('/');
-            // One that has been removed meanwhile writes nothing.
+            // A container that was removed meanwhile cannot write.
             let Ok(container) = self.registry.find(user.id.as_str()) else { continue };
             let pause = self.containers.begin_backup_pause(container).await;
             if let Some(pause) = pause.map_err(|error| error.context(format!("cannot pause container {name}")))? {
@@ -209,7 +210,7 @@ impl Engine {
         Ok(())
     }
 
-    /// Ends the pauses and the lock when the backup is dropped, or when it stalls while it holds up others.
+    /// Ends the pauses and releases the lock when the backup is dropped, or when it stalls while blocking others.
     async fn supervise(
         self,
         lock: VolumeLock,
@@ -260,7 +261,7 @@ impl Backup {
     fn write<W: Write>(&self, source: &Source, out: W) -> ImageResult<W> {
         let mut watched = Watched { out, backup: self, source, failure: None };
         let written = archive::write(&source.directory, archive::Options::default(), &mut watched).map(|_| ());
-        // The packer would blame the file at which the write failed.
+        // Prefer the writer's failure; the packer's error would blame the file being written.
         let error = match (watched.failure, written) {
             (None, Ok(())) => return Ok(watched.out),
             (Some(reason), _) => Error::conflict(reason),
@@ -271,11 +272,11 @@ impl Backup {
 
     fn write_files(self, files: &[File]) -> Result<()> {
         for (source, file) in self.sources.iter().zip(files) {
-            // A disk for backups alone may be filled.
+            // Keep free space in reserve only on the volume's own disk; a dedicated backup disk may be filled.
             let reserve = (file.metadata()?.dev() == source.device).then(ReserveGuard::default);
             self.write(source, GuardedFile { file, reserve })?;
         }
-        // The containers need not wait for the disk.
+        // Resume the containers before syncing to disk.
         drop(self);
         Ok(files.iter().try_for_each(File::sync_all)?)
     }
@@ -306,8 +307,8 @@ impl Backup {
     }
 }
 
-/// Reports each write, and fails once the volume may have changed. The last write of an archive follows its last
-/// read, so an archive that has its end is consistent.
+/// A writer that reports progress and fails once the volume may have changed. An archive's last write follows its last
+/// read, so a complete archive is consistent.
 struct Watched<'a, W> {
     out: W,
     backup: &'a Backup,
@@ -343,7 +344,7 @@ impl<W: Write> Write for Watched<'_, W> {
     }
 }
 
-/// A file that leaves the reserve of its disk free.
+/// A file writer that fails instead of using up the disk's reserved free space.
 struct GuardedFile<'a> {
     file: &'a File,
     reserve: Option<ReserveGuard>,

@@ -1,4 +1,4 @@
-//! Verbs that copy a volume's content to this node or away from it: restore, and both ends of a move.
+//! The engine's operations that copy a volume's content to or from this node: restores and both ends of a move.
 
 use super::Engine;
 use super::volume_backups::on_own_thread;
@@ -17,9 +17,9 @@ use std::path::{Path, PathBuf};
 use tokio::io::AsyncRead;
 use tokio::runtime::Handle;
 
-/// Label of a volume with the id of the move that brought it, which may be repeated.
+/// The volume label that holds the ID of the move that created it, so that the move can be retried.
 const MOVE_LABEL: &str = "skep.moved-by";
-/// Label of a volume with the name of the volume whose former content it keeps.
+/// The label on a volume that preserves another volume's previous content. Its value is that volume's name.
 const REPLACED_LABEL: &str = "skep.replaced";
 
 /// The kind of existing volume that new content may replace.
@@ -27,19 +27,19 @@ const REPLACED_LABEL: &str = "skep.replaced";
 enum Replaces<'a> {
     EmptyVolume,
     Anything,
-    /// The result of an earlier attempt of the move with this id.
+    /// Only the result of an earlier attempt of the move with this ID.
     SameMove(&'a str),
 }
 
 impl Engine {
-    /// Undoes what copies left when the last daemon ended.
+    /// Cleans up after backups, restores and moves that the previous daemon left unfinished.
     pub(super) async fn end_copies(&self) {
         self.containers.end_abandoned_backup_pauses().await;
         self.volumes.copies.discard("");
     }
 
-    /// Makes a tar the content of a volume, which is created if need be: all of it, or nothing changes.
-    /// Only with `force` it replaces content, and then returns the name of the new volume that keeps that content.
+    /// Atomically restores a volume from a tar stream, creating the volume if needed. Existing content is replaced only
+    /// with `force`; it is then preserved in a new volume, whose name is returned.
     pub async fn volume_restore(
         &self,
         name: &str,
@@ -65,7 +65,7 @@ impl Engine {
             if !unpacked.has_root {
                 copies.adopt_root(name, &data)?;
             }
-            // Before the exchange, because a note too many only keeps some backups longer.
+            // Record this before the swap: a spurious timestamp only keeps some backups longer.
             let created = block_on(self.volume_on_disk(name))?.created;
             let volume = self.volumes.edit(name, created, |volume| volume.restored_at = skep_os::now())?;
             let kept = self.swap_and_keep(name, &data)?;
@@ -75,7 +75,8 @@ impl Engine {
         restored.inspect_err(|_| copies.discard(name))
     }
 
-    /// Puts the unpacked content in the place of `data`. Returns the volume that keeps what was there, if anything was.
+    /// Swaps the unpacked content into `data`. Returns the name of the volume that preserves the previous content, if
+    /// there was any.
     fn swap_and_keep(&self, name: &str, data: &Path) -> Result<Option<String>> {
         let copies = &self.volumes.copies;
         if is_empty(data) {
@@ -87,8 +88,8 @@ impl Engine {
         let labels = [(REPLACED_LABEL.to_owned(), name.to_owned())].into();
         let keeper = block_on(self.volume_create(&kept, "local", BTreeMap::new(), labels))
             .map_err(|error| error.context(format!("cannot keep the present content of volume {name}")))?;
-        // The new content goes to the keeper first. Then one exchange of two volumes' directories restores the one and
-        // fills the other, so a crash never finds the old content among the unpacked files, which a start removes.
+        // Move the new content into the new volume first, then exchange the two volumes' directories in one step. That
+        // way a crash never leaves the old content among the unpacked files, which startup removes.
         let keeper_data = Path::new(&keeper.mountpoint);
         let swapped = copies.swap_in(name, keeper_data).and_then(|()| copies.exchange(keeper_data, data));
         swapped.map_err(|error| Error::from(error).context(format!("volume {name} (see also volume {kept})")))?;
@@ -107,20 +108,20 @@ impl Engine {
         candidate
     }
 
-    /// Returns the bytes that a volume takes on the disk.
+    /// Returns a volume's disk usage in bytes.
     pub async fn volume_size_on_disk(&self, name: &str) -> Result<u64> {
         let directory = PathBuf::from(self.volume_on_disk(name).await?.mountpoint);
         on_own_thread(move || Ok(size_on_disk(&directory)?)).await
     }
 
-    /// Returns the space for volumes that are moved here. What an earlier attempt has left of them counts as free.
+    /// Returns the disk space available for moving these volumes here. Leftovers of an earlier attempt count as free.
     pub async fn space_for_volumes(&self, names: Vec<String>) -> Result<DiskSpace> {
         names.iter().try_for_each(|name| check_volume_name(name))?;
         let volumes = self.volumes.clone();
         on_own_thread(move || Ok(volumes.copies.space_for(&names)?)).await
     }
 
-    /// Streams a pass of a move. The last one needs the volume at rest.
+    /// Streams one pass of a volume move. The last pass requires that no running container uses the volume.
     pub async fn volume_send(&self, name: &str, pass: Pass) -> Result<ArchiveStream> {
         let VolumeInfo { name, mountpoint, labels, .. } = self.volume_on_disk(name).await?;
         if pass.is_last {
@@ -132,7 +133,7 @@ impl Engine {
         })
     }
 
-    /// Takes a pass of [`Engine::volume_send`]. After the last one the volume is here.
+    /// Receives one pass from [`Engine::volume_send`]. The last pass creates the volume on this node.
     pub async fn volume_receive(
         &self,
         name: &str,
@@ -160,7 +161,7 @@ impl Engine {
         received.inspect_err(|_| copies.discard(name))
     }
 
-    /// Removes all that the failed move `id` has brought of a volume.
+    /// Removes everything that the failed move `id` transferred for this volume.
     pub async fn volume_give_up(&self, name: &str, id: &str) -> Result<()> {
         check_volume_name(name)?;
         let volumes = self.volumes.clone();
@@ -180,8 +181,8 @@ impl Engine {
         }
     }
 
-    /// Returns the directory of the volume that gets new content. A volume that exists keeps its record, and with it
-    /// the time of its creation; another is created with `labels`.
+    /// Returns the data directory of the destination volume. An existing volume keeps its record and creation time;
+    /// otherwise one is created with `labels`.
     fn destination(&self, name: &str, replaces: Replaces<'_>, labels: BTreeMap<String, String>) -> Result<PathBuf> {
         // The volume may have been created or filled while the content was unpacked.
         self.check_replaceable(name, replaces)?;

@@ -1,4 +1,4 @@
-//! Verbs on volumes.
+//! The engine's volume operations.
 
 use super::Engine;
 use crate::mutex::lock;
@@ -8,15 +8,15 @@ use skep_model::{Result, Timestamp};
 use std::collections::BTreeMap;
 use std::sync::Weak;
 
-/// Is told of a change of a named volume before the user who made it gets a response, so that the user's next request
-/// to a manager meets a swarm that knows of it.
+/// Is notified of a change to a named volume before the client gets its response, so that the swarm knows of the change
+/// by the client's next request to a manager.
 #[async_trait]
 pub trait VolumeWatcher: Send + Sync {
     async fn volumes_changed(&self);
 }
 
 impl Engine {
-    /// Has `watcher` told of changes, for as long as it lives.
+    /// Registers `watcher` for volume changes until the watcher is dropped.
     pub fn watch_volumes(&self, watcher: Weak<dyn VolumeWatcher>) {
         *lock(&self.volume_watcher) = Some(watcher);
     }
@@ -43,22 +43,22 @@ impl Engine {
         Ok(created)
     }
 
-    /// Plugins are asked too.
+    /// Returns a volume's state, also querying volume plugins.
     pub async fn volume_inspect(&self, name: &str) -> Result<VolumeInfo> {
         self.volumes.find_anywhere(name).await
     }
 
-    /// Lists the volumes that were created here.
+    /// Lists the volumes that were created on this host.
     pub fn volume_list(&self) -> Vec<VolumeInfo> {
         self.volumes.list()
     }
 
-    /// Also those that only plugins know, and a warning for each plugin that does not answer.
+    /// Lists all volumes, including those known only to plugins. Also returns a warning for each unresponsive plugin.
     pub async fn volume_list_everywhere(&self) -> (Vec<VolumeInfo>, Vec<String>) {
         self.volumes.list_everywhere().await
     }
 
-    /// Names of the plugins that volumes may have as their driver now. None of them is asked.
+    /// Returns the names of the plugins currently available as volume drivers, without contacting them.
     pub fn volume_plugins(&self) -> Vec<String> {
         self.volumes.plugin_names()
     }
@@ -75,19 +75,19 @@ impl Engine {
         Ok(())
     }
 
-    /// Finds a volume that was created here. No plugin is asked.
+    /// Finds a volume that was created on this host, without querying plugins.
     pub fn volume_find(&self, name: &str) -> Option<VolumeInfo> {
         self.volumes.find_created(name)
     }
 
-    /// Stores [`VolumeInfo::stale_since`] with the volume, if that is still the one that was `created` then.
+    /// Sets a volume's [`VolumeInfo::stale_since`], provided that its creation time still equals `created`.
     pub async fn volume_mark_stale(&self, name: &str, created: Timestamp, since: Timestamp) -> Result<()> {
         let volume = self.volumes.edit(name, created, |volume| volume.stale_since = since)?;
         self.announce_volume(&volume).await;
         Ok(())
     }
 
-    /// Stores [`VolumeInfo::used_by`] with a volume in the data root. Other volumes are left as they are.
+    /// Sets [`VolumeInfo::used_by`] on a volume in the data root. Other volumes are left unchanged.
     pub fn volume_note_user(&self, name: &str, slot: &str) -> Result<()> {
         if let Some(volume) = self.volume_find(name).filter(VolumeInfo::is_on_this_disk) {
             self.volumes.edit(name, volume.created, |volume| slot.clone_into(&mut volume.used_by))?;

@@ -11,21 +11,21 @@ use std::task::{Context, Poll, ready};
 use tokio::io::{AsyncRead, ReadBuf};
 use tokio::net::unix::pipe;
 
-/// A tar archive as it is made.
+/// A tar archive that is streamed while it is being packed.
 pub type ArchiveStream = Box<dyn AsyncRead + Send + Unpin>;
 
-/// Writes as much at once as a pipe holds, so that a reader wakes rarely.
+/// The archive's writer. It buffers a full pipe's worth of data, so that the reader wakes rarely.
 type ArchiveWriter = BufWriter<File>;
 
 const PIECE_BYTES: usize = 64 * 1024;
 
-/// Runs `produce` on a thread of its own; what it writes can be read from the result.
+/// Runs `produce` on a dedicated thread and returns a stream of the bytes it writes.
 pub(crate) fn stream(
     produce: impl FnOnce(ArchiveWriter) -> ImageResult<ArchiveWriter> + Send + 'static,
 ) -> Result<ArchiveStream> {
     let (sender, receiver) = pipe::pipe()?;
     let writer = File::from(sender.into_blocking_fd()?);
-    // Its end stays open until it is known how the work came out.
+    // Keep the pipe open until the outcome is recorded.
     let end = writer.try_clone()?;
     let failure = Arc::new(OnceLock::new());
     let told = Arc::clone(&failure);
@@ -33,7 +33,7 @@ pub(crate) fn stream(
         let produced = produce(BufWriter::with_capacity(PIECE_BYTES, writer));
         let written = produced.and_then(|mut writer| writer.flush().map_err(ImageError::io("writing an archive")));
         if let Err(error) = written {
-            // Also when the reader went away: nobody is told then.
+            // If the reader has gone away, this error is never reported.
             let _ = told.set(error.to_string());
         }
         drop(end);
@@ -41,7 +41,7 @@ pub(crate) fn stream(
     Ok(Box::new(Archive { receiver, failure }))
 }
 
-/// An archive as it is made. One that is not whole ends with an error, so that nobody takes it for a whole one.
+/// The read end of a streamed archive. An incomplete archive ends with an error instead of EOF.
 struct Archive {
     receiver: pipe::Receiver,
     failure: Arc<OnceLock<String>>,

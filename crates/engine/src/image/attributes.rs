@@ -1,5 +1,4 @@
-//! The metadata of a tar entry: owner, mode, time and extended attributes,
-//! checked, and set on what is open.
+//! Validates a tar entry's metadata (owner, mode, time and extended attributes) and applies it to open files.
 
 use super::whiteout;
 use rustix::fd::{AsFd, BorrowedFd};
@@ -52,12 +51,12 @@ pub(crate) fn attributes(header: &tar::Header, extended: &[(Vec<u8>, Vec<u8>)]) 
     Ok(Attributes { mode, uid, gid, modified, xattrs, default_access })
 }
 
-/// A numeric field; an empty one counts as zero, as it does for others who read tars.
+/// Reads a numeric header field. An empty field counts as zero, as in other tar readers.
 pub(crate) fn number(field: &[u8], read: impl FnOnce() -> io::Result<u64>) -> io::Result<u64> {
     if field.iter().all(|byte| matches!(byte, 0 | b' ')) { Ok(0) } else { read() }
 }
 
-/// Seconds since the epoch with an optional fraction.
+/// Parses a pax timestamp: seconds since the epoch with an optional fraction.
 fn parse_time(text: &[u8]) -> Option<Timespec> {
     let text = std::str::from_utf8(text).ok()?;
     let (seconds, fraction) = text.split_once('.').unwrap_or((text, ""));
@@ -66,7 +65,7 @@ fn parse_time(text: &[u8]) -> Option<Timespec> {
         return None;
     }
     let nanoseconds: i64 = format!("{fraction:0<9}")[..9].parse().ok()?;
-    // A negative time counts its fraction downwards.
+    // The fraction of a negative time is subtracted.
     Some(if seconds.starts_with('-') && nanoseconds > 0 {
         Timespec { tv_sec: tv_sec.checked_sub(1)?, tv_nsec: 1_000_000_000 - nanoseconds }
     } else {
@@ -74,7 +73,7 @@ fn parse_time(text: &[u8]) -> Option<Timespec> {
     })
 }
 
-/// Owner first: changing it clears set-user-id bits and file capabilities.
+/// Sets owner, mode and xattrs. The owner comes first, because `chown` clears setuid bits and file capabilities.
 pub(crate) fn apply(fd: BorrowedFd<'_>, attributes: &Attributes) -> io::Result<()> {
     rustix::fs::fchown(fd, Some(attributes.uid), Some(attributes.gid))?;
     rustix::fs::fchmod(fd, attributes.mode)?;
@@ -84,7 +83,7 @@ pub(crate) fn apply(fd: BorrowedFd<'_>, attributes: &Attributes) -> io::Result<(
 pub(crate) fn set_xattr(fd: BorrowedFd<'_>, name: &OsStr, value: &[u8]) -> io::Result<()> {
     match rustix::fs::fsetxattr(fd, name, value, XattrFlags::empty()) {
         Ok(()) => Ok(()),
-        // The file system cannot hold it; Docker goes on as well.
+        // The file system does not support this attribute. Docker continues too.
         Err(Errno::NOTSUP) => {
             tracing::warn!(name = %name.display(), "extended attribute not supported here");
             Ok(())

@@ -1,4 +1,4 @@
-//! Recognises how an archive is compressed by its first bytes.
+//! Detects an archive's compression from its magic bytes.
 
 use super::error::{ImageError, ImageResult};
 use bzip2::bufread::MultiBzDecoder;
@@ -6,7 +6,7 @@ use flate2::bufread::MultiGzDecoder;
 use lzma_rust2::XzReader;
 use std::io::{BufRead, BufReader, Cursor, Read};
 
-/// Bytes looked at to recognise a format.
+/// Number of bytes needed to detect the compression.
 const MAGIC_LENGTH: usize = 6;
 const BUFFER_BYTES: usize = 128 * 1024;
 
@@ -20,13 +20,13 @@ pub(crate) enum Compression {
     Bzip2,
 }
 
-/// Reads the first bytes; gives back the format and a stream that starts at the beginning.
+/// Detects a stream's compression. Also returns a reader that starts from the beginning again.
 pub(crate) fn detect<R: Read>(mut stream: R) -> ImageResult<(Compression, impl BufRead + use<R>)> {
     let mut start = Vec::with_capacity(MAGIC_LENGTH);
     (&mut stream).take(MAGIC_LENGTH as u64).read_to_end(&mut start).map_err(ImageError::io("reading the archive"))?;
     let compression = match start.as_slice() {
         [0x1f, 0x8b, ..] => Compression::Gzip,
-        // The second is a frame to skip, as pzstd begins with one.
+        // The second pattern is a skippable frame, with which pzstd starts its output.
         [0x28, 0xb5, 0x2f, 0xfd, ..] | [0x50..=0x5f, 0x2a, 0x4d, 0x18, ..] => Compression::Zstd,
         [0xfd, b'7', b'z', b'X', b'Z', ..] => Compression::Xz,
         [b'B', b'Z', b'h', ..] => Compression::Bzip2,
@@ -35,7 +35,7 @@ pub(crate) fn detect<R: Read>(mut stream: R) -> ImageResult<(Compression, impl B
     Ok((compression, BufReader::with_capacity(BUFFER_BYTES, Cursor::new(start).chain(stream))))
 }
 
-/// A reader of the uncompressed content.
+/// Returns a reader that decompresses `stream`.
 pub(crate) fn decoder<'a>(compression: Compression, stream: impl BufRead + 'a) -> ImageResult<Box<dyn Read + 'a>> {
     Ok(match compression {
         Compression::Plain => Box::new(stream),

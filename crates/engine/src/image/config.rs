@@ -11,10 +11,10 @@ use skep_model::stored::Unknown;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// An image has at most so many layers; overlayfs takes no more either.
+/// Maximum number of layers in an image, which is also the limit of overlayfs.
 pub(crate) const LAYERS_MAX: usize = 500;
 
-/// The parts of an image config that we read or write. Field names are the format's.
+/// The parts of an OCI image config that skep reads or writes. Field names follow the format.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct ImageConfig {
@@ -36,7 +36,7 @@ pub(crate) struct ImageConfig {
     pub(crate) rootfs: RootFs,
 }
 
-/// The layers, bottom first.
+/// The diff IDs of an image's layers, bottom first.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct RootFs {
@@ -46,7 +46,7 @@ pub(crate) struct RootFs {
     pub(crate) diff_ids: Vec<Digest>,
 }
 
-/// How one step made the image.
+/// One build step in an image's history.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct ConfigHistory {
@@ -164,7 +164,7 @@ impl ImageConfig {
         Ok(config)
     }
 
-    /// The blob that stands for this config.
+    /// Serializes the config to its JSON blob.
     pub(crate) fn to_blob(&self) -> ImageResult<Vec<u8>> {
         serde_json::to_vec(self).map_err(|e| ImageError::Config(e.to_string()))
     }
@@ -232,7 +232,7 @@ impl RunConfig {
     }
 }
 
-/// Images may carry ports that mean nothing, such as an unexpanded variable.
+/// Parses an exposed port. Returns `None` for invalid ones, such as an unexpanded variable.
 fn parse_port(key: &str) -> Option<PortKey> {
     key.parse().inspect_err(|_| tracing::warn!(port = key, "exposed port of an image is not valid")).ok()
 }
@@ -264,7 +264,7 @@ impl Healthcheck {
     }
 }
 
-/// A time of the format; absent or unreadable is "never".
+/// Parses an RFC 3339 creation time. A missing or invalid one yields `Timestamp::NEVER`.
 pub(crate) fn parse_created(text: Option<&str>) -> Timestamp {
     text.and_then(Timestamp::parse_rfc3339).unwrap_or(Timestamp::NEVER)
 }
@@ -274,7 +274,7 @@ fn is_zero(value: &i64) -> bool {
     *value == 0
 }
 
-/// Go writes `null` for empty lists and maps.
+/// Deserializes `null` as the default value, because Go writes `null` for empty lists and maps.
 pub(crate) fn null_is_default<'de, D: Deserializer<'de>, T: Default + Deserialize<'de>>(
     deserializer: D,
 ) -> Result<T, D::Error> {

@@ -1,4 +1,4 @@
-//! New images made on this machine: imported, built and committed ones.
+//! Creates images on this host by import, build or commit.
 
 use super::config::{ConfigHistory, ImageConfig, RootFs, RunConfig};
 use super::digest::Digest;
@@ -18,7 +18,7 @@ pub(super) const ROOTFS_KIND: &str = "layers";
 /// Prefixes of digests, which cannot be image names.
 const DIGEST_ALGORITHMS: [&str; 3] = ["sha256", "sha384", "sha512"];
 
-/// A name given to an image: with a tag, never with a digest.
+/// Parses the name for tagging an image. It gets a tag and must not have a digest.
 pub(crate) fn tag_name(text: &str) -> Result<Reference, Error> {
     let reference = Reference::parse(text)?;
     if reference.digest.is_some() {
@@ -30,7 +30,7 @@ pub(crate) fn tag_name(text: &str) -> Result<Reference, Error> {
     Ok(index::stored_form(reference))
 }
 
-/// One tar becomes an image of one layer. Returns its id.
+/// Creates a single-layer image from a tar stream and returns its ID.
 pub(crate) fn import(
     store: &Arc<Store>,
     tar: impl Read,
@@ -59,7 +59,7 @@ pub(crate) fn import(
     store.add_image(&image.to_blob()?, None, name.into_iter().collect(), now).map(|id| id.to_string())
 }
 
-/// A parent and a change become an image. Returns its id.
+/// Creates an image from a parent and one change, and returns its ID.
 pub(crate) fn commit(store: &Arc<Store>, change: &NewImage) -> ImageResult<String> {
     let index = store.index();
     let parent = change.parent.as_deref().map(|id| index.find(id)).transpose()?;
@@ -75,7 +75,7 @@ pub(crate) fn commit(store: &Arc<Store>, change: &NewImage) -> ImageResult<Strin
     Ok(id.to_string())
 }
 
-/// A layer that is there on top of a parent's, kept until [`commit`] takes it.
+/// Pins an existing layer on top of `parent` until [`commit`] uses it.
 pub(crate) fn reuse_layer(store: &Arc<Store>, parent: Option<&str>, diff_id: &str) -> Result<NewLayer, Error> {
     let below = match parent {
         Some(name) => store.index().find(name)?.chain.last().cloned(),
@@ -83,7 +83,7 @@ pub(crate) fn reuse_layer(store: &Arc<Store>, parent: Option<&str>, diff_id: &st
     };
     let diff = Digest::parse(diff_id)?;
     let chain_id = Digest::chain(below.as_ref(), &diff);
-    // Held first, so that it cannot go between being seen and being taken.
+    // Pin first, so that the layer cannot be removed between the lookup and its use.
     store.hold(&chain_id);
     match store.index().layer(&chain_id) {
         Some(layer) => Ok(NewLayer { diff_id: diff_id.to_owned(), size: layer.size }),
@@ -94,8 +94,8 @@ pub(crate) fn reuse_layer(store: &Arc<Store>, parent: Option<&str>, diff_id: &st
     }
 }
 
-/// Changes of the config alone, each on top of the one before and the first on its own
-/// parent. All become images, or none. Returns their ids.
+/// Atomically creates a chain of images from config-only changes, each based on the previous one and the first on its
+/// own parent. Returns their IDs.
 pub(crate) fn commit_chain(store: &Arc<Store>, changes: &[NewImage]) -> ImageResult<Vec<String>> {
     let index = store.index();
     let parent = changes.first().and_then(|change| change.parent.as_deref());
@@ -127,7 +127,7 @@ fn start(parent: Option<&Arc<Image>>, platform: &str) -> ImageResult<ImageConfig
     })
 }
 
-/// All of a change but its layer.
+/// Applies a change's config and history entry, but not its layer.
 fn apply(image: &mut ImageConfig, change: &NewImage) {
     let created = Some(change.created.to_rfc3339());
     image.config = RunConfig::from_model(&change.config);
@@ -143,7 +143,7 @@ fn apply(image: &mut ImageConfig, change: &NewImage) {
     });
 }
 
-/// Adds a layer that was made before to the config; returns its chain id, which is pinned since.
+/// Adds a previously created, still pinned layer to the config and returns its chain ID.
 fn held_layer(image: &mut ImageConfig, below: Option<&Digest>, layer: &NewLayer) -> ImageResult<Digest> {
     let diff_id = Digest::parse(&layer.diff_id)?;
     let chain_id = Digest::chain(below, &diff_id);

@@ -1,4 +1,4 @@
-//! SHA-256 digests: a checked type, and readers and writers that hash what passes.
+//! A validated SHA-256 digest type, and readers and writers that hash their data.
 
 use super::error::{ImageError, ImageResult};
 use ring::digest::{Context, SHA256, digest};
@@ -30,17 +30,17 @@ impl Digest {
         Self(hex::encode(digest(&SHA256, bytes)))
     }
 
-    /// The 64 digits.
+    /// Returns the 64 hex digits without the prefix.
     pub(crate) fn hex(&self) -> &str {
         &self.0
     }
 
-    /// The first twelve digits, as people see them.
+    /// Returns the first twelve hex digits, for display.
     pub(crate) fn short(&self) -> &str {
         &self.0[..12]
     }
 
-    /// Identity of a stack of layers: the digest of the parent stack's and the layer's.
+    /// Computes a layer's OCI chain ID from its parent's chain ID and its own diff ID.
     pub(crate) fn chain(parent: Option<&Self>, diff_id: &Self) -> Self {
         match parent {
             None => diff_id.clone(),
@@ -78,10 +78,10 @@ pub(crate) fn chain_ids(diff_ids: &[Digest]) -> Vec<Digest> {
     chain
 }
 
-/// Hashes and counts what is read or written through it.
+/// A reader or writer that hashes and counts the bytes passing through it.
 pub(crate) struct Hashing<T> {
     inner: T,
-    /// The assembly of `ring` is twice as fast as `sha2` on a processor without instructions for SHA-256.
+    /// Uses `ring`, whose assembly is twice as fast as `sha2` on CPUs without SHA extensions.
     hasher: Context,
     bytes: u64,
 }
@@ -91,17 +91,17 @@ impl<T> Hashing<T> {
         Self { inner, hasher: Context::new(&SHA256), bytes: 0 }
     }
 
-    /// How many bytes passed so far.
+    /// Returns the number of bytes hashed so far.
     pub(crate) fn bytes(&self) -> u64 {
         self.bytes
     }
 
-    /// Counts bytes that passed before.
+    /// Adds previously transferred bytes to the hash and the count.
     pub(crate) fn passed(&mut self, data: &[u8]) {
         self.record(data);
     }
 
-    /// The inner stream, the digest and the number of bytes that passed.
+    /// Returns the inner stream, the digest and the byte count.
     pub(crate) fn finish(self) -> (T, Digest, u64) {
         (self.inner, Digest(hex::encode(self.hasher.finish())), self.bytes)
     }

@@ -1,4 +1,4 @@
-//! The cache key of a copy.
+//! Computes the content digest used in the cache key of `COPY` and `ADD`.
 
 use super::owner;
 use super::source::{Entry, Item, Kind, SourceTree};
@@ -8,8 +8,8 @@ use std::collections::HashMap;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
-/// One digest over names, types, permissions, owners and content. Times do not count: the same content is
-/// the same layer.
+/// Hashes the items' names, types, permissions, owners and contents. Timestamps are ignored, so equal content reuses a
+/// layer.
 pub(crate) fn digest(tree: &SourceTree, items: &[Item]) -> BuildResult<String> {
     let mut hasher = Hasher { sum: Sha256::new(), seen: HashMap::new() };
     for item in items {
@@ -39,7 +39,7 @@ pub(crate) fn digest(tree: &SourceTree, items: &[Item]) -> BuildResult<String> {
 
 struct Hasher {
     sum: Sha256,
-    /// Files with several names, and the first of them.
+    /// The first name seen for each hard-linked file, by device and inode.
     seen: HashMap<(u64, u64), PathBuf>,
 }
 
@@ -51,7 +51,7 @@ impl Hasher {
     fn entry(&mut self, tree: &SourceTree, entry: &Entry, name: &Path) -> BuildResult<()> {
         self.field(name.as_os_str().as_bytes());
         self.field(&entry.mode.to_le_bytes());
-        // Root's files have the digest that they always had.
+        // Omit a root owner, so that existing digests of root's files stay valid.
         if entry.owner != owner::ROOT {
             self.field(format!("{}:{}", entry.owner.uid, entry.owner.gid).as_bytes());
         }
@@ -74,7 +74,7 @@ impl Hasher {
         Ok(())
     }
 
-    /// Length first, so that no two different lists of fields give the same bytes.
+    /// Hashes a length-prefixed field, so that different field lists never produce the same bytes.
     fn field(&mut self, bytes: &[u8]) {
         self.sum.update((bytes.len() as u64).to_le_bytes());
         self.sum.update(bytes);

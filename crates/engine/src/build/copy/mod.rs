@@ -1,7 +1,7 @@
-//! `COPY`, `ADD` and the directory of `WORKDIR`: from a source tree into an image's tree.
+//! Copies files from a source tree into an image for `COPY` and `ADD`, and creates the directory of `WORKDIR`.
 //!
-//! [`source`] finds what is to be copied, [`digest`] says what the cache knows it by, [`target`] writes it, [`owner`]
-//! turns names into numbers. The hash decides about the cache before anything is written.
+//! [`source`] finds the files, [`digest`] hashes them for the cache key, [`target`] writes them, and [`owner`] resolves
+//! user and group names. The cache is checked before anything is written.
 
 mod digest;
 mod owner;
@@ -28,7 +28,7 @@ pub(crate) struct StepDirs {
 }
 
 impl StepDirs {
-    /// Makes them below `parent`.
+    /// Creates the step's directories in `parent`.
     pub(crate) fn create(parent: &Path) -> BuildResult<Self> {
         let dirs = Self {
             upper: parent.join("upper"),
@@ -44,7 +44,7 @@ impl StepDirs {
     }
 }
 
-/// Where sources come from.
+/// The file tree that source paths refer to.
 #[derive(Debug, Clone)]
 pub(crate) enum Origin {
     /// The build context.
@@ -53,51 +53,51 @@ pub(crate) enum Origin {
     Image(Vec<PathBuf>),
 }
 
-/// One source, expanded.
+/// One source of a `COPY` or `ADD`, after variable expansion.
 #[derive(Debug, Clone)]
 pub(crate) enum Wanted {
     /// A path or pattern below the origin.
     Path(String),
-    /// A file given in the Dockerfile itself.
+    /// A here-document in the Dockerfile.
     Inline { name: String, content: String },
-    /// A file in a tree of its own, to be called `name`.
+    /// A file in a separate tree (such as a download), copied as `name`.
     Other { tree: SourceTree, path: PathBuf, name: String },
-    /// The content of a tree of its own.
+    /// The whole content of a separate tree (such as a Git clone).
     Tree { tree: SourceTree },
 }
 
-/// A whole `COPY` or `ADD`, ready to run.
+/// A fully resolved `COPY` or `ADD` instruction.
 #[derive(Debug, Clone)]
 pub(crate) struct Request {
     /// `COPY` or `ADD`, for messages.
     pub(crate) keyword: &'static str,
     pub(crate) origin: Origin,
     pub(crate) wanted: Vec<Wanted>,
-    /// Absolute; a trailing slash means a directory.
+    /// The absolute destination path. A trailing slash means a directory.
     pub(crate) destination: String,
     pub(crate) chown: Option<String>,
     pub(crate) chmod: Option<Chmod>,
     pub(crate) rules: Rules,
-    /// Whether archives are unpacked; `None` is the keyword's habit: ADD unpacks the context's.
+    /// Whether to unpack archives. `None` is the default: `ADD` unpacks archives from the context.
     pub(crate) unpack: Option<bool>,
-    /// Patterns of what is left out, below each source.
+    /// The `--exclude` patterns, relative to each source.
     pub(crate) excludes: Vec<String>,
-    /// Directories on the way to a source are copied too.
+    /// Whether to preserve the sources' parent directories (`--parents`).
     pub(crate) parents: bool,
-    /// Layers of the image copied into, topmost first.
+    /// Layers of the destination image, topmost first.
     pub(crate) layers: Vec<PathBuf>,
 }
 
-/// How it went.
+/// The result of a copy step.
 #[derive(Debug)]
 pub(crate) enum Outcome<T> {
-    /// The cache knew the digest.
+    /// A cache hit; nothing was copied.
     Known(T),
-    /// The layer is in the upper directory; the source's digest (`file:…`, `dir:…`, `multi:…`).
+    /// The files were copied to the upper directory. `digest` identifies the sources (`file:…`, `dir:…`, `multi:…`).
     Copied { digest: String },
 }
 
-/// Hashes the sources, asks `known` about the digest, and copies if it does not know.
+/// Hashes the sources, looks up the digest with `known`, and copies the files on a cache miss.
 pub(crate) fn run<T>(
     space: &mut Space,
     request: &Request,
@@ -108,7 +108,7 @@ pub(crate) fn run<T>(
         BuildError::Instruction(message) => BuildError::Instruction(format!("{} failed: {message}", request.keyword)),
         other => other,
     };
-    // The context is hashed in place; only what needs a mount or a layer needs directories.
+    // The context is hashed in place. Step directories are needed only for a mount or a new layer.
     match &request.origin {
         Origin::Context(tree) => {
             let items = source::find(tree, request).map_err(failed)?;
@@ -150,15 +150,15 @@ fn finish<T>(
     Ok(Outcome::Copied { digest })
 }
 
-/// The digest of what a path of a tree is, and where it really is. Blocking: reads it all.
+/// Returns the content digest and the resolved host path of `path` in `tree`. Blocks while it reads all content.
 pub(crate) fn digest_of(tree: &SourceTree, path: &str) -> BuildResult<(String, PathBuf)> {
     let item = source::one(tree, path)?;
     let real = tree.path().join(item.source());
     Ok((digest::digest(tree, &[item])?, real))
 }
 
-/// Makes `path` a directory of the image, which belongs to `user` where one is given. Nothing is in the upper
-/// directory if it was one.
+/// Creates the directory `path` in the image, owned by `user` if given. The upper directory stays empty if `path`
+/// already exists.
 pub(crate) fn make_directory(
     space: &mut Space,
     layers: &[PathBuf],
@@ -168,7 +168,7 @@ pub(crate) fn make_directory(
 ) -> BuildResult<()> {
     let root = space.mount_writable(layers, &dirs.upper, &dirs.work, &dirs.tree)?;
     space.enter(&root)?;
-    // One that the image does not know is an error of the command that runs as it.
+    // An unknown user is reported later, by the command that runs as that user.
     let owner = user.and_then(|user| owner::resolve(user, Rules::BuildKit).ok()).unwrap_or(owner::ROOT);
     target::make_directories(Path::new(path), owner)
 }

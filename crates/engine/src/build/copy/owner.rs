@@ -1,4 +1,4 @@
-//! `--chown`: names from the image's own `/etc/passwd` and `/etc/group`.
+//! Resolves `--chown` names using the image's `/etc/passwd` and `/etc/group`.
 
 use super::super::Rules;
 use super::super::error::{BuildError, BuildResult};
@@ -13,23 +13,23 @@ pub(crate) struct Owner {
 
 pub(crate) const ROOT: Owner = Owner { uid: 0, gid: 0 };
 
-/// Fields of an account behind its name. A group has its own id where a user has the first.
+/// Field indexes in a passwd line, counted after the name. A group line has its GID at index `USER_ID`.
 const USER_ID: usize = 1;
 const GROUP_ID: usize = 2;
 
-/// `user[:group]`; without a group the user's text names the group too, but for BuildKit a name stands for the
-/// user's own group. To be called inside the image's tree.
+/// Resolves `user[:group]` to numeric IDs. Without a group, `user` also names the group, except that BuildKit rules use
+/// a named user's primary group. Must be called with the image as the root directory.
 pub(crate) fn resolve(chown: &str, rules: Rules) -> BuildResult<Owner> {
     parse(chown, rules, || accounts("/etc/passwd"), || accounts("/etc/group")).map_err(BuildError::Instruction)
 }
 
 fn accounts(path: &str) -> String {
-    // Opening a device that the image has put there could act on the host.
+    // Opening a device node from the image could affect the host.
     if !std::fs::metadata(path).is_ok_and(|found| found.is_file()) {
         return String::new();
     }
     let opened = std::fs::File::open(path);
-    // What cannot be read holds no account; the lookup then says which is missing.
+    // An unreadable file counts as empty; the lookup then reports the missing account.
     opened.and_then(read_regular).unwrap_or_default()
 }
 
@@ -47,12 +47,12 @@ fn parse(chown: &str, rules: Rules, passwd: impl Fn() -> String, group: impl Fn(
     Ok(Owner { uid, gid })
 }
 
-/// The reserved id -1 means "unchanged" to the kernel, so it is nobody's.
+/// Parses a numeric ID. Rejects -1, which `chown` treats as "unchanged".
 fn number(text: &str) -> Option<u32> {
     text.parse().ok().filter(|id| *id != u32::MAX)
 }
 
-/// A field of the line whose first is `name`, in either file.
+/// Returns a numeric field of the passwd or group line for `name`.
 fn lookup(text: &str, name: &str, field: usize) -> Option<u32> {
     text.lines().find_map(|line| {
         let mut fields = line.split(':');

@@ -1,4 +1,4 @@
-//! Finding what a `COPY` means, and hashing it.
+//! Resolves the sources of `COPY` and `ADD` and hashes their contents.
 
 use super::super::Rules;
 use super::super::error::{BuildError, BuildResult};
@@ -21,9 +21,9 @@ use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Component, Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
-/// Bytes hashed at a time.
+/// Size of the read buffer for hashing files.
 const HASH_BUFFER_BYTES: usize = 128 * 1024;
-/// A tar entry's header, and where its checksum stands.
+/// The size of a tar header and the position of its checksum field.
 const HEADER_BYTES: u64 = 512;
 const CHECKSUM_FIELD: std::ops::Range<usize> = 148..156;
 
@@ -35,7 +35,7 @@ pub(crate) struct SourceTree(Arc<OpenTree>);
 
 #[derive(Debug)]
 struct OpenTree {
-    /// Absolute, without symbolic links.
+    /// The absolute path, with symlinks resolved.
     path: PathBuf,
     root: OwnedFd,
     is_context: bool,
@@ -43,20 +43,20 @@ struct OpenTree {
     hashes: Mutex<HashMap<PathBuf, Hash>>,
 }
 
-/// One file, directory, link or node to copy.
+/// One file, directory, symlink or special file to copy.
 #[derive(Debug, Clone)]
 pub(crate) struct Entry {
-    /// Below the source tree's root, without symbolic links on the way.
+    /// Path relative to the source tree's root, with no symlinks among its parents.
     pub(crate) source: PathBuf,
-    /// Below the item's destination; empty for the item itself.
+    /// Path relative to the item's destination; empty for the item itself.
     pub(crate) target: PathBuf,
     pub(crate) kind: Kind,
     /// Permission bits.
     pub(crate) mode: u32,
-    /// Root's in the context, whoever the client is.
+    /// The file's owner. Always root for files from the build context.
     pub(crate) owner: Owner,
     pub(crate) modified: (i64, i64),
-    /// Device and inode of a file that has other names.
+    /// Device and inode number, if the file has multiple hard links.
     pub(crate) shared: Option<(u64, u64)>,
 }
 
@@ -66,21 +66,21 @@ pub(crate) enum Kind {
     File,
     Link(OsString),
     Fifo,
-    /// Character (true) or block device and its number.
+    /// A character (`true`) or block device, with its device number.
     Device(bool, u64),
 }
 
 /// The resolved content of one source path.
 #[derive(Debug, Clone)]
 pub(crate) enum Item {
-    /// The directory's content goes to the destination. The first entry is the directory itself.
+    /// A directory whose content is copied to the destination. The first entry is the directory itself.
     Directory(Vec<Entry>),
-    /// Copied under `name` into a directory, or as the destination.
+    /// A file, copied as `name` if the destination is a directory and otherwise to the destination itself.
     File {
         name: OsString,
         entry: Entry,
     },
-    /// Unpacked into the destination.
+    /// An archive that is unpacked into the destination.
     Archive {
         name: OsString,
         entry: Entry,
@@ -89,18 +89,18 @@ pub(crate) enum Item {
         name: String,
         content: String,
     },
-    /// Like `File`, from another tree.
+    /// A file from a separate source tree.
     Other {
         tree: SourceTree,
         name: OsString,
         entry: Entry,
     },
-    /// Like `Archive`, from another tree.
+    /// An archive from a separate source tree.
     OtherArchive {
         tree: SourceTree,
         entry: Entry,
     },
-    /// Like `Directory`, from another tree.
+    /// A directory from a separate source tree.
     OtherDirectory {
         tree: SourceTree,
         entries: Vec<Entry>,
@@ -108,7 +108,7 @@ pub(crate) enum Item {
 }
 
 impl Item {
-    /// Where it is in its tree.
+    /// Returns the item's path within its source tree.
     pub(crate) fn source(&self) -> &Path {
         match self {
             Self::Directory(entries) | Self::OtherDirectory { entries, .. } => {
@@ -122,7 +122,7 @@ impl Item {
         }
     }
 
-    /// BuildKit takes no pipes of a context.
+    /// Drops FIFOs, which BuildKit does not copy from a context.
     fn without_pipes(self) -> Option<Self> {
         match self {
             Self::Directory(mut entries) => {
@@ -134,7 +134,7 @@ impl Item {
         }
     }
 
-    /// Leaves out what the patterns name below a directory.
+    /// Drops the directory entries that match `excludes`.
     fn without(self, excludes: &Ignore) -> Self {
         let kept = |entries: Vec<Entry>| {
             let kept = entries.into_iter().filter(|entry| {
@@ -163,7 +163,7 @@ impl SourceTree {
         &self.0.path
     }
 
-    /// Opens a file found before. No symbolic link is followed.
+    /// Opens a previously resolved file without following symlinks.
     pub(crate) fn open_file(&self, path: &Path) -> BuildResult<File> {
         let resolve = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS;
         crate::sys::resolve::openat2(&self.0.root, path, OFlags::RDONLY | OFlags::CLOEXEC, resolve)
@@ -171,8 +171,8 @@ impl SourceTree {
             .map_err(BuildError::io(format!("open {}", path.display())))
     }
 
-    /// The real path below the root that `path` leads to, with the root as the end of every
-    /// way up. `None` if there is none.
+    /// Resolves symlinks in `path` as if the tree were the root directory (`RESOLVE_IN_ROOT`). Returns the path
+    /// relative to the tree, or `None` if it does not exist.
     pub(crate) fn resolve(&self, path: &Path) -> BuildResult<Option<PathBuf>> {
         let flags = OFlags::PATH | OFlags::CLOEXEC;
         let path = if path.as_os_str().is_empty() { Path::new(".") } else { path };
@@ -222,7 +222,7 @@ impl SourceTree {
     }
 }
 
-/// Everything the request copies, in the order of the sources and sorted within each.
+/// Returns the items to copy, in source order and sorted within each source.
 pub(crate) fn find(tree: &SourceTree, request: &Request) -> BuildResult<Vec<Item>> {
     let mut items = Vec::new();
     let unpack = request.unpack.unwrap_or(request.keyword == "ADD");
@@ -235,7 +235,7 @@ pub(crate) fn find(tree: &SourceTree, request: &Request) -> BuildResult<Vec<Item
                 items.push(Item::OtherDirectory { tree: tree.clone(), entries: walk(tree, Path::new(""))? });
             }
             Wanted::Other { tree, path, name } => {
-                // What comes from an address is unpacked only where that is asked for.
+                // Downloads are unpacked only on explicit request.
                 let unpack = request.unpack == Some(true);
                 match item(tree, path.clone(), OsString::from(name), unpack)? {
                     Item::File { name, entry } => items.push(Item::Other { tree: tree.clone(), name, entry }),
@@ -262,7 +262,7 @@ pub(crate) fn find(tree: &SourceTree, request: &Request) -> BuildResult<Vec<Item
     leave_out(items, &request.excludes)
 }
 
-/// Applies `--exclude`: below a directory by path, and by name to files that were named.
+/// Applies `--exclude`: by path to directory contents, and by name to files listed directly.
 fn leave_out(items: Vec<Item>, patterns: &[String]) -> BuildResult<Vec<Item>> {
     if patterns.is_empty() {
         return Ok(items);
@@ -275,7 +275,7 @@ fn leave_out(items: Vec<Item>, patterns: &[String]) -> BuildResult<Vec<Item>> {
     Ok(items.into_iter().filter(is_kept).map(|item| item.without(&excludes)).collect())
 }
 
-/// Resolves one literal path.
+/// Resolves one literal (non-glob) path to an item.
 pub(crate) fn one(tree: &SourceTree, path: &str) -> BuildResult<Item> {
     let cleaned = clean(path);
     let below = cleaned.trim_start_matches("../").trim_start_matches("..");
@@ -284,9 +284,9 @@ pub(crate) fn one(tree: &SourceTree, path: &str) -> BuildResult<Item> {
     item(tree, real, OsString::new(), false)
 }
 
-/// Paths below the root, symbolic links not yet followed.
+/// Expands a path or glob to paths relative to the root, without resolving symlinks.
 fn matches(tree: &SourceTree, text: &str) -> BuildResult<Vec<PathBuf>> {
-    // For Docker the context's root is the root: a leading slash changes nothing.
+    // Docker treats the context as the root, so a leading slash has no effect.
     let cleaned = clean(text);
     if cleaned.starts_with("..") && Path::new(&cleaned).components().next() == Some(Component::ParentDir) {
         if tree.0.is_context {
@@ -314,8 +314,8 @@ fn matches(tree: &SourceTree, text: &str) -> BuildResult<Vec<PathBuf>> {
     Ok(found)
 }
 
-/// Finds the matches of a path or pattern, in which `**` spans directories, below the tree's root or below
-/// the part before `/./`, with the directories on the way there.
+/// Implements `--parents`: returns the matches of a path or glob together with their parent directories, relative to
+/// the tree's root or to the part before `/./`. `**` spans directories.
 fn with_parents(tree: &SourceTree, text: &str) -> BuildResult<Option<Item>> {
     let (base, rest) = text.split_once("/./").unwrap_or(("", text));
     let base = if base.is_empty() { PathBuf::new() } else { PathBuf::from(clean(base)) };
@@ -384,7 +384,7 @@ fn walk(tree: &SourceTree, real: &Path) -> BuildResult<Vec<Entry>> {
         let metadata = found.metadata().map_err(|error| BuildError::io(format!("stat {}", real.display()))(error))?;
         let below = found.path().strip_prefix(&top).unwrap_or_else(|_| Path::new("")).to_owned();
         let source = if below.as_os_str().is_empty() { real.to_owned() } else { real.join(&below) };
-        // Sockets belong to processes, and whiteouts are no files.
+        // Sockets and overlayfs whiteouts are skipped.
         if let Some(entry) = entry(&source, below, found.path(), &metadata)? {
             entries.push(checked(tree, entry)?);
         }
@@ -392,8 +392,7 @@ fn walk(tree: &SourceTree, real: &Path) -> BuildResult<Vec<Entry>> {
     Ok(entries)
 }
 
-/// Gives an entry of the context to root, and refuses devices. A pipe is left out later where the builder
-/// knows none.
+/// Makes root the owner of a context entry and rejects devices. FIFOs are dropped later under BuildKit rules.
 fn checked(tree: &SourceTree, entry: Entry) -> BuildResult<Entry> {
     if !tree.0.is_context {
         return Ok(entry);
@@ -430,7 +429,7 @@ fn entry(source: &Path, target: PathBuf, path: &Path, metadata: &Metadata) -> Bu
 
 /// Whether a file is an archive that `ADD` unpacks.
 pub(crate) fn is_archive(tree: &SourceTree, path: &Path) -> BuildResult<bool> {
-    // A compressed file need not be an archive; its first header tells.
+    // A compressed file need not be an archive, so check the first tar header.
     let reader = plain(tree, path)?;
     let mut header = tar::Header::new_old();
     if reader.take(HEADER_BYTES).read_exact(header.as_mut_bytes()).is_err() {
@@ -443,7 +442,7 @@ pub(crate) fn is_archive(tree: &SourceTree, path: &Path) -> BuildResult<bool> {
     Ok(!is_empty && header.cksum().is_ok_and(|stored| stored == sum))
 }
 
-/// A file's content, decompressed if it is compressed.
+/// Opens a file, decompressing it if necessary.
 pub(crate) fn plain(tree: &SourceTree, path: &Path) -> BuildResult<Box<dyn Read>> {
     let refused = |error: Error| BuildError::Unsupported(format!("ADD cannot unpack {}: {error}", path.display()));
     let file = tree.open_file(path)?;

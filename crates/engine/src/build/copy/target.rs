@@ -1,5 +1,5 @@
-//! Writing into an image's tree. Runs with the tree as root directory, so plain paths
-//! mean paths of the image, symbolic links included.
+//! Writes copied files into an image's file system. Runs with the image as the root directory, so all paths and
+//! symlinks resolve inside it.
 
 use super::super::error::{BuildError, BuildResult};
 use super::super::limited::Limited;
@@ -17,16 +17,16 @@ use std::io::{ErrorKind, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
-/// Permissions of directories that nobody described.
+/// Mode of implicitly created parent directories.
 const IMPLIED_DIRECTORY_MODE: u32 = 0o755;
-/// Permissions of files given in the Dockerfile.
+/// Mode of files created from here-documents.
 const INLINE_FILE_MODE: u32 = 0o644;
-/// Bytes an archive may have after decompression.
+/// Maximum size of an archive after decompression.
 const ARCHIVE_BYTES_MAX: u64 = 64 << 30;
-/// The one attribute a copy keeps, as Docker does: file capabilities.
+/// The only extended attribute that a copy preserves, as in Docker: file capabilities.
 const CAPABILITY_XATTR: &str = "security.capability";
 
-/// Copies all items.
+/// Copies all items to the request's destination.
 pub(crate) fn write(tree: &SourceTree, items: &[Item], request: &Request, chown: Option<Owner>) -> BuildResult<()> {
     let owner = chown.unwrap_or(ROOT);
     let destination = Path::new(&request.destination);
@@ -68,14 +68,14 @@ pub(crate) fn write(tree: &SourceTree, items: &[Item], request: &Request, chown:
     Ok(())
 }
 
-/// Where a single file goes; its parents are made.
+/// Returns the target path of a single file and creates its parent directories.
 fn place(destination: &Path, name: &OsStr, is_directory: bool, owner: Owner) -> BuildResult<PathBuf> {
     let path = if is_directory { destination.join(name) } else { destination.to_owned() };
     make_directories(path.parent().unwrap_or_else(|| Path::new("/")), owner)?;
     led_to(path, owner)
 }
 
-/// A link stands for what it leads to, as for `cp`, also when that is not there yet.
+/// Follows a symlink at `path` as `cp` does, even if its target does not exist yet.
 fn led_to(path: PathBuf, owner: Owner) -> BuildResult<PathBuf> {
     match (std::fs::read_link(&path), path.canonicalize()) {
         (Err(_), _) => Ok(path),
@@ -86,12 +86,12 @@ fn led_to(path: PathBuf, owner: Owner) -> BuildResult<PathBuf> {
             make_directories(next.parent().unwrap_or_else(|| Path::new("/")), owner)?;
             led_to(next, owner)
         }
-        // A loop leads nowhere: it is replaced.
+        // A symlink loop is replaced by the copied file.
         (Ok(_), Err(_)) => Ok(path),
     }
 }
 
-/// `mkdir -p`; new directories get the owner.
+/// Creates a directory and its parents like `mkdir -p`. New directories belong to `owner`.
 pub(crate) fn make_directories(path: &Path, owner: Owner) -> BuildResult<()> {
     match std::fs::metadata(path) {
         Ok(found) if found.is_dir() => return Ok(()),
@@ -101,7 +101,7 @@ pub(crate) fn make_directories(path: &Path, owner: Owner) -> BuildResult<()> {
         Err(error) => return Err(BuildError::io(format!("stat {}", path.display()))(error)),
     }
     let parent = path.parent().unwrap_or_else(|| Path::new("/"));
-    // A dangling link stands for the directory it names. A loop of links ended above.
+    // For a dangling symlink, create its target. A symlink loop already failed above.
     if let Ok(link) = std::fs::read_link(path) {
         return make_directories(&parent.join(link), owner);
     }
@@ -117,7 +117,7 @@ fn not_a_directory(path: &Path) -> BuildError {
 fn make_directory(path: &Path, mode: u32) -> BuildResult<()> {
     let doing = || format!("create the directory {}", path.display());
     DirBuilder::new().mode(mode).create(path).map_err(BuildError::io(doing()))?;
-    // The umask took bits off.
+    // Restore the bits that the umask removed.
     std::fs::set_permissions(path, Permissions::from_mode(mode)).map_err(BuildError::io(doing()))
 }
 
@@ -126,7 +126,7 @@ fn chown(path: &Path, owner: Owner) -> BuildResult<()> {
         .map_err(BuildError::io(format!("set the owner of {}", path.display())))
 }
 
-/// An archive's content into a directory, with the archive's owners.
+/// Unpacks an archive into a directory, keeping the owners recorded in the archive.
 fn unpack(tree: &SourceTree, entry: &Entry, destination: &Path) -> BuildResult<()> {
     let name = entry.source.display();
     let limited = Limited::new(plain(tree, &entry.source)?, ARCHIVE_BYTES_MAX);
@@ -138,16 +138,16 @@ fn unpack(tree: &SourceTree, entry: &Entry, destination: &Path) -> BuildResult<(
 #[derive(Clone, Copy)]
 struct Writer<'a> {
     tree: &'a SourceTree,
-    /// Instead of the sources' owners.
+    /// The `--chown` owner, which overrides the owners of the sources.
     chown: Option<Owner>,
     chmod: Option<&'a Chmod>,
     rules: Rules,
-    /// Where files with several names have gone, by device and inode.
+    /// The first path written for each hard-linked file, by source device and inode.
     written: &'a RefCell<HashMap<(u64, u64), PathBuf>>,
 }
 
 impl Writer<'_> {
-    /// A directory's content into the destination.
+    /// Copies a directory's content into the destination.
     fn directory(&self, entries: &[Entry], destination: &Path) -> BuildResult<()> {
         let mut made = Vec::new();
         for entry in entries {
@@ -155,7 +155,7 @@ impl Writer<'_> {
                 if destination.is_dir() {
                     continue;
                 }
-                // The content is copied, not the folder: that is as if nobody had described it.
+                // Only the content is copied, so the destination gets default attributes.
                 make_directories(destination, self.chown.unwrap_or(ROOT))?;
                 made.push((entry, destination.to_owned()));
                 continue;
@@ -166,11 +166,11 @@ impl Writer<'_> {
                 made.push((entry, path));
             }
         }
-        // Filling a directory changed its time.
+        // Set times last, because adding entries changes a directory's mtime.
         made.iter().rev().try_for_each(|(entry, path)| set_times(entry, path))
     }
 
-    /// One entry; what is in its way is replaced, but a directory only by a directory.
+    /// Writes one entry, replacing any existing file. A non-directory cannot replace a directory.
     fn entry(&self, entry: &Entry, path: &Path) -> BuildResult<()> {
         let present = match std::fs::symlink_metadata(path) {
             Ok(found) => Some(found),
@@ -209,7 +209,7 @@ impl Writer<'_> {
     fn subdirectory(&self, entry: &Entry, path: &Path, present: Option<&Metadata>) -> BuildResult<()> {
         match present {
             Some(found) if found.is_dir() => {}
-            // A link to a directory keeps being one.
+            // Keep an existing symlink to a directory.
             Some(found) if found.is_symlink() && path.is_dir() => return Ok(()),
             Some(_) if self.rules == Rules::BuildKit => return Err(not_a_directory(path)),
             Some(_) => {
@@ -250,7 +250,7 @@ impl Writer<'_> {
         self.chmod.map_or(mode, |chmod| chmod.apply(mode, is_directory))
     }
 
-    /// Owner, then permissions: changing the owner clears set-id bits.
+    /// Sets the owner and then the mode, because `chown` clears the setuid and setgid bits.
     fn attributes(&self, entry: &Entry, path: &Path) -> BuildResult<()> {
         if entry.kind == Kind::File && xattr::get(path, CAPABILITY_XATTR).is_ok_and(|value| value.is_some()) {
             return Ok(());

@@ -1,4 +1,4 @@
-//! On real overlays, as root.
+//! Tests of copying on real overlay mounts. Requires root.
 
 use super::super::context;
 use super::super::space;
@@ -7,7 +7,7 @@ use std::fs;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
 use tempfile::TempDir;
 
-/// A context directory, image layers and a step.
+/// Test fixture with a context directory, image layers and a step counter.
 struct Bench {
     dir: TempDir,
     layers: Vec<PathBuf>,
@@ -56,7 +56,7 @@ impl Bench {
         }
     }
 
-    /// The upper directory and the digest.
+    /// Runs a copy and returns the upper directory and the digest.
     async fn run(&mut self, request: Request) -> Result<(PathBuf, String), String> {
         self.steps += 1;
         let directory = self.dir.path().join(format!("step{}", self.steps));
@@ -138,7 +138,7 @@ async fn what_is_not_in_the_context_is_named() {
         )
     };
     assert_eq!(bench.copy(&["nope"], "/x").await.unwrap_err(), missing("nope"));
-    // A link never leads out of the context.
+    // A symlink cannot escape the context.
     assert_eq!(bench.copy(&["out"], "/x").await.unwrap_err(), missing("out"));
     assert_eq!(bench.copy(&["up/up/etc"], "/x").await.unwrap_err(), missing("up/up/etc"));
     let error = bench.copy(&["../x"], "/x").await.unwrap_err();
@@ -389,7 +389,7 @@ fn tar_of(entries: &[(&str, &str)]) -> Vec<u8> {
         let mut header = tar::Header::new_gnu();
         header.set_size(content.len() as u64);
         header.set_mode(0o644);
-        // Written raw: the builder itself refuses hostile names.
+        // Write the name directly, because the tar builder rejects malicious names.
         header.as_old_mut().name[..name.len()].copy_from_slice(name.as_bytes());
         header.set_cksum();
         archive.append(&header, content.as_bytes()).unwrap();

@@ -1,5 +1,4 @@
-//! Results that need not be made again: of this machine's own builds, and of the images of
-//! `--cache-from`.
+//! Reuses step results from the local build cache and from `--cache-from` images.
 
 use super::State;
 use super::stage::StageBuilder;
@@ -9,13 +8,13 @@ use crate::build::error::BuildResult;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Candidate {
     pub(super) created_by: String,
-    /// `None` for a step without a layer.
+    /// The diff ID of the step's layer; `None` if the step has no layer.
     diff_id: Option<String>,
 }
 
 impl StageBuilder<'_> {
-    /// Goes on from the cached image, if there is one. `created_by` is given if the history
-    /// says all that decides about the step, so that another image's may be taken.
+    /// Continues from a cached image and returns `true` on a cache hit. Pass `created_by` if the history entry fully
+    /// determines the step, which allows matches in `--cache-from` images.
     pub(super) async fn use_cached(
         &mut self,
         state: &mut State,
@@ -33,7 +32,7 @@ impl StageBuilder<'_> {
         Ok(true)
     }
 
-    /// Goes on from an image that is there.
+    /// Makes a cached image the stage's current image.
     pub(super) async fn go_on(&mut self, state: &mut State, image: String) -> BuildResult<()> {
         self.output.print(" ---> Using cache\n").await?;
         self.was_cached = true;
@@ -41,7 +40,7 @@ impl StageBuilder<'_> {
         Ok(())
     }
 
-    /// Makes a candidate's step this build's own.
+    /// Commits a `--cache-from` step as a local image and continues from it.
     pub(super) async fn adopt(&mut self, state: &mut State, key: &str, candidate: Candidate) -> BuildResult<()> {
         let images = self.build.builds.images();
         let layer = match &candidate.diff_id {
@@ -80,19 +79,19 @@ impl StageBuilder<'_> {
             return None;
         }
         let image = self.build.cache().get(key)?.to_owned();
-        // An image that was removed meanwhile is no answer.
+        // A cached image that has since been removed is a miss.
         self.build.builds.images().resolve(&image).ok().map(|found| found.id)
     }
 }
 
-/// A step as an image's history tells it.
+/// One entry of an image's history.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Made {
     by: String,
     is_empty: bool,
 }
 
-/// The step by which `source` went on after the same beginning. Pure.
+/// Returns the next step of `source` if its history and layers start with `so_far` and `layers`. Pure.
 fn next_step(so_far: &[Made], layers: &[String], source: &[Made], source_layers: &[String]) -> Option<Candidate> {
     let (beginning, rest) = source.split_at_checked(so_far.len())?;
     let (below, above) = source_layers.split_at_checked(layers.len())?;

@@ -1,14 +1,15 @@
-//! The words of the history, as Docker writes them. Pure.
+//! Formats image history entries as Docker does. Pure.
 
 use crate::build::args::BuildArgs;
 use std::collections::BTreeMap;
 
-/// `/bin/sh -c #(nop) WORKDIR /x`; settings have one blank more, which is in `comment`.
+/// Formats a history entry such as `/bin/sh -c #(nop) WORKDIR /x`. Config-only steps pass an extra leading space in
+/// `comment`.
 pub(super) fn no_operation(shell: &[String], comment: &str) -> String {
     format!("{} #(nop) {comment}", shell.join(" "))
 }
 
-/// A RUN with the build arguments that decide about its result.
+/// Formats the history entry of a `RUN`, including the build arguments that affect its result.
 pub(super) fn run(command: &[String], args: &BuildArgs, visible: &BTreeMap<String, String>) -> String {
     let recorded: Vec<String> = visible
         .iter()
@@ -19,12 +20,12 @@ pub(super) fn run(command: &[String], args: &BuildArgs, visible: &BTreeMap<Strin
     if recorded.is_empty() { command } else { format!("|{} {} {command}", recorded.len(), recorded.join(" ")) }
 }
 
-/// A list as Go's `%q` prints it.
+/// Formats a list like Go's `%q`.
 pub(super) fn quoted_list(words: &[String]) -> String {
     format!("[{}]", words.iter().map(|word| quoted(word)).collect::<Vec<_>>().join(" "))
 }
 
-/// A string as Go's `%q` prints it.
+/// Formats a string like Go's `%q`.
 pub(super) fn quoted(text: &str) -> String {
     let mut out = String::from("\"");
     for c in text.chars() {

@@ -1,7 +1,7 @@
-//! Going through the stages and their steps.
+//! Executes a Dockerfile's stages and steps.
 //!
-//! [`Build`] is what all stages share; each needed stage has a [`StageBuilder`], and all run
-//! side by side on one task: a stage waits for the stages it builds on or copies from.
+//! [`Build`] holds the state shared by all stages. Each required stage has a [`StageBuilder`], and all run concurrently
+//! on one task. A stage waits for the stages it is based on or copies from.
 
 mod cached;
 mod describe;
@@ -37,42 +37,42 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-/// Runs shell-form commands unless SHELL says otherwise.
+/// The shell for shell-form commands, unless `SHELL` overrides it.
 const DEFAULT_SHELL: [&str; 2] = ["/bin/sh", "-c"];
 
-/// One build under way, as its stages share it.
+/// The state of a running build, shared by its stages.
 pub(crate) struct Build<'a> {
     builds: Builds,
     options: BuildOptions,
     client: Arc<dyn BuildClient>,
     escape: char,
     stages: Vec<Stage>,
-    /// Base names of the stages after expansion.
+    /// Each stage's base image name, after variable expansion.
     images: Vec<String>,
     /// `ARG`s before the first FROM.
     globals: Vec<Step>,
     args: BuildArgs,
     files: Arc<Files>,
-    /// Where steps make their directories.
+    /// The parent of the steps' temporary directories.
     directory: &'a Path,
     directories_made: AtomicUsize,
     cache: Mutex<Cache>,
-    /// Images whose steps may be taken instead of running them.
+    /// The `--cache-from` images, whose steps can be reused.
     sources: Vec<ImageInfo>,
     /// Outcomes of the stages, by index; `None` for those that are not built.
     outcomes: Vec<Option<watch::Sender<Outcome>>>,
-    /// A stage failed: the others end as soon as they can.
+    /// Cancelled when a stage fails, to stop the other stages.
     stopped: CancellationToken,
 }
 
-/// Sources of copies other than images.
+/// The build context and the named contexts.
 pub(crate) struct Files {
     pub(crate) context: SourceTree,
     /// Named contexts, by their normalised names.
     pub(crate) named: BTreeMap<String, Named>,
 }
 
-/// Where a stage is.
+/// The status of a stage.
 #[derive(Debug, Clone, Default)]
 enum Outcome {
     #[default]
@@ -81,16 +81,16 @@ enum Outcome {
     Failed,
 }
 
-/// An image on the way: what the next step builds on.
+/// A stage's current image and config, on which the next step builds.
 #[derive(Debug, Clone, Default)]
 struct State {
-    /// `None` is scratch.
+    /// The current image's ID; `None` for `scratch`.
     image: Option<String>,
-    /// The platform of `scratch`; empty is this machine's.
+    /// The platform of a `scratch` base; empty for the host's platform.
     platform: String,
     config: ContainerConfig,
     author: String,
-    /// CMD was given in this stage, so ENTRYPOINT does not reset it.
+    /// Whether this stage set `CMD`, in which case `ENTRYPOINT` does not reset it.
     has_own_cmd: bool,
 }
 
@@ -104,7 +104,7 @@ impl State {
         self.image.as_deref().unwrap_or_default()
     }
 
-    /// Returns the next step's parent for the cache key: `scratch` differs by its platform.
+    /// Returns the parent for the next step's cache key: the image ID, or the platform for `scratch`.
     fn base(&self) -> &str {
         self.image.as_deref().unwrap_or(&self.platform)
     }
@@ -118,7 +118,7 @@ impl State {
 struct Change {
     created_by: String,
     layer: Option<NewLayer>,
-    /// Keys under which the cache finds the result again.
+    /// The cache keys under which the result is stored.
     keys: Vec<String>,
 }
 
@@ -158,11 +158,11 @@ impl<'a> Build<'a> {
         })
     }
 
-    /// Builds the target and returns its id.
+    /// Builds the target stage and returns its image ID.
     pub(crate) async fn run(mut self, printer: &mut Printer) -> BuildResult<String> {
         self.find_sources(printer).await?;
         let built = self.build(printer).await;
-        // Steps that worked are worth keeping even if a later one did not.
+        // Cache the successful steps even if a later one failed.
         self.save_cache();
         let image = built?;
         printer.print(format!("Successfully built {}\n", short_id(&image))).await?;
@@ -199,13 +199,13 @@ impl<'a> Build<'a> {
         }
     }
 
-    /// Runs all stages to their ends; the first error ends the others. Returns the arguments
-    /// that were declared anywhere.
+    /// Runs all stages concurrently; the first error cancels the others. Returns the build arguments declared in any
+    /// stage.
     async fn side_by_side(&self, builders: Vec<StageBuilder<'_>>) -> BuildResult<Vec<String>> {
         let mut running: FuturesUnordered<_> = builders.into_iter().map(StageBuilder::run).collect();
         let mut declared = Vec::new();
         let mut failure = None;
-        // Every stage is waited for: one that is dropped would leave its container behind.
+        // Await every stage: dropping one would leak its container.
         while let Some((index, result)) = running.next().await {
             let outcome = match result {
                 Ok((state, args)) => {
@@ -233,19 +233,19 @@ impl<'a> Build<'a> {
         self.outcomes.get(stage).is_some_and(Option::is_some)
     }
 
-    /// Waits for a stage of this build.
+    /// Waits for a stage to finish and returns its final state.
     async fn finished(&self, stage: usize) -> BuildResult<Arc<State>> {
         let Some(sender) = self.outcomes.get(stage).and_then(Option::as_ref) else { return Err(BuildError::NoImage) };
         let mut outcome = sender.subscribe();
         let reached = outcome.wait_for(|outcome| !matches!(outcome, Outcome::Pending)).await;
         match reached.as_deref() {
             Ok(Outcome::Built(state)) => Ok(Arc::clone(state)),
-            // What went wrong there is the build's error.
+            // The failed stage reports the actual error.
             Ok(Outcome::Failed | Outcome::Pending) | Err(_) => Err(BuildError::Cancelled),
         }
     }
 
-    /// Returns the named context of that name.
+    /// Looks up a named build context.
     fn named(&self, name: &str) -> Option<&Named> {
         self.files.named.get(&given::normal(name)).filter(|_| !self.files.named.is_empty())
     }
@@ -254,7 +254,7 @@ impl<'a> Build<'a> {
         expand_global(&self.args, text, self.escape)
     }
 
-    /// `--label` becomes a last LABEL step of the target.
+    /// Converts the `--label` options to a final `LABEL` step for the target stage.
     fn label_step(&self) -> Option<Step> {
         if self.options.labels.is_empty() {
             return None;
@@ -274,18 +274,18 @@ impl<'a> Build<'a> {
     }
 
     fn cache(&self) -> MutexGuard<'_, Cache> {
-        // Entries are added whole.
+        // Poisoning is harmless: entries are inserted in one step.
         self.cache.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A cache that cannot be written costs time later, not this build.
+    /// Saves the step cache. A failure is only logged, because it merely slows later builds.
     fn save_cache(&self) {
         if let Err(error) = self.cache().save() {
             tracing::warn!(%error, "the build cache is not saved");
         }
     }
 
-    /// A directory of a step's own; not made yet.
+    /// Returns a unique path for a step's directory, without creating it.
     fn step_directory(&self) -> PathBuf {
         let number = self.directories_made.fetch_add(1, Ordering::Relaxed) + 1;
         self.directory.join(format!("step-{number}"))
@@ -310,7 +310,7 @@ fn announcement(number: usize, count: usize, step: &Step) -> String {
     format!("Step {number}/{count} : {}\n", step.text)
 }
 
-/// Whether the step needs the image so far, not only its config.
+/// Whether the instruction needs the image's file system rather than only its config.
 fn changes_files(instruction: &Instruction) -> bool {
     matches!(instruction, Instruction::Run(_) | Instruction::Transfer(_) | Instruction::Workdir(_))
 }
@@ -335,7 +335,7 @@ fn expand_error(text: &str) -> impl FnOnce(ExpandError) -> BuildError {
     move |source| BuildError::Expand { word, source }
 }
 
-/// Quoted so that expansion gives the text back.
+/// Quotes `text` so that expansion returns it unchanged.
 fn literal(text: &str) -> String {
     format!("'{}'", text.replace('\'', "'\"'\"'"))
 }
@@ -344,7 +344,7 @@ fn container_id() -> String {
     hex::encode(rand::random::<[u8; 6]>())
 }
 
-/// Removes a step's directory in the background of the next ones; the build's end removes the rest.
+/// Removes a step's directory on a blocking thread. Leftovers are removed when the build ends.
 async fn remove_directory(path: PathBuf) {
     let removed = tokio::task::spawn_blocking(move || std::fs::remove_dir_all(path)).await;
     if !matches!(removed, Ok(Ok(()))) {

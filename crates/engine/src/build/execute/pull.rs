@@ -1,4 +1,4 @@
-//! Images that a build names: local ones, or pulled now.
+//! Finds or pulls the images that a build refers to.
 
 use super::stage::StageBuilder;
 use super::{Build, Printer};
@@ -8,13 +8,13 @@ use skep_model::ErrorKind;
 use skep_model::image::{ImageInfo, Reference};
 use tokio::sync::mpsc;
 
-/// Key under which clients keep docker.io's credentials.
+/// The key under which clients store Docker Hub credentials.
 const DOCKER_HUB_KEY: &str = "https://index.docker.io/v1/";
-/// Progress of a pull that nobody sees.
+/// Capacity of the progress channel of a silent pull.
 const UNSEEN_PROGRESS_MAX: usize = 16;
 
 impl StageBuilder<'_> {
-    /// A local image, or one pulled now.
+    /// Returns a local image, pulling it if it is missing, is for another platform, or `always_pull` is set.
     pub(super) async fn image(&mut self, name: &str, platform: &str, always_pull: bool) -> BuildResult<ImageInfo> {
         let images = self.build.builds.images().clone();
         if !always_pull {
@@ -28,7 +28,7 @@ impl StageBuilder<'_> {
         let reference = Reference::parse(name)?.with_default_tag();
         let auth = self.build.auth(&reference).await?;
         let name = reference.familiar();
-        // The name stays with the image that runs here.
+        // Do not move the tag to an image for a foreign platform.
         let is_named = foreign_platform(platform)?.is_empty();
         let platform = (!platform.is_empty()).then_some(platform);
         let pulled = self.output.pulling(|progress| async {
@@ -42,7 +42,7 @@ impl StageBuilder<'_> {
 }
 
 impl Build<'_> {
-    /// The images of `--cache-from`; one that cannot be had costs time, not the build.
+    /// Finds or pulls the `--cache-from` images. An unavailable image only causes a warning.
     pub(super) async fn find_sources(&mut self, printer: &mut Printer) -> BuildResult<()> {
         if self.options.no_cache {
             return Ok(());

@@ -1,4 +1,4 @@
-//! `RUN`: a container from the image so far, whose changes become a layer.
+//! Executes `RUN` in a container of the current image and commits its changes as a layer.
 
 use super::run_mounts::{Shown, script};
 use super::stage::StageBuilder;
@@ -16,11 +16,10 @@ use skep_model::id::ContainerId;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-/// Marks the containers of build steps: nobody but their build wants them.
+/// The annotation that marks the temporary containers of build steps.
 pub(crate) const STEP_ANNOTATION: &str = "skep.build.step";
 
-/// Removes what a build left behind that was killed with its daemon. To be called at
-/// start, before there are new builds.
+/// Removes step containers left behind when the daemon was killed. Call this at startup, before any new build.
 pub(crate) async fn remove_leftovers(builds: &Builds) {
     for container in builds.containers().registry().visible() {
         if !container.host.annotations.contains_key(STEP_ANNOTATION) {
@@ -35,7 +34,7 @@ pub(crate) async fn remove_leftovers(builds: &Builds) {
 /// The command of a `RUN` step.
 enum Work {
     Words(Vec<String>),
-    /// A here-document that names its own interpreter.
+    /// A here-document that starts with a shebang line.
     Script {
         name: String,
         content: String,
@@ -57,7 +56,7 @@ impl Work {
         }
     }
 
-    /// As the history tells it.
+    /// Returns the command as shown in the image history.
     fn described(&self) -> Vec<String> {
         match self {
             Self::Words(words) => words.clone(),
@@ -80,7 +79,7 @@ impl StageBuilder<'_> {
             extra.push("with what is in volumes");
         }
         let key = self.key(state, &created_by, &extra);
-        // What mounts show is in no history.
+        // The history does not record mounts, so a step with mounts cannot match `--cache-from`.
         let told = mounts.is_empty().then_some(created_by.as_str());
         if self.use_cached(state, &key, told).await? {
             return Ok(());
@@ -118,7 +117,7 @@ impl StageBuilder<'_> {
             Err(error) => Err(error),
         };
         let removed = remove(&self.build.builds, &id).await;
-        // Caches and sockets are needed until the container is gone.
+        // Caches and agent sockets must outlive the container.
         drop(shown);
         remove_directory(directory).await;
         done?;
@@ -138,7 +137,7 @@ impl StageBuilder<'_> {
         let mut config = ContainerConfig {
             image: image.to_owned(),
             cmd: Some(words.to_vec()),
-            // Given and empty: the image's entrypoint does not wrap the command.
+            // An explicitly empty entrypoint overrides the image's.
             entrypoint: Some(Vec::new()),
             env: state.config.env.clone(),
             user: state.config.user.clone(),
@@ -171,7 +170,7 @@ impl StageBuilder<'_> {
         }
     }
 
-    /// Runs it to its end and takes its changes as a layer.
+    /// Runs the step's container to completion and commits its changes as a layer.
     async fn run_container(
         &mut self,
         id: &ContainerId,
@@ -240,7 +239,7 @@ async fn remove(builds: &Builds, id: &ContainerId) -> BuildResult<()> {
     Ok(builds.containers().remove(id.as_str(), options).await?)
 }
 
-/// Bytes to text, without cutting a character that came in two pieces.
+/// Streaming UTF-8 decoder that handles characters split across chunks.
 #[derive(Debug, Default)]
 struct Utf8Pieces {
     held: Vec<u8>,
@@ -251,7 +250,7 @@ impl Utf8Pieces {
         self.held.extend_from_slice(data);
         let whole = match std::str::from_utf8(&self.held) {
             Ok(_) => self.held.len(),
-            // An unfinished character at the very end waits for its rest.
+            // Hold back an incomplete trailing character until the next chunk.
             Err(error) if error.error_len().is_none() => error.valid_up_to(),
             Err(_) => self.held.len(),
         };

@@ -17,29 +17,29 @@ use std::collections::BTreeSet;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-/// Where secrets without a target are.
+/// The default directory for secret mounts.
 const SECRETS_DIRECTORY: &str = "/run/secrets";
-/// Where agents without a target are, with their number.
+/// The default path of an SSH agent socket; the mount's index is appended.
 const AGENT_PREFIX: &str = "/run/buildkit/ssh_agent.";
 const AGENT_VARIABLE: &str = "SSH_AUTH_SOCK";
 const CACHE_MODE: u32 = 0o755;
 const SECRET_MODE: u32 = 0o400;
 const AGENT_MODE: u32 = 0o600;
-/// Bytes the kernel takes for the path of one layer.
+/// The kernel's length limit for one overlay layer path, in bytes.
 const OPTION_LENGTH_MAX: usize = 255;
 const DEFAULT_ID: &str = "default";
 
-/// A mount with all names resolved.
+/// A `RUN --mount` with its variables, target and source resolved.
 pub(super) struct Resolved {
     mount: RunMount,
-    /// Absolute and clean.
+    /// The absolute, normalized target path.
     target: String,
     /// The source of a bind, or a cache's initial content.
     source: Option<Found>,
 }
 
 impl Resolved {
-    /// Two beginnings are two caches.
+    /// Returns the cache's ID. Caches with different initial content get different IDs.
     fn cache_id(&self) -> String {
         let Self { mount, target, .. } = self;
         let id = if mount.id.is_empty() { target.clone() } else { clean(&mount.id) };
@@ -57,13 +57,13 @@ enum Found {
 /// The mounts of a step's container. Dropping it releases caches and sockets.
 #[derive(Default)]
 pub(super) struct Shown {
-    /// With their places in the instruction: a mount may lie below one that is named before it.
+    /// Mounts with their index in the instruction. Order matters, because a mount may be nested in an earlier one.
     binds: Vec<(usize, Mount)>,
-    /// Place of the mount being made.
+    /// Index in the instruction of the mount being prepared.
     place: usize,
     overlays: Vec<OverlayPoint>,
     pub(super) files: Vec<InjectedFile>,
-    /// Variables for the command alone.
+    /// Environment variables set only for this command.
     pub(super) env: Vec<(String, String)>,
     caches: Vec<CacheMount>,
     locks: CacheLocks,
@@ -78,7 +78,7 @@ impl Shown {
         host.overlays.extend(self.overlays.iter().cloned());
     }
 
-    /// Shows a file of ours.
+    /// Adds a bind mount of a host path.
     pub(super) fn bind(&mut self, source: &Path, target: &str, readonly: bool) {
         self.mount(Mount {
             kind: MountKind::Bind,
@@ -93,7 +93,7 @@ impl Shown {
         self.binds.push((self.place, mount));
     }
 
-    /// Every place something is mounted at.
+    /// Returns the target paths of all mounts.
     pub(super) fn targets(&self) -> Vec<String> {
         let binds = self.binds.iter().map(|(_, mount)| &mount.target);
         let overlays = self.overlays.iter().map(|overlay| &overlay.target);
@@ -106,7 +106,7 @@ impl Shown {
 }
 
 impl StageBuilder<'_> {
-    /// Resolves the mounts, and says what of them decides about the result.
+    /// Resolves a `RUN` step's mounts. Also returns their contribution to the cache key.
     pub(super) async fn resolve_mounts(&mut self, state: &State, run: &Run) -> BuildResult<(Vec<Resolved>, String)> {
         let mut resolved = Vec::new();
         let mut identity = String::new();
@@ -119,7 +119,7 @@ impl StageBuilder<'_> {
             };
             let target = self.target(state, &mount, resolved.len());
             let (source, content) = self.mount_source(&mount).await?;
-            // Neither the content of a cache nor that of a secret counts: only that there is one.
+            // Only the presence of a cache or secret affects the key, not its content.
             let RunMount { kind, read_only, id, env, .. } = &mount;
             identity.push_str(&format!("{kind:?} {target:?} {read_only} {id:?} {content:?}\n"));
             if !env.is_empty() {
@@ -163,12 +163,12 @@ impl StageBuilder<'_> {
         }
     }
 
-    /// Makes everything there for the command. `directory` exists and is the step's own.
+    /// Prepares all mounts for the command. `directory` is the step's own existing directory.
     pub(super) async fn show(&mut self, mounts: Vec<Resolved>, directory: &Path) -> BuildResult<Shown> {
         let mut shown = Shown::default();
         let is_cache = |(_, resolved): &(usize, Resolved)| resolved.mount.kind == RunMountKind::Cache;
         let (caches, others): (Vec<_>, Vec<_>) = mounts.into_iter().enumerate().partition(is_cache);
-        // The client is asked first: other builds must not wait for caches until it has answered.
+        // Query the client before locking caches, so that a slow client does not block other builds.
         for (number, resolved) in others {
             shown.place = number;
             let own = directory.join(format!("mount-{number}"));
@@ -312,7 +312,7 @@ async fn show_bind(shown: &mut Shown, resolved: Resolved, own: PathBuf) -> Build
     match part {
         layered::Part::File(path) if read_only => shown.bind(&path, &target, true),
         layered::Part::File(path) => {
-            // What is written to it is lost, so it is a copy.
+            // Writes must be discarded, so mount a copy.
             let copy = own.join("file");
             std::fs::copy(&path, &copy).map_err(BuildError::io(format!("copy {}", path.display())))?;
             shown.bind(&copy, &target, false);
@@ -346,7 +346,7 @@ async fn show_bind(shown: &mut Shown, resolved: Resolved, own: PathBuf) -> Build
     Ok(())
 }
 
-/// Whether the runtime can mount them as one: else they are copied.
+/// Whether the runtime can mount these layers as an overlay. If not, they are copied.
 fn can_be_stacked(lower: &[PathBuf], own: &Path) -> bool {
     let release = rustix::system::uname();
     let is_short = |path: &Path| path.as_os_str().len() <= OPTION_LENGTH_MAX;
@@ -364,7 +364,7 @@ async fn copied(lower: Vec<PathBuf>, to: PathBuf) -> BuildResult<()> {
     copying.await.map_err(|error| BuildError::io("copy the source of a mount")(std::io::Error::other(error)))?
 }
 
-/// The words of a script that names its own interpreter, and where it is shown.
+/// Writes a here-document script, mounts it into the container and returns its path there.
 pub(super) fn script(shown: &mut Shown, directory: &Path, name: &str, content: &str) -> BuildResult<String> {
     let path = directory.join("script");
     std::fs::write(&path, content).map_err(BuildError::io("write a here-document's script"))?;

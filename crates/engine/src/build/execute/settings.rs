@@ -13,20 +13,21 @@ use skep_model::stored::Unknown;
 use skep_model::{Result, ignore};
 use std::str::FromStr;
 
-/// Ports one `EXPOSE first-last` may name.
+/// Maximum number of ports in one `EXPOSE first-last` range.
 const PORT_RANGE_MAX: u32 = 65_536;
 const SIGNAL_NUMBER_MAX: i32 = 64;
 
-/// The context in which words are expanded.
+/// Applies config-only instructions, using the stage's build arguments and escape character.
 pub(super) struct Settings<'a> {
     pub(super) args: &'a mut BuildArgs,
     pub(super) escape: char,
 }
 
-/// Applies instructions, one or more lines each, as `commit --change` and `import --change` take them.
+/// Applies the Dockerfile instructions of `commit --change` or `import --change` to a config. Each change may span
+/// several lines.
 ///
 /// # Errors
-/// An instruction that is malformed or does not belong here.
+/// An instruction is malformed or not allowed as a change.
 pub fn change_config(config: &mut ContainerConfig, changes: &[String]) -> Result<()> {
     let mut state = State { config: std::mem::take(config), ..State::default() };
     let mut args = BuildArgs::default();
@@ -59,13 +60,13 @@ impl Settings<'_> {
         }
     }
 
-    /// A word of an instruction with the stage's variables.
+    /// Expands the stage's variables in one word of an instruction.
     pub(super) fn expand(&self, state: &State, text: &str) -> BuildResult<String> {
         let lookup = lookup(self.args, state);
         expand::word(text, self.escape, &lookup).map_err(expand_error(text))
     }
 
-    /// Changes the config; returns the instruction as the history shows it.
+    /// Applies an instruction to the config and returns its text for the image history.
     pub(super) fn apply(&mut self, state: &mut State, instruction: &Instruction) -> BuildResult<String> {
         Ok(match instruction {
             Instruction::Arg(pairs) => self.arg(state, pairs)?,
@@ -140,7 +141,7 @@ impl Settings<'_> {
         Ok(text)
     }
 
-    /// All pairs see the variables from before the instruction.
+    /// Expands key-value pairs. Every pair sees the variables as they were before the instruction.
     fn expand_pairs(&self, state: &State, pairs: &[(String, String)]) -> BuildResult<Vec<(String, String)>> {
         pairs
             .iter()
@@ -168,7 +169,7 @@ impl Settings<'_> {
     }
 }
 
-/// ENV first, then ARG.
+/// Returns a variable lookup function in which `ENV` takes precedence over `ARG`.
 pub(super) fn lookup<'s>(args: &BuildArgs, state: &'s State) -> impl Fn(&str) -> Option<String> + 's {
     let args = args.visible(&state.config.env);
     move |name| {
@@ -189,7 +190,7 @@ pub(super) fn set_env(config: &mut ContainerConfig, name: &str, value: &str) {
     }
 }
 
-/// The words to execute: shell form goes through the shell.
+/// Returns a command's argv. The shell form is wrapped in the stage's shell.
 pub(super) fn words(state: &State, command: &Command) -> Vec<String> {
     match command {
         Command::Exec(words) => words.clone(),
@@ -207,7 +208,7 @@ fn entrypoint(state: &mut State, command: &Command) -> String {
     let text = format!("ENTRYPOINT {}", quoted_list(&words));
     state.config.entrypoint = (!words.is_empty()).then_some(words);
     if !state.has_own_cmd {
-        // The base's command was meant for the base's entrypoint.
+        // The base image's `CMD` was meant for the base image's entrypoint.
         state.config.cmd = None;
     }
     text
@@ -245,7 +246,7 @@ fn healthcheck(config: &mut ContainerConfig, health: &Health) -> String {
     text
 }
 
-/// `80`, `80/udp`, `8000-8010/tcp`. What `run --publish` would have before them says nothing here.
+/// Parses `80`, `80/udp` or `8000-8010/tcp`. A host address or port prefix, as in `run --publish`, is ignored.
 fn parse_ports(text: &str) -> BuildResult<Vec<PortKey>> {
     let invalid = || BuildError::Instruction(format!("Invalid containerPort: {text}"));
     let (range, protocol) = text.split_once('/').unwrap_or((text, "tcp"));
@@ -272,7 +273,7 @@ fn check_signal(text: &str) -> BuildResult<()> {
     if is_real_time || Signal::from_str(&format!("SIG{name}")).is_ok() { Ok(()) } else { Err(invalid()) }
 }
 
-/// The destination below the working directory. `.` and `x/.` mean a directory.
+/// Resolves `path` against the working directory. Directory paths, including `.` and `x/.`, get a trailing slash.
 pub(super) fn absolute(working_dir: &str, path: &str) -> String {
     let is_directory = path.is_empty() || path == "." || path.ends_with('/') || path.ends_with("/.");
     let joined = if path.starts_with('/') { path.to_owned() } else { format!("/{working_dir}/{path}") };

@@ -1,4 +1,4 @@
-//! `COPY`, `ADD` and `WORKDIR`.
+//! Executes `COPY`, `ADD` and `WORKDIR`.
 
 use super::cached::Candidate;
 use super::settings::absolute;
@@ -12,14 +12,14 @@ use crate::build::{Rules, cache, expand, fetch, git, space, stages};
 use skep_model::ignore;
 use std::path::PathBuf;
 
-/// Where `--from` leads, and its image for the cache.
+/// The resolved source of a `--from` option.
 pub(super) struct Source {
     pub(super) origin: Origin,
-    /// Empty for the context.
+    /// The source image's ID, for the cache key. Empty for a build context.
     pub(super) image: String,
 }
 
-/// How the cache knows the result of a copy.
+/// A cache hit for a copy: a local image or a step of a `--cache-from` image.
 enum Known {
     Image(String),
     Candidate(Candidate),
@@ -35,10 +35,10 @@ impl StageBuilder<'_> {
         };
         let source = self.source(transfer.from.as_deref()).await?;
         let comment = Comment::new(transfer, chown.as_deref(), chmod.as_ref(), &destination);
-        // From the very same image the very same paths give the same files: no need to hash them.
+        // The same paths in the same image give the same files, so they need no hashing.
         let fast = (!source.image.is_empty()).then(|| {
             let created_by = comment.created_by(state, &format!("{} {wanted:?} {:?}", source.image, transfer.excludes));
-            // What was learned when copies belonged to root has another key.
+            // "with owners" invalidates entries cached when copied files always belonged to root.
             self.key(state, &created_by, &["unhashed", "with owners"])
         });
         if let Some(key) = &fast
@@ -116,7 +116,7 @@ impl StageBuilder<'_> {
         }
     }
 
-    /// Sources and destination with variables expanded.
+    /// Returns the sources and the destination with variables expanded.
     async fn wanted(&mut self, state: &State, transfer: &Transfer) -> BuildResult<(Vec<Wanted>, String)> {
         let mut wanted = Vec::new();
         let destination = self.expand(state, &transfer.destination)?;
@@ -142,7 +142,7 @@ impl StageBuilder<'_> {
         Ok((wanted, destination))
     }
 
-    /// A path of the origin, or for ADD what is behind an address.
+    /// Resolves one source path. For `ADD`, downloads a URL or clones a Git repository.
     async fn path(
         &mut self,
         transfer: &Transfer,
@@ -187,7 +187,7 @@ impl StageBuilder<'_> {
         Ok(Wanted::Other { tree: fetched.tree, path: PathBuf::from(fetch::CONTENT), name })
     }
 
-    /// Where `--from` of a COPY or of a mount leads.
+    /// Resolves the `--from` of a `COPY` or a mount to a context, a stage or an image.
     pub(super) async fn source(&mut self, from: Option<&str>) -> BuildResult<Source> {
         let build = self.build;
         let Some(from) = from else {
@@ -212,7 +212,7 @@ impl StageBuilder<'_> {
             None => Some(self.image(from, &build.options.platform, false).await?.id),
         };
         let layers = self.layers(image.as_deref())?;
-        // A stage that is still scratch has no id, but is always the same.
+        // A stage that is still `scratch` has no ID, but its content is always the same.
         Ok(Source { origin: Origin::Image(layers), image: image.unwrap_or_else(|| "scratch".to_owned()) })
     }
 
@@ -220,7 +220,7 @@ impl StageBuilder<'_> {
         image.map_or(Ok(Vec::new()), |image| Ok(self.build.builds.images().layer_dirs(image)?))
     }
 
-    /// Sets the working directory and makes it.
+    /// Sets the working directory and creates it.
     pub(super) async fn workdir_step(&mut self, state: &mut State, path: &str) -> BuildResult<()> {
         let path = self.expand(state, path)?;
         if path.is_empty() {
@@ -265,10 +265,10 @@ impl StageBuilder<'_> {
     }
 }
 
-/// The history line of a copy, but for the digest.
+/// The parts of a copy's history entry other than the digest.
 #[derive(Debug, Clone)]
 struct Comment {
-    /// `COPY --chown=x `
+    /// The keyword and flags, such as `COPY --chown=x `.
     start: String,
     destination: String,
 }

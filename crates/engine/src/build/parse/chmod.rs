@@ -1,4 +1,4 @@
-//! `--chmod`: `0644`, or changes as chmod(1) reads them: `u=rwX,go=rX`, `+x`. Pure.
+//! Parses `--chmod`: an octal mode (`0644`) or a symbolic one as in chmod(1) (`u=rwX,go=rX`, `+x`). Pure.
 
 use std::fmt;
 
@@ -14,18 +14,20 @@ pub(crate) enum Chmod {
     Changes { text: String, changes: Vec<Change> },
 }
 
-/// `go=rX`
+/// One symbolic mode change, such as `go=rX`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Change {
-    /// Permission bits of those it is for.
+    /// Mask of the permission bits selected by `u`, `g`, `o` or `a`.
     whom: u32,
     operator: char,
     permissions: String,
 }
 
 impl Chmod {
+    /// Parses an octal or symbolic mode.
+    ///
     /// # Errors
-    /// Neither of the two forms.
+    /// The text is neither.
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
         if let Some(bits) = u32::from_str_radix(text, 8).ok().filter(|bits| *bits <= PERMISSIONS_MAX) {
             return Ok(Self::Bits(bits));
@@ -39,7 +41,7 @@ impl Chmod {
         Ok(Self::Changes { text: text.to_owned(), changes: changes.concat() })
     }
 
-    /// The bits of a file that had `bits`.
+    /// Returns the new mode of a file whose current mode is `bits`.
     pub(crate) fn apply(&self, bits: u32, is_directory: bool) -> u32 {
         match self {
             Self::Bits(wanted) => *wanted,
@@ -57,7 +59,7 @@ impl fmt::Display for Chmod {
     }
 }
 
-/// All of one clause: `u+r-w` are two.
+/// Parses one clause into its changes; `u+r-w` yields two.
 fn changes(clause: &str) -> Option<Vec<Change>> {
     let is_operator = |c: char| "+-=".contains(c);
     let start = clause.find(is_operator)?;
@@ -108,7 +110,7 @@ impl Change {
         match self.operator {
             '+' => bits | named,
             '-' => bits & !named,
-            // A directory keeps what was not named, as chmod(1) has it.
+            // As in chmod(1), a directory keeps special bits that are not named.
             _ if is_directory => bits & !(self.whom & 0o777) | named,
             _ => bits & !self.whom | named,
         }

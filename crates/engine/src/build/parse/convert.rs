@@ -1,4 +1,4 @@
-//! One logical line through the `parse-dockerfile` crate into our own words.
+//! Parses one logical line with the `parse-dockerfile` crate and converts it to an [`Instruction`].
 
 use super::chmod::Chmod;
 use super::instruction::{Command, CopySource, Health, Instruction, MountText, Run, Step, Transfer};
@@ -7,10 +7,10 @@ use super::{ParseError, words};
 use ::parse_dockerfile as syntax;
 use std::time::Duration;
 
-/// Shortest health probe duration, as in Docker.
+/// Minimum duration in `HEALTHCHECK` options, as in Docker.
 const HEALTH_DURATION_MIN: Duration = Duration::from_millis(1);
 
-/// Instructions that have flags; these know which.
+/// Instructions that accept flags. Each validates its own.
 const WITH_FLAGS: [&str; 5] = ["FROM", "RUN", "COPY", "ADD", "HEALTHCHECK"];
 /// Instructions that may be given a JSON array.
 const LISTS: [&str; 7] = ["RUN", "CMD", "ENTRYPOINT", "SHELL", "VOLUME", "COPY", "ADD"];
@@ -48,7 +48,7 @@ fn instruction(line: &Line, escape: char) -> Result<Instruction, ParseError> {
     if array.is_some_and(|array| array.iter().any(|word| !word.is_string())) {
         return Err(at("arrays must be comprised of strings only".into()));
     }
-    // These the crate hands over as raw text, or reads differently from Docker.
+    // The crate returns these as raw text or parses them differently from Docker.
     match keyword.as_str() {
         "ENV" => return words::pairs("ENV", rest, escape).map(Instruction::Env).map_err(at),
         "LABEL" => return words::pairs("LABEL", rest, escape).map(Instruction::Label).map_err(at),
@@ -62,7 +62,7 @@ fn instruction(line: &Line, escape: char) -> Result<Instruction, ParseError> {
     let failed = |error: &syntax::Error| at(docker_message(&keyword, rest, error));
     let mut parsed = syntax::parse_iter(&text).map_err(|e| failed(&e))?;
     if keyword != "FROM" {
-        // The stage put before the line to make it a file of its own.
+        // Skip the `FROM` that was prepended to make the line a valid Dockerfile.
         parsed.next();
     }
     match parsed.next() {
@@ -72,7 +72,7 @@ fn instruction(line: &Line, escape: char) -> Result<Instruction, ParseError> {
     }
 }
 
-/// The line as a Dockerfile of its own; here-documents shrink to their last lines.
+/// Wraps the line as a standalone Dockerfile. Here-documents are reduced to their terminators.
 fn crate_input(line: &Line, is_from: bool) -> String {
     let mut text = if is_from { String::new() } else { "FROM scratch\n".to_owned() };
     text.push_str(&line.text);
@@ -87,7 +87,7 @@ fn is_empty_array(rest: &str) -> bool {
     rest.strip_prefix('[').and_then(|r| r.trim_end().strip_suffix(']')).is_some_and(|inner| inner.trim().is_empty())
 }
 
-/// The trigger keeps its source text; it is checked now and run by the image's children.
+/// Validates an `ONBUILD` trigger and keeps its source text, which child images run later.
 fn onbuild(line: &Line, rest: &str, escape: char) -> Result<Instruction, ParseError> {
     if rest.is_empty() {
         return Err(ParseError::at(line.number, "ONBUILD requires at least one argument"));
@@ -103,7 +103,7 @@ fn onbuild(line: &Line, rest: &str, escape: char) -> Result<Instruction, ParseEr
     Ok(Instruction::Onbuild(source))
 }
 
-/// Docker's words for what the crate found wrong.
+/// Translates a `parse-dockerfile` error to Docker's message.
 fn docker_message(keyword: &str, rest: &str, error: &syntax::Error) -> String {
     let found = format!("{error:#}");
     if found.starts_with("unknown instruction") {
@@ -138,7 +138,7 @@ fn typed(found: syntax::Instruction<'_>, line: &Line) -> Result<Instruction, Par
             let flags = flags(&run.options);
             let (network, mounts) = run_flags(&flags, line.number)?;
             let command = match command(run.arguments) {
-                // The crate cuts a leading here-document off; the joined line has it all.
+                // The crate strips a leading here-document, so take the command from the joined line.
                 Command::Shell(_) if !line.heredocs.is_empty() => Command::Shell(after_flags(&line.text, flags.len())),
                 Command::Shell(text) if text.is_empty() => return Err(at("RUN requires at least one argument".into())),
                 other => other,
@@ -157,7 +157,7 @@ fn typed(found: syntax::Instruction<'_>, line: &Line) -> Result<Instruction, Par
         Found::Stopsignal(signal) => Instruction::StopSignal(one("STOPSIGNAL", text_of(signal.arguments))?),
         Found::Maintainer(maintainer) => Instruction::Maintainer(text_of(maintainer.name)),
         Found::Healthcheck(check) => Instruction::Healthcheck(health(check, line.number)?),
-        // Taken apart before the crate sees them, or newer than this builder.
+        // Either handled before the crate is called, or newer than this builder.
         other => {
             let message = format!("instruction is not supported: {}", line.text);
             tracing::debug!(?other, "the Dockerfile parser knows an instruction that the builder does not");
@@ -176,7 +176,7 @@ fn command(found: syntax::Command<'_>) -> Command {
             Command::Exec(words.value.into_iter().map(|word| word.value.into_owned()).collect())
         }
         syntax::Command::Shell(text) => Command::Shell(text.value.trim().to_owned()),
-        // The crate's enum is open; only these two forms exist in the language.
+        // The crate's enum is non-exhaustive, but the language has only these two forms.
         _ => Command::Shell(String::new()),
     }
 }
@@ -185,7 +185,7 @@ fn flags(found: &[syntax::Flag<'_>]) -> Vec<(String, Option<String>)> {
     found.iter().map(|f| (f.name.value.to_string(), f.value.as_ref().map(|v| v.value.to_string()))).collect()
 }
 
-/// The text after the keyword and `count` flags.
+/// Returns the text after the keyword and `count` flags.
 fn after_flags(text: &str, count: usize) -> String {
     let mut rest = text;
     for _ in 0..=count {
@@ -219,7 +219,7 @@ fn stage(from: syntax::FromInstruction<'_>, line: usize) -> Result<Instruction, 
     Ok(Instruction::From { image: text_of(from.image), name, platform })
 }
 
-/// The network of a RUN and its mounts.
+/// Parses the `--network` and `--mount` flags of a `RUN`.
 fn run_flags(flags: &Flags, line: usize) -> Result<(Option<String>, Vec<MountText>), ParseError> {
     let mut network = None;
     let mut mounts = Vec::new();
@@ -284,7 +284,7 @@ fn transfer_flags(transfer: &mut Transfer, flags: &Flags, line: usize) -> Result
             ("checksum", true) => transfer.checksum = Some(flag_value(name, value, line)?.to_owned()),
             ("keep-git-dir", true) => transfer.keep_git_dir = switch(name, value.as_deref(), line)?,
             ("unpack", true) => transfer.unpack = Some(switch(name, value.as_deref(), line)?),
-            // Layers are always made independently of what is below them.
+            // Ignored: layers are always built independently of those below them.
             ("link", _) => drop(switch(name, value.as_deref(), line)?),
             ("parents", false) => transfer.parents = switch(name, value.as_deref(), line)?,
             _ => return Err(at(format!("Unknown flag: {name}"))),
@@ -338,7 +338,7 @@ fn health(found: syntax::HealthcheckInstruction<'_>, line: usize) -> Result<Heal
             "start-period" => start_period = Some(health_duration(name, value).map_err(at)?),
             "start-interval" => start_interval = Some(health_duration(name, value).map_err(at)?),
             "retries" => {
-                // None is the default, as in newer versions.
+                // Zero means the default, as in newer Docker versions.
                 let count = value.parse::<u32>().ok().filter(|count| i32::try_from(*count).is_ok());
                 retries = Some(count.ok_or_else(|| at(format!("--retries cannot be negative ({value})")))?);
             }
@@ -356,8 +356,8 @@ fn health_duration(name: &str, value: &str) -> Result<Duration, String> {
     Ok(duration)
 }
 
-/// The command a RUN with here-documents hands to the shell: alone, the body is the
-/// script; inside a longer command, the shell reads the bodies itself.
+/// Returns the shell command of a `RUN` with here-documents. A lone here-document is the script itself; otherwise the
+/// bodies are appended for the shell to read.
 pub(crate) fn with_bodies(command: &str, heredocs: &[Heredoc]) -> String {
     let alone = !command.contains(char::is_whitespace) && command.starts_with("<<");
     match heredocs {

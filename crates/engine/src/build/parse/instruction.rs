@@ -1,10 +1,10 @@
-//! Our own words for what a Dockerfile says.
+//! The parsed form of Dockerfile instructions.
 
 use super::lines::Heredoc;
 use super::mount::{Expand, RunMount};
 use std::time::Duration;
 
-/// One instruction and where it stands.
+/// An instruction with its line number and source text.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Step {
     pub(crate) line: usize,
@@ -13,7 +13,7 @@ pub(crate) struct Step {
     pub(crate) instruction: Instruction,
 }
 
-/// Nothing is expanded yet.
+/// A parsed Dockerfile instruction, before variable expansion.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Instruction {
     From {
@@ -40,24 +40,24 @@ pub(crate) enum Instruction {
     Onbuild(String),
 }
 
-/// Shell form or exec (JSON) form.
+/// A command in shell form or exec (JSON) form.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Command {
     Shell(String),
     Exec(Vec<String>),
 }
 
-/// `RUN`.
+/// A `RUN` instruction.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Run {
     pub(crate) command: Command,
     pub(crate) heredocs: Vec<Heredoc>,
-    /// `host` or `none`; `None` is the build's own.
+    /// The `--network` flag: `host` or `none`. `None` uses the build's network.
     pub(crate) network: Option<String>,
     pub(crate) mounts: Vec<MountText>,
 }
 
-/// A mount before its variables are known.
+/// A `--mount` value before variable expansion.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct MountText {
     pub(crate) text: String,
@@ -65,44 +65,46 @@ pub(crate) struct MountText {
 }
 
 impl MountText {
-    /// Checks all that can be checked now.
+    /// Validates everything that does not depend on variables.
     pub(crate) fn new(text: &str) -> Result<Self, String> {
         let mount = RunMount::parse_unexpanded(text)?;
         Ok(Self { text: text.to_owned(), from: mount.from })
     }
 
+    /// Expands the variables and parses the mount.
+    ///
     /// # Errors
-    /// A variable led to something that makes no sense.
+    /// An expanded value is invalid.
     pub(crate) fn expand(&self, expand: Expand<'_>) -> Result<RunMount, String> {
         RunMount::parse(&self.text, expand)
     }
 }
 
-/// `COPY` or `ADD`.
+/// A `COPY` or `ADD` instruction.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Transfer {
-    /// `ADD`: local archives are unpacked.
+    /// Whether this is `ADD`, which unpacks local archives.
     pub(crate) add: bool,
     pub(crate) sources: Vec<CopySource>,
     pub(crate) destination: String,
-    /// Stage name, stage index or image.
+    /// The `--from` value: a stage name, stage index or image.
     pub(crate) from: Option<String>,
     pub(crate) chown: Option<String>,
-    /// Permission bits or changes, possibly from a variable.
+    /// The `--chmod` value, which may still contain variables.
     pub(crate) chmod: Option<String>,
-    /// Patterns of what is left out, below each source.
+    /// The `--exclude` patterns, relative to each source.
     pub(crate) excludes: Vec<String>,
-    /// Directories on the way to a source are copied too.
+    /// Whether to preserve the sources' parent directories (`--parents`).
     pub(crate) parents: bool,
-    /// The expected digest of the download of an ADD with one URL.
+    /// The expected digest of the download, for an `ADD` with one URL.
     pub(crate) checksum: Option<String>,
     pub(crate) keep_git_dir: bool,
-    /// Whether archives are unpacked; `None` is the keyword's habit.
+    /// Whether to unpack archives; `None` uses the instruction's default.
     pub(crate) unpack: Option<bool>,
 }
 
 impl Transfer {
-    /// Without flags.
+    /// Creates an instruction without sources or flags.
     pub(crate) fn new(add: bool, destination: String) -> Self {
         Self {
             add,
@@ -127,14 +129,14 @@ impl Transfer {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum CopySource {
     Path(String),
-    /// A file with this name and content.
+    /// A here-document, copied as a file of the same name.
     Inline(Heredoc),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Health {
     None,
-    /// `None` durations and retries inherit.
+    /// A health check command. Options that are `None` are inherited.
     Check {
         command: Command,
         interval: Option<Duration>,

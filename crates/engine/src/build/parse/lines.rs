@@ -1,34 +1,34 @@
-//! From text to logical lines, exactly as Docker joins them: parser directives at the
-//! top, comments and blank lines gone, continuations joined, here-documents attached.
+//! Splits a Dockerfile into logical lines exactly as Docker does: reads parser directives, drops comments and blank
+//! lines, joins continuations and attaches here-documents.
 
 use super::ParseError;
 
-/// Bytes a Dockerfile may have; a larger one is a mistake or an attack.
+/// Maximum size of a Dockerfile. Anything larger is a mistake or an attack.
 pub(crate) const DOCKERFILE_BYTES_MAX: u64 = 1 << 20;
 
-/// One instruction as text, before its syntax is looked at.
+/// One logical line: the unparsed text of an instruction.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Line {
-    /// Where it starts, counted from 1.
+    /// The number of its first source line, starting at 1.
     pub(crate) number: usize,
     pub(crate) text: String,
     pub(crate) heredocs: Vec<Heredoc>,
-    /// The first empty line inside it.
+    /// The number of its first empty continuation line, if any.
     pub(crate) blank: Option<usize>,
 }
 
-/// The body of a `<<NAME`.
+/// A here-document (`<<NAME`) and its body.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Heredoc {
     pub(crate) name: String,
     pub(crate) content: String,
-    /// Variables are expanded unless the name was quoted.
+    /// Whether to expand variables in the body. A quoted name disables expansion.
     pub(crate) expand: bool,
-    /// `<<-`: leading tabs were taken off.
+    /// Whether leading tabs were stripped (`<<-`).
     pub(crate) strip_tabs: bool,
 }
 
-/// The logical lines and the escape character.
+/// Splits a Dockerfile into logical lines and also returns its escape character.
 pub(crate) fn split(text: &str) -> Result<(Vec<Line>, char), ParseError> {
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
     let mut source = text.lines().enumerate().map(|(index, line)| (index + 1, line)).peekable();
@@ -86,7 +86,7 @@ pub(crate) fn split(text: &str) -> Result<(Vec<Line>, char), ParseError> {
     Ok((lines, escape))
 }
 
-/// `# key=value`
+/// Parses a parser directive of the form `# key=value`.
 fn directive(line: &str) -> Option<(&str, &str)> {
     let (key, value) = line.strip_prefix('#')?.split_once('=')?;
     let (key, value) = (key.trim(), value.trim());
@@ -94,7 +94,7 @@ fn directive(line: &str) -> Option<(&str, &str)> {
     (word && !value.is_empty()).then_some((key, value))
 }
 
-/// The line without its trailing escape, and whether there was one. A doubled escape is text.
+/// Strips a trailing escape character and returns whether there was one. A doubled escape is literal.
 fn strip_continuation(line: &str, escape: char) -> (String, bool) {
     let trimmed = line.trim_end_matches([' ', '\t']);
     match trimmed.strip_suffix(escape) {
@@ -115,7 +115,7 @@ fn read_body<'a>(heredoc: &mut Heredoc, source: &mut impl Iterator<Item = (usize
     None
 }
 
-/// The `<<NAME` words of a RUN, COPY or ADD (also below ONBUILD), with empty bodies.
+/// Finds the `<<NAME` here-documents of a `RUN`, `COPY` or `ADD`, also inside `ONBUILD`. Their bodies are still empty.
 fn openings(text: &str) -> Vec<Heredoc> {
     let mut words = text.split_whitespace();
     let mut keyword = words.next().unwrap_or_default();
@@ -142,7 +142,7 @@ fn opening(word: &str) -> Option<Heredoc> {
     Some(Heredoc { name, content: String::new(), expand, strip_tabs })
 }
 
-/// Words split at unquoted white space, quotes kept.
+/// Splits at unquoted whitespace, keeping the quotes.
 fn shell_words(text: &str) -> Vec<String> {
     let mut words = vec![String::new()];
     let mut quote = None;
@@ -191,7 +191,7 @@ mod tests {
     fn the_escape_directive_changes_the_continuation() {
         check("# escape=`\nRUN dir c:\\ `\n  x", &[(2, "RUN dir c:\\   x")]);
         assert!(split("# escape=x\nFROM a").is_err());
-        // After any other line it is a comment.
+        // After any other line, a directive is just a comment.
         check("# hello\n# escape=`\nRUN a \\\n b", &[(3, "RUN a  b")]);
     }
 

@@ -1,7 +1,7 @@
-//! From a Dockerfile's text to typed instructions with line numbers. Pure.
+//! Parses a Dockerfile into typed instructions with line numbers. Pure.
 //!
-//! [`lines`] joins lines as Docker does; the `parse-dockerfile` crate takes each joined
-//! line apart; [`convert`] checks what came out and puts it into our own words.
+//! [`lines`] joins lines as Docker does, the `parse-dockerfile` crate parses each joined line, and [`convert`]
+//! validates the result and converts it to this module's types.
 
 mod chmod;
 mod convert;
@@ -21,7 +21,7 @@ pub(crate) use mount::{RunMount, RunMountKind, Sharing};
 pub(crate) enum ParseError {
     #[error("dockerfile parse error line {line}: {message}")]
     At { line: usize, message: String },
-    /// Legal, and not provided.
+    /// The syntax is valid, but this builder does not support it.
     #[error("dockerfile parse error line {line}: {message}")]
     Unsupported { line: usize, message: String },
     #[error("the Dockerfile ({0}) cannot be empty")]
@@ -39,7 +39,7 @@ impl ParseError {
 }
 
 impl ParseError {
-    /// The line that is to blame, or the first.
+    /// Returns the line number of the error, or 1 if it concerns the whole file.
     pub(crate) fn line(&self) -> usize {
         match self {
             Self::At { line, .. } | Self::Unsupported { line, .. } => *line,
@@ -48,12 +48,12 @@ impl ParseError {
     }
 }
 
-/// Joined lines and the escape character, before their syntax is looked at.
+/// Returns the unparsed logical lines and the escape character.
 pub(crate) fn lines(text: &str) -> Result<(Vec<Line>, char), ParseError> {
     lines::split(text)
 }
 
-/// A whole Dockerfile.
+/// A parsed Dockerfile.
 #[derive(Debug, Clone)]
 pub(crate) struct Dockerfile {
     pub(crate) escape: char,
@@ -62,18 +62,18 @@ pub(crate) struct Dockerfile {
     pub(crate) stages: Vec<Stage>,
 }
 
-/// One `FROM` and what follows it.
+/// A build stage: one `FROM` and the steps that follow it.
 #[derive(Debug, Clone)]
 pub(crate) struct Stage {
     pub(crate) from: Step,
     pub(crate) image: String,
-    /// Lower case, as Docker compares names.
+    /// The stage's name, lowercased because Docker compares names case-insensitively.
     pub(crate) name: Option<String>,
     pub(crate) platform: Option<String>,
     pub(crate) steps: Vec<Step>,
 }
 
-/// Parses; `name` is the file's name for messages.
+/// Parses a Dockerfile. `name` is the file name used in error messages.
 pub(crate) fn parse(text: &str, name: &str) -> Result<Dockerfile, ParseError> {
     if text.is_empty() {
         return Err(ParseError::Empty(name.to_owned()));
@@ -105,7 +105,7 @@ pub(crate) fn parse(text: &str, name: &str) -> Result<Dockerfile, ParseError> {
     Ok(dockerfile)
 }
 
-/// Instructions without a stage around them, and the escape character.
+/// Parses instructions that belong to no stage. Also returns the escape character.
 pub(crate) fn steps(text: &str) -> Result<(Vec<Step>, char), ParseError> {
     let (lines, escape) = lines::split(text)?;
     let steps = lines.iter().map(|line| convert::step(line, escape)).collect::<Result<_, _>>()?;

@@ -1,28 +1,28 @@
-//! `RUN --mount=...`. Pure.
+//! Parses `RUN --mount=...`. Pure.
 
 use super::words::csv;
 
-/// One mount of a RUN.
+/// A parsed `RUN --mount` option.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct RunMount {
     pub(crate) kind: RunMountKind,
-    /// Relative ones are below the working directory; empty is the kind's own place.
+    /// The mount point, absolute or relative to the working directory. Empty uses the mount type's default.
     pub(crate) target: String,
-    /// Below the context, or the root of `from`.
+    /// The source path, relative to the context or to the root of `from`.
     pub(crate) source: String,
-    /// Stage or image.
+    /// The stage or image that provides the source.
     pub(crate) from: Option<String>,
-    /// Names the cache, secret or agent; empty is the kind's default.
+    /// The ID of the cache, secret or SSH agent. Empty uses the mount type's default.
     pub(crate) id: String,
-    /// A secret is given as this variable, and as a file only where that has a target.
+    /// The environment variable that receives a secret. If set, a file is mounted only with an explicit target.
     pub(crate) env: String,
     pub(crate) read_only: bool,
     /// The step fails if the client has no such secret or agent.
     pub(crate) required: bool,
-    /// Bytes of a tmpfs; 0 is half of memory.
+    /// Size of a tmpfs in bytes; 0 means half of the memory.
     pub(crate) size: u64,
     pub(crate) sharing: Sharing,
-    /// Permission bits; `None` is the kind's own.
+    /// Permission bits; `None` uses the mount type's default.
     pub(crate) mode: Option<u32>,
     pub(crate) uid: u32,
     pub(crate) gid: u32,
@@ -38,14 +38,14 @@ pub(crate) enum RunMountKind {
     Ssh,
 }
 
-/// The rule for concurrent users of a cache.
+/// How concurrent steps share a cache mount.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) enum Sharing {
     #[default]
     Shared,
-    /// Each its own.
+    /// Each concurrent step gets its own instance.
     Private,
-    /// One after the other.
+    /// Steps use the cache one at a time.
     Locked,
 }
 
@@ -53,10 +53,10 @@ pub(crate) enum Sharing {
 pub(crate) type Expand<'a> = &'a dyn Fn(&str) -> Result<String, String>;
 
 impl RunMount {
-    /// `type=cache,target=/x,...` with its variables expanded.
+    /// Parses `type=cache,target=/x,...` and expands its variables.
     ///
     /// # Errors
-    /// Which key or value is wrong, in BuildKit's words where it has some.
+    /// A key or value is invalid. The message matches BuildKit's where there is one.
     pub(crate) fn parse(text: &str, expand: Expand<'_>) -> Result<Self, String> {
         let mut pairs = Vec::new();
         for field in csv(text)? {
@@ -74,7 +74,7 @@ impl RunMount {
             from: None,
             id: String::new(),
             env: String::new(),
-            // Binds are looked at; what is written to one is lost.
+            // Bind mounts are read-only by default; writes to one are discarded.
             read_only: kind == RunMountKind::Bind,
             required: false,
             size: 0,
@@ -89,7 +89,7 @@ impl RunMount {
         mount.check()
     }
 
-    /// The mount without its variables expanded, for what the text alone says.
+    /// Parses a mount without expanding variables, for early validation.
     pub(crate) fn parse_unexpanded(text: &str) -> Result<Self, String> {
         Self::parse(text, &|value| Ok(value.to_owned()))
     }
@@ -132,7 +132,7 @@ impl RunMount {
             return Ok(());
         }
         let value = expand(value)?;
-        // Checked again once its variables are known.
+        // Values with variables are validated again after expansion.
         let is_open = value.contains('$');
         let bad = |what: &str| format!("invalid value {value} for {what}");
         match key {
@@ -205,12 +205,12 @@ fn flag(key: &str, value: Option<&str>) -> Result<bool, String> {
     }
 }
 
-/// `64m`, `1g`, `512k`, `100`, also with a `b` at the end.
+/// Parses a size such as `64m`, `1g`, `512k` or `100`, with an optional `b` suffix.
 fn size(text: &str) -> Option<u64> {
     skep_units::size::parse(text).map(i64::unsigned_abs)
 }
 
-/// Parses a user or group id. The highest one means "leave unchanged" to chown(2).
+/// Parses a user or group ID. Rejects `u32::MAX`, which chown(2) treats as "leave unchanged".
 fn owner_id(text: &str) -> Option<u32> {
     text.parse().ok().filter(|id| *id != u32::MAX)
 }

@@ -76,7 +76,7 @@ fn commands_are_shell_or_exec_form() {
     assert_eq!(one("CMD [\"a\", \"b \\\"c\"]"), Instruction::Cmd(Command::Exec(strings(&["a", "b \"c"]))));
     assert_eq!(one("CMD []"), Instruction::Cmd(Command::Exec(Vec::new())));
     assert_eq!(one("ENTRYPOINT [ ]"), Instruction::Entrypoint(Command::Exec(Vec::new())));
-    // Not JSON, so it is the shell's.
+    // Not valid JSON, so it is the shell form.
     assert_eq!(one("CMD ['a']"), Instruction::Cmd(Command::Shell("['a']".into())));
     assert_eq!(one("ENTRYPOINT top -b \\\n  -c"), Instruction::Entrypoint(Command::Shell("top -b   -c".into())));
     let run = |text: &str| {

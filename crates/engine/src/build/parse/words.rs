@@ -1,7 +1,6 @@
-//! Splitting `name=value` lists the way Docker does. Quotes and escapes stay: the
-//! expansion takes them off.
+//! Splits `name=value` lists as Docker does. Quotes and escapes are kept; expansion removes them later.
 
-/// The pairs of `ENV` or `LABEL`, also in the old form `ENV name the rest`.
+/// Parses the pairs of `ENV` or `LABEL`, including the legacy form `ENV name the rest`.
 pub(crate) fn pairs(keyword: &str, rest: &str, escape: char) -> Result<Vec<(String, String)>, String> {
     let words = split(rest, escape);
     let Some(first) = words.first() else { return Err(format!("{keyword} requires at least one argument")) };
@@ -22,7 +21,7 @@ fn pair(keyword: &str, word: &str) -> Result<(String, String), String> {
     }
 }
 
-/// The names of `ARG`, each with its default if it has one.
+/// Parses the names of `ARG`, each with its optional default.
 pub(crate) fn optional_pairs(rest: &str, escape: char) -> Result<Vec<(String, Option<String>)>, String> {
     let words = split(rest, escape);
     if words.is_empty() {
@@ -38,7 +37,7 @@ pub(crate) fn optional_pairs(rest: &str, escape: char) -> Result<Vec<(String, Op
         .collect()
 }
 
-/// Fields between commas; a field in double quotes may contain commas, and a doubled quote is one.
+/// Splits a CSV line. A quoted field may contain commas, and `""` inside it is a literal quote.
 pub(crate) fn csv(text: &str) -> Result<Vec<String>, String> {
     let mut fields = vec![String::new()];
     let mut characters = text.chars().peekable();
@@ -60,7 +59,7 @@ pub(crate) fn csv(text: &str) -> Result<Vec<String>, String> {
     if is_quoted { Err(format!("a quote is not closed in {text:?}")) } else { Ok(fields) }
 }
 
-/// Words between white space; a quoted or escaped blank does not separate.
+/// Splits at whitespace that is neither quoted nor escaped.
 fn split(rest: &str, escape: char) -> Vec<String> {
     let mut words = Vec::new();
     let mut word: Option<String> = None;

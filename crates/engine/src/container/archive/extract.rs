@@ -1,5 +1,4 @@
-//! `cp` into a container: an archive is unpacked where its processes will find it. What is mounted
-//! stays mounted, and what is read-only stays as it is.
+//! Unpacks an archive into a container for `cp`. Existing mounts stay in place and read-only paths are not modified.
 
 use super::view::View;
 use crate::image::attributes::{Attributes, apply, attributes, set_times, times};
@@ -20,25 +19,25 @@ use std::path::{Component, Path, PathBuf};
 /// Options for unpacking an archive into a container.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct PutOptions {
-    /// A directory never replaces a file, nor the reverse.
+    /// Whether to refuse replacing a file with a directory or vice versa.
     pub keep_kinds: bool,
-    /// All belongs to the container's user, whatever the archive says.
+    /// Whether the container's user owns all files, regardless of the archive's owners.
     pub as_user: bool,
 }
 
-/// The destination of an archive.
+/// The container directory into which an archive is unpacked.
 pub(crate) struct Target {
     pub(crate) view: View,
     pub(crate) directory: OwnedFd,
-    /// Inside the container.
+    /// The directory's path inside the container.
     pub(crate) path: String,
     pub(crate) keep_kinds: bool,
-    /// Instead of the archive's owners.
+    /// The UID and GID that override the archive's owners.
     pub(crate) owner: Option<(u32, u32)>,
 }
 
 impl Target {
-    /// Unpacks below the directory, each name resolved inside the container.
+    /// Unpacks the archive into the directory, resolving every path inside the container.
     pub(crate) fn extract(&self, archive: impl Read) -> Result<()> {
         let (compression, archive) = compress::detect(archive)?;
         let (stream, meter) = Metered::new(compress::decoder(compression, archive)?);
@@ -48,14 +47,14 @@ impl Target {
         for entry in archive.entries()? {
             let mut entry = entry?;
             let extended = meter.expect_content();
-            // What `git archive` says of the archive as a whole.
+            // Skip global pax headers, such as those written by `git archive`.
             if !entry.header().entry_type().is_pax_global_extensions() {
                 self.entry(&base, &mut entry, &extended)?;
             }
             std::io::copy(&mut entry, &mut std::io::sink())?;
             meter.expect_metadata();
         }
-        // Whoever writes the archive is not done at its end, but after the padding behind it.
+        // Drain the padding after the end marker, so that the sender can finish writing.
         meter.expect_content();
         std::io::copy(&mut archive.into_inner(), &mut std::io::sink())?;
         Ok(())
@@ -100,8 +99,10 @@ impl Target {
         made.map_err(|error| error.context(relative.display()))
     }
 
+    /// Checks that the directory is on a writable mount.
+    ///
     /// # Errors
-    /// In Docker's words, when nobody may write there.
+    /// The mount is read-only. The message matches Docker's.
     pub(crate) fn check_writable(&self, directory: &OwnedFd) -> Result<()> {
         let mounted = rustix::fs::fstatvfs(directory).map_err(std::io::Error::from)?;
         if !mounted.f_flag.contains(StatVfsMountFlags::RDONLY) {
@@ -111,7 +112,7 @@ impl Target {
         Err(readonly(mount_of(directory.as_fd())? == mount_of(root.as_fd())?))
     }
 
-    /// Removes what stands at a name, except a directory that another is merged with: `true` then.
+    /// Removes any existing entry at a name. Returns `true` if an existing directory is kept to be merged instead.
     fn make_room(&self, is_dir: bool, DirEntry { parent, name }: DirEntry<'_>, relative: &Path) -> Result<bool> {
         let present = rustix::fs::statat(parent, name, AtFlags::SYMLINK_NOFOLLOW).ok();
         let Some(present) = present else { return Ok(false) };
@@ -143,7 +144,7 @@ struct DirEntry<'a> {
     name: &'a Path,
 }
 
-/// An entry's name below the directory that the archive is for.
+/// Normalizes an archive entry's name to a relative path. Rejects `..`.
 fn below(name: &[u8]) -> Result<PathBuf> {
     let path = Path::new(OsStr::from_bytes(name));
     if path.components().any(|part| matches!(part, Component::ParentDir)) {
@@ -163,7 +164,7 @@ fn mount_of(fd: BorrowedFd<'_>) -> Result<u64> {
     Ok(found.map_err(std::io::Error::from)?.stx_mnt_id)
 }
 
-/// Whether something is mounted at a name, or below it: all that would be removed with it.
+/// Whether a name is or contains a mount point, whose content would be removed along with it.
 fn holds_mount(parent: BorrowedFd<'_>, name: &Path, is_directory: bool) -> std::io::Result<bool> {
     if is_mount(parent, name)? || !is_directory {
         return is_mount(parent, name);
@@ -182,7 +183,7 @@ fn holds_mount(parent: BorrowedFd<'_>, name: &Path, is_directory: bool) -> std::
     Ok(found)
 }
 
-/// A second name of a file that the archive brought before, or that was there.
+/// Creates a hard link to an existing or previously unpacked file.
 fn link(base: &Below, entry: &tar::Entry<'_, impl Read>, place: DirEntry<'_>) -> Result<()> {
     let target = below(&entry.link_name_bytes().unwrap_or_default())?;
     let name = target.file_name().ok_or_else(|| Error::invalid("link without a target"))?;
@@ -221,7 +222,7 @@ fn file(
     Ok(set_times(&file, attributes.modified)?)
 }
 
-/// Links, pipes and devices: they have no content, and are not opened.
+/// Creates a symlink, FIFO or device node, without opening it for I/O.
 fn other(
     entry: &tar::Entry<'_, impl Read>,
     DirEntry { parent, name }: DirEntry<'_>,
@@ -253,7 +254,7 @@ fn other(
     if node.is_some() {
         let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
         let fd = rustix::fs::openat(parent, name, flags, Mode::empty()).map_err(std::io::Error::from)?;
-        // By descriptor, so that the name cannot be made a link meanwhile.
+        // Use the descriptor, so that the name cannot be swapped for a symlink meanwhile.
         std::fs::set_permissions(fd_path(&fd), PermissionsExt::from_mode(attributes.mode.as_raw_mode()))?;
     }
     rustix::fs::utimensat(parent, name, &times(attributes.modified), nofollow).map_err(std::io::Error::from)?;

@@ -1,5 +1,5 @@
-//! Files in and out of a container: `cp`, `export`, `diff`. Every path is resolved
-//! with the container's root as the root, so that no link of its making leads outside.
+//! Container file access for `cp`, `export` and `diff`. Every path is resolved inside the container's root, so its
+//! symlinks cannot escape.
 
 mod extract;
 mod view;
@@ -33,7 +33,7 @@ use tokio::net::unix::pipe;
 pub struct PathStat {
     pub name: String,
     pub size: u64,
-    /// Kind and permissions as `stat` has them.
+    /// File type and permission bits, as in `st_mode`.
     pub mode: u32,
     pub modified: Timestamp,
     /// The target of a symbolic link, else empty.
@@ -47,7 +47,7 @@ pub enum ChangeKind {
     Deleted,
 }
 
-/// A difference to the image.
+/// A path that differs between a container and its image.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Change {
     pub path: String,
@@ -102,7 +102,7 @@ impl Archives {
         let opened = view.tree.open(&parent.to_string_lossy(), OFlags::RDONLY | OFlags::DIRECTORY);
         let opened = opened.map_err(|error| no_such_path(&info, path, &error))?;
         let stream = stream(move |writer| {
-            // Nobody starts the container meanwhile.
+            // Holding the view keeps the container from starting meanwhile.
             let _view = view;
             if is_directory {
                 return pack_files(&opened, files, writer);
@@ -135,7 +135,7 @@ impl Archives {
         let (mut sender, receiver) = pipe::pipe()?;
         let receiver = receiver.into_blocking_fd()?;
         let work = own_thread::start("archive", move || target.extract(File::from(receiver)))?;
-        // A reader that stopped early has its own reason, told by its result.
+        // If the extraction stopped early, its own result has the reason.
         let copied = tokio::io::copy_buf(&mut archive, &mut sender).await;
         let _ = sender.shutdown().await;
         drop(sender);
@@ -153,7 +153,7 @@ impl Archives {
         let users = self.config.defaults.user_range(&info.host).filter(|_| info.state.status.is_running());
         let files = Files { name: PathBuf::new(), place: "/".into(), without_mounts: true, users };
         stream(move |writer| {
-            // The mount ends with it.
+            // Keep the tree mounted until packing is done.
             let _tree = tree;
             pack_files(&root, files, writer)
         })
@@ -189,11 +189,11 @@ fn no_such_path(info: &ContainerInfo, path: &str, error: &std::io::Error) -> Err
 /// A requested path, with the meaning of a trailing `/` or `/.`.
 #[derive(Debug, PartialEq, Eq)]
 struct Asked {
-    /// The path itself.
+    /// The normalized absolute path.
     place: String,
-    /// The name that it gets in the archive, which the client takes off again.
+    /// The top-level name in the archive, which the client strips again.
     name: String,
-    /// `path/` and `path/.` mean the directory that a link leads to.
+    /// Whether the path must be a directory. `path/` and `path/.` follow a final symlink.
     needs_directory: bool,
 }
 
@@ -206,11 +206,11 @@ impl Asked {
         Self { place, name, needs_directory: is_content || trimmed.len() < path.len() }
     }
 
-    /// Opens it to look at, not to read.
+    /// Opens the path with `O_PATH`, for inspection rather than reading.
     fn open(&self, tree: &Tree) -> std::io::Result<OwnedFd> {
         let how = if self.needs_directory { OFlags::DIRECTORY } else { OFlags::NOFOLLOW };
         let found = tree.open(&self.place, OFlags::PATH | how)?;
-        // What the kernel shows there is no file of the container's, nor as large as it says.
+        // Files of kernel file systems are not the container's, and their sizes are unreliable.
         let is_shown = is_kernel_filesystem(&found) && !is_mount(found.as_fd(), Path::new(""))?;
         if is_shown { Err(std::io::ErrorKind::NotFound.into()) } else { Ok(found) }
     }

@@ -1,4 +1,4 @@
-//! A container's files as its processes see them, running or not: for `cp`.
+//! Access for `cp` to a running or stopped container's files, as its processes see them.
 
 use crate::container::registry::{Container, Owned};
 use crate::container::subpaths::{Subpaths, VolumeSource};
@@ -14,23 +14,23 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio::sync::OwnedMutexGuard;
 
-/// How long the shim of the last run may take to let go of the root filesystem.
+/// How long to wait for the previous run's shim to release the root file system.
 const LAST_SHIM_MAX: Duration = Duration::from_secs(10);
-/// A source may be on a machine that does not answer.
+/// The timeout for mounting, since a source may be on an unresponsive remote host.
 const MOUNT_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A container's files, with all that is mounted there.
+/// A container's file system, including its mounts.
 pub(crate) struct View {
     pub(crate) tree: Tree,
-    /// Set where owners are seen from outside of the container's users.
+    /// The user namespace range, if file owners must be translated between host and container IDs.
     pub(crate) users: Option<UserRange>,
-    /// Two mounts of one writable layer would not see each other's changes: a start waits.
+    /// The container's lock, which delays a start: two mounts of one writable layer would not see each other's changes.
     _turn: Option<OwnedMutexGuard<Owned>>,
 }
 
 impl Archives {
-    /// `to_write`: a mount whose source is gone is an error, as what was written there would vanish
-    /// below it. Who only reads gets the rest.
+    /// Opens a container's file system. With `to_write`, a missing mount source is an error, because written files
+    /// would later be hidden by the mount. Otherwise that mount is skipped.
     pub(super) async fn view(&self, container: &Container, to_write: bool) -> Result<View> {
         let users = self.config.defaults.user_range(&container.info().host);
         if let Some(tree) = self.overlays.running_tree(&container.info())? {
@@ -46,7 +46,7 @@ impl Archives {
         }
         self.volumes.acquire_all(&info).await?;
         let tree = self.stopped_tree(&info, to_write).await;
-        // What was mounted stays usable: the kernel unmounts it with the last who has it open.
+        // The mounts stay usable: the kernel releases them when the last descriptor is closed.
         self.volumes.release_all(&info).await;
         Ok(View { tree: tree?, users: None, _turn: Some(owned) })
     }
@@ -60,7 +60,7 @@ impl Archives {
         let readonly_root = info.host.readonly_rootfs;
         let binds = binds(&self.volumes, info)?;
         let mount = move || {
-            // Its own files come with the first start.
+            // Skip missing sources: files such as `/etc/hosts` are created at the first start.
             let there = binds.into_iter().filter(|bind| bind.open().is_ok()).collect();
             stopped::tree(&overlay, readonly_root, there)
         };
@@ -69,7 +69,7 @@ impl Archives {
     }
 }
 
-/// Returns the mounts that a start would make, except tmpfs, which starts empty, and images.
+/// Returns the mounts that a start would create, except image mounts and tmpfs (which starts empty).
 fn binds(volumes: &Volumes, info: &ContainerInfo) -> Result<Vec<Bind>> {
     let mut binds = Vec::new();
     for point in info.mounts.iter().filter(|point| point.kind.has_path()) {

@@ -1,6 +1,6 @@
-//! Devices by the Container Device Interface: a vendor's program leaves files that say what a
-//! container needs to use a device, and users name devices as `vendor.com/class=name`.
-//! `--gpus` means the devices of the class `gpu`.
+//! Container Device Interface (CDI) support. Vendor tools write specification files that describe what a container
+//! needs to use a device, and users name devices as `vendor.com/class=name`. `--gpus` selects devices of the class
+//! `gpu`.
 
 mod yaml;
 
@@ -12,21 +12,21 @@ use skep_model::{Error, Result};
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
-/// Later ones win.
+/// The default CDI specification directories. Later ones take precedence.
 const FOLDERS: [&str; 2] = ["/etc/cdi", "/var/run/cdi"];
 const FILE_BYTES_MAX: u64 = 4 << 20;
 const DRIVER: &str = "cdi";
-/// All devices of a kind, by convention of the vendors' programs.
+/// The conventional device name for all devices of a kind.
 const ALL: &str = "all";
 
-/// One file: a kind of devices.
+/// One CDI specification file, which describes one kind of device.
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 struct Kind {
-    /// `vendor.com/class`
+    /// The kind's name, as `vendor.com/class`.
     kind: String,
     devices: Vec<Device>,
-    /// Needed with each of them.
+    /// Edits required for any device of this kind.
     container_edits: Edits,
 }
 
@@ -78,17 +78,17 @@ struct Hook {
     timeout: Option<i64>,
 }
 
-/// Whether `--device` names such a device and no path.
+/// Whether a `--device` value is a CDI device name rather than a path.
 pub(crate) fn is_device_name(text: &str) -> bool {
     let Some((kind, name)) = text.split_once('=') else { return false };
     let Some((vendor, class)) = kind.split_once('/') else { return false };
     !text.starts_with('/') && !vendor.is_empty() && !class.is_empty() && !class.contains('/') && !name.is_empty()
 }
 
-/// Collects the edits of all requested devices from the specifications in `folders`, or in the default folders.
+/// Collects the edits of all requested devices from the specifications in `folders`, or in the default directories.
 ///
 /// # Errors
-/// A device that no file describes.
+/// No specification describes a requested device.
 pub(crate) fn edits(host: &HostConfig, folders: &[PathBuf]) -> Result<Edits> {
     let named = host.devices.iter().map(|device| device.path_on_host.clone()).filter(|path| is_device_name(path));
     let named: Vec<String> = named.collect();
@@ -107,7 +107,7 @@ pub fn directories(configured: &[PathBuf]) -> Vec<PathBuf> {
     if configured.is_empty() { FOLDERS.map(PathBuf::from).into() } else { configured.to_vec() }
 }
 
-/// Lists the full names of all devices that the files in `directories` describe, and those of the GPUs, each once.
+/// Returns the qualified names of all CDI devices in `directories`, and one name for each GPU.
 pub fn devices(directories: &[PathBuf]) -> (Vec<String>, Vec<String>) {
     let kinds = load(directories);
     let all = kinds.iter().flat_map(|kind| kind.devices.iter().map(|device| format!("{}={}", kind.kind, device.name)));
@@ -137,7 +137,7 @@ fn choose(kinds: &[Kind], requests: &[DeviceRequest], mut named: Vec<String>) ->
     Ok(out)
 }
 
-/// Devices that a request means.
+/// Resolves a device request to qualified CDI device names.
 fn names(kinds: &[Kind], request: &DeviceRequest) -> Result<Vec<String>> {
     if request.driver == DRIVER {
         return Ok(request.device_ids.clone());
@@ -164,7 +164,7 @@ fn names(kinds: &[Kind], request: &DeviceRequest) -> Result<Vec<String>> {
         return Ok(vec![full(ALL)]);
     }
     let each = kind.devices.iter().filter(|device| device.name != ALL);
-    // A vendor may give each device several names: those with numbers are one for each.
+    // A device may have several names. Prefer the numeric ones, of which each device has one.
     let numbered: Vec<&Device> = each.clone().filter(|device| device.name.parse::<u32>().is_ok()).collect();
     let each: Vec<&Device> = if numbered.is_empty() { each.collect() } else { numbered };
     let count = usize::try_from(request.count).unwrap_or(each.len());
@@ -174,7 +174,7 @@ fn names(kinds: &[Kind], request: &DeviceRequest) -> Result<Vec<String>> {
     Ok(each.iter().take(count).map(|device| full(&device.name)).collect())
 }
 
-/// Reads all files; one that is malformed is left out with a warning.
+/// Reads all CDI specifications. Malformed files are skipped with a warning.
 fn load(folders: &[PathBuf]) -> Vec<Kind> {
     let mut kinds = Vec::new();
     for folder in folders {
@@ -211,10 +211,11 @@ impl Edits {
         self.additional_gids.extend(&more.additional_gids);
     }
 
-    /// Changes a finished specification. A variable, device or mount replaces an earlier one of its name or path.
+    /// Applies the edits to a finished OCI spec. A variable, device or mount replaces an earlier one with the same name
+    /// or path.
     ///
     /// # Errors
-    /// A device that is not there.
+    /// A device node does not exist on the host.
     pub(crate) fn apply(&self, spec: &mut Value) -> Result<()> {
         let name = |line: &Value| line.as_str().and_then(|line| line.split('=').next()).into();
         replace(spec, "/process/env", self.env.iter().map(|line| line.clone().into()), name);
@@ -246,7 +247,7 @@ fn replace(spec: &mut Value, at: &str, values: impl IntoIterator<Item = Value>, 
 }
 
 impl DeviceNode {
-    /// The node, and the rule that allows its use.
+    /// Returns the OCI device entry and the cgroup rule that allows its use.
     fn to_oci(&self) -> Result<(Value, Value)> {
         let path = if self.host_path.is_empty() { &self.path } else { &self.host_path };
         let metadata =
@@ -283,7 +284,7 @@ impl Hook {
     }
 }
 
-/// A vendor's file, and the use of all that it offers.
+/// Fuzz target that parses a CDI specification and applies all its devices.
 #[cfg(fuzzing)]
 pub(crate) fn fuzz(text: &str) {
     let Some(kind) = yaml::parse(text).ok().and_then(|value| serde_json::from_value::<Kind>(value).ok()) else {

@@ -1,4 +1,4 @@
-//! The part of YAML that describes devices: mappings, lists and plain values.
+//! Parses the YAML subset used by CDI files: mappings, lists and scalars.
 
 use granit_parser::{Event, Parser, ScalarStyle};
 use serde_json::{Map, Value};
@@ -11,10 +11,10 @@ enum Open {
     Map(Map<String, Value>, Option<String>),
 }
 
-/// The first document.
+/// Parses the first YAML document into a JSON value.
 ///
 /// # Errors
-/// Malformed text, aliases, and more levels than devices need.
+/// The text is malformed, uses aliases or is nested too deeply.
 pub(super) fn parse(text: &str) -> Result<Value> {
     let mut open: Vec<Open> = Vec::new();
     for event in Parser::new_from_str(text) {

@@ -30,7 +30,7 @@ pub(crate) struct Probe {
     retries: u32,
 }
 
-/// The probe a container wants; `None` for none.
+/// Returns the container's health probe, or `None` if it has no health check.
 pub(crate) fn probe_of(config: &ContainerConfig) -> Option<Probe> {
     let health = config.healthcheck.as_ref()?;
     let (kind, rest) = health.test.split_first()?;
@@ -59,7 +59,7 @@ pub(crate) fn probe_of(config: &ContainerConfig) -> Option<Probe> {
 pub(crate) fn judge(before: HealthStatus, streak: u32, ok: bool, starting: bool, retries: u32) -> (HealthStatus, u32) {
     match (ok, starting && before == HealthStatus::Starting) {
         (true, _) => (HealthStatus::Healthy, 0),
-        // Failures do not count while it may still be starting.
+        // Failures do not count during the start period.
         (false, true) => (before, streak),
         (false, false) if streak + 1 >= retries => (HealthStatus::Unhealthy, streak + 1),
         (false, false) => (before, streak + 1),
@@ -67,7 +67,7 @@ pub(crate) fn judge(before: HealthStatus, streak: u32, ok: bool, starting: bool,
 }
 
 impl Execs {
-    /// Probes until the run ends.
+    /// Spawns a task that runs health probes until the container exits.
     pub(crate) fn watch_health(self: &Arc<Self>, container: &Arc<Container>, run_ended: &CancellationToken) {
         let Some(probe) = probe_of(&container.info().config) else { return };
         let (execs, container, run_ended) = (self.clone(), container.clone(), run_ended.clone());
@@ -127,7 +127,7 @@ impl Execs {
     }
 }
 
-/// In Docker's words, and with its way to write a time.
+/// Returns Docker's message for a timed-out probe, with the duration in Go's format.
 fn timed_out(limit: Duration, said: &str) -> String {
     let limit = skep_units::duration::text(limit.as_nanos().try_into().unwrap_or(i64::MAX));
     let text = format!("Health check exceeded timeout ({limit})");

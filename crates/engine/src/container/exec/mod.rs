@@ -1,4 +1,4 @@
-//! More processes inside a running container.
+//! Runs additional processes (execs) inside a running container.
 
 mod health;
 
@@ -24,7 +24,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 
-/// Ended execs that can still be inspected.
+/// Maximum number of finished execs kept for inspection.
 const ENDED_MAX: usize = 512;
 
 /// All execs since the engine opened.
@@ -45,7 +45,7 @@ impl Table {
         }
     }
 
-    /// Keeps an ended exec for those who ask for its exit code, the newest ones.
+    /// Marks an exec as finished. The most recent ones are kept so that clients can read their exit codes.
     fn retire(&self, id: &str) {
         let mut ended = lock(&self.ended);
         ended.push_back(id.to_owned());
@@ -140,7 +140,7 @@ impl Execs {
         Ok((!detach).then_some(attached))
     }
 
-    /// Starts the shim of an exec, and watches it to its end.
+    /// Starts an exec's shim and spawns a task that waits for its exit.
     async fn spawn_exec(
         self: &Arc<Self>,
         container: &Arc<Container>,
@@ -150,7 +150,7 @@ impl Execs {
         console_size: (u16, u16),
     ) -> Result<(), ExitRecord> {
         let run_dir = self.paths.exec_run_dir(&info.id, &exec.id);
-        // A client asks for the exit code as soon as the output ends: it must be known by then.
+        // Clients ask for the exit code as soon as the output ends, so delay the end until it is recorded.
         let hold = client.as_ref().map(|(pending, _)| pending.hold());
         let outcome = self.try_exec(info, exec, client, console_size, &run_dir).await;
         let started = match outcome {
@@ -243,14 +243,14 @@ impl Execs {
         resize_process(&self.paths.exec_run_dir(&exec.container_id, id), height, width).await
     }
 
-    /// The container ended, and all of its processes with it.
+    /// Drops a container's execs that never started. Called when the container exits.
     pub(crate) fn forget_execs(&self, container: &ContainerId) {
         lock(&self.table.by_id)
             .retain(|_, exec| exec.container_id != *container || exec.running || exec.exit_code.is_some());
     }
 
-    /// Runs a command to its end and returns its exit code, for health probes. Its output is in `output` as it
-    /// comes: there is some also of a probe that is given up.
+    /// Runs a health probe command and returns its exit code. Output is appended to `output` as it arrives, so it is
+    /// available even after a timeout.
     pub(crate) async fn exec_probe(
         self: &Arc<Self>,
         container: &Arc<Container>,
@@ -280,7 +280,7 @@ impl Execs {
     }
 }
 
-/// Kills a probe that is given up.
+/// Guard that kills a health probe's process if the probe is cancelled.
 struct ProbeGuard {
     execs: Arc<Execs>,
     id: String,

@@ -1,4 +1,5 @@
-//! Opening: what lives is adopted, what ended meanwhile is recorded, what nobody can read is kept.
+//! Restores containers when the engine starts: adopts running ones, records exits that happened meanwhile, and
+//! preserves those with unreadable records.
 
 use super::{Containers, monitor, unreadable};
 use crate::container::exec::probe_of;
@@ -18,12 +19,14 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
-/// How long a start waits for the removal of containers that ended meanwhile and were to go (`--rm`).
+/// How long engine startup waits for the removal of `--rm` containers that exited meanwhile.
 const REMOVALS_MAX: Duration = Duration::from_secs(5);
 
 impl Containers {
+    /// Loads all containers from disk.
+    ///
     /// # Errors
-    /// When there may be more than were found.
+    /// The directory could not be listed completely, so containers may be missing.
     pub(crate) async fn load(self: &Arc<Self>) -> std::io::Result<()> {
         let (names, complete) = subdirectories(&self.config.data_root.join("containers"));
         for id in names.into_iter().filter(|name| is_id(name)) {
@@ -41,7 +44,7 @@ impl Containers {
                 let why = format!("it is the record of container {:?}", other.id.0);
                 return self.keep_unreadable(&id, &Unreadable::new(&file, why, Vec::new()));
             }
-            // It was acknowledged to nobody.
+            // An interrupted `create`, which was never acknowledged to a client.
             Ok(None) if unreadable::is_half_made(&dir, &self.paths.overlay_dir(&id)) => return,
             Ok(None) => return self.keep_unreadable(&id, &Unreadable::new(&file, "it is missing", Vec::new())),
             Err(error) => return self.keep_unreadable(&id, &error),
@@ -65,12 +68,12 @@ impl Containers {
         }
     }
 
-    /// Takes over a container whose shim lives; settles one that ended.
+    /// Adopts a container whose shim is alive, or records its exit otherwise.
     async fn adopt(self: &Arc<Self>, container: &Arc<Container>, started: Option<Started>) {
         let info = container.info();
         let run_dir = self.paths.run_dir(&info.id);
         let alive = started.as_ref().is_some_and(|s| process::is_alive(s.shim_pid, s.shim_start_ticks));
-        // A shim writes the record and then hands over the last output: it may live on for a moment.
+        // A shim may stay alive briefly after writing the exit record, to flush the last output.
         let record = shim::read_exit(&run_dir);
         match started {
             Some(started) if alive && record.is_none() => self.take_over(container, started).await,
@@ -105,7 +108,7 @@ impl Containers {
             info.state.status = if paused { ContainerStatus::Paused } else { ContainerStatus::Running };
             info.state.pid = started.pid;
             info.state.started_at = started.at;
-            // Nobody is left to whom they belong.
+            // The clients of these execs were lost with the previous daemon.
             info.exec_ids.clear();
             if health.is_some() && info.state.health.is_none() {
                 info.state.health = Some(Health { status: HealthStatus::Starting, ..Health::default() });
@@ -117,7 +120,7 @@ impl Containers {
         self.watch_memory(container, &owned.run_ended);
     }
 
-    /// Applies `--rm`, and restart policies once `plugins_answer` is cancelled.
+    /// Removes exited `--rm` containers, and applies restart policies once `plugins_answer` is cancelled.
     pub(crate) async fn apply_policies(self: &Arc<Self>, plugins_answer: CancellationToken) {
         let (mut removals, mut starts) = (Vec::new(), Vec::new());
         for container in self.registry.all() {
@@ -133,12 +136,12 @@ impl Containers {
             }
         }
         self.start_in_order(starts, &plugins_answer);
-        // A plugin that does not answer holds up its own volumes, not the API.
+        // An unresponsive plugin must block only its own volumes, not the API.
         let _ = tokio::time::timeout(REMOVALS_MAX, join_all(removals)).await;
     }
 
-    /// Starts containers side by side, but each after those whose namespaces it joins. Those were created before it,
-    /// so there is no cycle.
+    /// Starts containers concurrently, each after those whose namespaces it joins. Those were created earlier, so there
+    /// are no cycles.
     fn start_in_order(self: &Arc<Self>, starts: Vec<Arc<ContainerInfo>>, plugins_answer: &CancellationToken) {
         let attempted: BTreeMap<&str, CancellationToken> =
             starts.iter().map(|info| (info.id.as_str(), CancellationToken::new())).collect();

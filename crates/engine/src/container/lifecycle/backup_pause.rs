@@ -1,4 +1,4 @@
-//! Pauses for backups. They are counted, because several backups may need the same container paused.
+//! Pauses containers for backups. Pauses are reference-counted, because several backups may need the same container.
 
 use super::Containers;
 use crate::container::registry::Container;
@@ -13,8 +13,8 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use tokio_util::sync::CancellationToken;
 
-/// Directory below the exec root with an empty file for each container that a backup has paused. By these marks the
-/// next daemon resumes the containers if this one is killed.
+/// Directory in the exec root with a marker file for each container paused by a backup. If this daemon is killed, the
+/// next one uses the markers to resume them.
 const MARKS: &str = "paused-for-backup";
 
 /// The containers that backups need paused. An entry changes only under the lock of its container.
@@ -22,21 +22,21 @@ pub(super) type BackupPauses = Mutex<BTreeMap<ContainerId, PauseCount>>;
 
 pub(super) struct PauseCount {
     backups: usize,
-    /// The user has paused it too, so it stays paused after the last backup.
+    /// Whether the user also paused the container, so that it stays paused after the last backup.
     is_paused_by_user: bool,
     interrupted: CancellationToken,
 }
 
-/// One backup's share in a pause. It must be given to [`Containers::end_backup_pause`].
+/// One backup's hold on a paused container. Must be passed to [`Containers::end_backup_pause`].
 pub(crate) struct BackupPause {
     container: Arc<Container>,
-    /// Is cancelled before the container runs again for another reason than the end of its backups.
+    /// Cancelled if the container is about to resume before its backups have finished.
     pub(crate) interrupted: CancellationToken,
 }
 
 impl Containers {
-    /// Waits until no backup or restore needs the volumes of a container at rest. Call it before taking the
-    /// container's lock, which a backup takes while it holds the volumes.
+    /// Waits until no backup or restore holds the container's volumes. Call this before taking the container's lock,
+    /// which a backup takes while holding the volumes.
     pub(super) async fn lock_volumes_for_start(&self, info: &ContainerInfo) -> VolumeLock {
         let names = info.mounts.iter().map(|mount| mount.name.clone());
         let names: BTreeSet<String> = names.filter(|name| !name.is_empty()).collect();
@@ -82,7 +82,7 @@ impl Containers {
         }
     }
 
-    /// Returns whether the container is to be resumed.
+    /// Releases one backup's hold. Returns `true` if the container should be resumed.
     fn count_down(&self, id: &ContainerId) -> bool {
         let mut pauses = lock(&self.backup_pauses);
         let Some(count) = pauses.get_mut(id) else { return false };
@@ -106,7 +106,7 @@ impl Containers {
         lock(&self.backup_pauses).get(id).is_some_and(|count| !count.is_paused_by_user)
     }
 
-    /// Lets a backup's pause become the user's. Returns `false` if the container is not paused for a backup alone.
+    /// Converts a backup's pause into a user's pause. Returns `false` unless the container is paused only for a backup.
     pub(super) fn take_over_backup_pause(&self, id: &ContainerId) -> bool {
         let mut pauses = lock(&self.backup_pauses);
         let Some(count) = pauses.get_mut(id).filter(|count| !count.is_paused_by_user) else { return false };
@@ -123,7 +123,7 @@ impl Containers {
         }
     }
 
-    /// Resumes the containers that were paused for backups when the last daemon ended.
+    /// Resumes the containers that the previous daemon left paused for backups.
     pub(crate) async fn end_abandoned_backup_pauses(&self) {
         for mark in std::fs::read_dir(self.marks()).into_iter().flatten().flatten() {
             let id = mark.file_name().to_string_lossy().into_owned();

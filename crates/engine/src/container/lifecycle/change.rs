@@ -1,4 +1,4 @@
-//! `rename`, `update`, `commit`, image removal: changes that start nothing.
+//! Container changes that start no process, such as `rename`, `update` and `commit`.
 
 use super::Containers;
 use crate::container::spec::resources;
@@ -81,7 +81,7 @@ impl Containers {
         Ok(warnings)
     }
 
-    /// Writes the limits that changed into the live control groups.
+    /// Writes changed resource limits to the running container's cgroups. Returns warnings.
     fn apply_limits(&self, before: &ContainerInfo, after: &ContainerInfo) -> Result<Vec<String>> {
         let path = self.paths.cgroup_path(after);
         let mut warnings = Vec::new();
@@ -158,7 +158,7 @@ impl Containers {
             )));
         }
         let path = self.paths.cgroup_path(&info);
-        // It may end at any moment.
+        // The container may exit at any moment, in which case nothing is frozen.
         let frozen =
             pause && info.state.status == ContainerStatus::Running && freezer::set(&self.kernel, &path, true).await?;
         let stored = self.store_layer(&info, &mut image).await;
@@ -194,7 +194,7 @@ impl Containers {
     }
 }
 
-/// Zero means "as it was".
+/// Merges an update into the current resource limits. Zero or empty values leave a limit unchanged.
 fn merge(before: &Resources, wanted: &Resources) -> Resources {
     let number = |wanted: i64, before: i64| if wanted == 0 { before } else { wanted };
     let text = |wanted: &String, before: &String| if wanted.is_empty() { before.clone() } else { wanted.clone() };
@@ -215,7 +215,7 @@ fn merge(before: &Resources, wanted: &Resources) -> Resources {
         memory_swappiness: before.memory_swappiness,
         unknown: before.unknown.clone(),
     };
-    // Two ways to say the same; the newer wish is meant.
+    // `nano_cpus` and quota/period express the same limit; the one in the update wins.
     if wanted.nano_cpus != 0 {
         (out.cpu_period_us, out.cpu_quota_us) = (0, 0);
     } else if wanted.cpu_quota_us != 0 || wanted.cpu_period_us != 0 {
@@ -226,7 +226,7 @@ fn merge(before: &Resources, wanted: &Resources) -> Resources {
 
 type Writes = Vec<(&'static str, String)>;
 
-/// Files to write, per controller, in an order the kernel accepts.
+/// Returns the cgroup file writes for each controller, in an order that the kernel accepts.
 fn limit_files(before: &Resources, after: &Resources, v2: bool) -> Vec<(&'static str, Writes)> {
     let mut out = Vec::new();
     if (after.memory_bytes, after.memory_swap_bytes) != (before.memory_bytes, before.memory_swap_bytes) {
@@ -278,14 +278,13 @@ fn memory_files(before: &Resources, after: &Resources, v2: bool) -> Writes {
     }
     let memory = ("memory.limit_in_bytes", after.memory_bytes.to_string());
     let swap = ("memory.memsw.limit_in_bytes", swap.to_string());
-    // The kernel wants memory to stay below memory plus swap at every step. No limit is the largest.
+    // The memory limit must never exceed the memory+swap limit. "Unlimited" counts as the largest value.
     let grows = before.memory_bytes > 0 && after.memory_bytes > before.memory_bytes;
     if grows { vec![swap, memory] } else { vec![memory, swap] }
 }
 
-/// The weight of version 2 that stands for shares of version 1: the formula of the OCI
-/// runtimes, which libcontainer applies at the start, too. It takes the defaults of both
-/// (1024 and 100) for the same.
+/// Converts cgroup v1 CPU shares to a v2 weight with the OCI runtimes' formula, which libcontainer also uses at start.
+/// It maps the default 1024 to the default 100.
 fn weight_of(shares: i64) -> i64 {
     const SHARES_MIN: i64 = 2;
     const SHARES_MAX: i64 = 262_144;
@@ -293,7 +292,7 @@ fn weight_of(shares: i64) -> i64 {
     if shares <= SHARES_MIN {
         return 1;
     }
-    // Exact: the number has 18 bits.
+    // The conversion to `f64` is exact for an 18-bit number.
     let logarithm = (shares.min(SHARES_MAX) as f64).log2();
     let exponent = (logarithm * logarithm + 125.0 * logarithm) / 612.0 - 7.0 / 34.0;
     (10_f64.powf(exponent).ceil() as i64).clamp(1, WEIGHT_MAX)

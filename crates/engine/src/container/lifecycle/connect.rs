@@ -1,4 +1,4 @@
-//! `network connect` and `disconnect`, and other changes to a container's legs.
+//! `network connect`, `network disconnect` and other changes to a container's network endpoints.
 
 use super::Containers;
 use crate::container::record;
@@ -30,7 +30,7 @@ impl Containers {
         if matches!(name.as_str(), "host" | "none") {
             return Err(Error::invalid("container cannot be connected to host network or disconnected from it"));
         }
-        // Before the start it is only a wish, which the new one replaces.
+        // Before the start, an endpoint is only configuration and can be replaced.
         if info.endpoints.get(&name).is_some_and(|leg| !leg.endpoint_id.is_empty()) {
             return Err(Error::forbidden(format!("endpoint with name {} already exists in network {name}", info.name)));
         }
@@ -44,7 +44,7 @@ impl Containers {
         let info = container.change(|info| {
             info.endpoints.insert(name.clone(), leg);
             info.ports = ports;
-            // With its first real network, a container without one has left `none`.
+            // Connecting to a real network detaches the container from `none`.
             info.endpoints.remove("none");
             if info.host.network_mode == "none" {
                 info.host.network_mode.clone_from(&name);
@@ -62,7 +62,7 @@ impl Containers {
         let network = self.networks.find(network)?;
         let container = match self.registry.find(container) {
             Ok(container) => container,
-            // A leg of a container nobody knows any more.
+            // The endpoint belongs to a container that no longer exists.
             Err(_) if force => return Ok(()),
             Err(error) => return Err(error),
         };
@@ -115,7 +115,7 @@ impl Containers {
     }
 }
 
-/// Makes a plan that was carried out part of what the container is.
+/// Records the endpoints, ports and sandbox of an applied network plan in the container's state.
 pub(super) fn adopt_plan(container: &Container, plan: &Plan, shim_pid: u32) {
     container.change(|info| {
         for (name, leg) in &plan.endpoints {

@@ -1,4 +1,4 @@
-//! `create`: everything is checked before the first effect, and undone if a later one fails.
+//! Container creation. Everything is validated before the first side effect, and a later failure is rolled back.
 
 use super::Containers;
 use crate::container::image_mounts::image_point;
@@ -26,10 +26,10 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// Attempts to find a generated name nobody has.
+/// Maximum attempts to generate an unused container name.
 const NAME_ATTEMPTS_MAX: u32 = 20;
 
-/// Clients that pull what is missing look for the name with its tag.
+/// Adds the default tag to a "No such image" error, because clients that pull missing images look for it.
 fn with_tag(error: Error, name: &str) -> Error {
     match Reference::parse(name) {
         Ok(reference) if error.kind == ErrorKind::NotFound => {
@@ -47,7 +47,7 @@ impl Containers {
         }
         let wanted = spec.image_id.as_ref().unwrap_or(&spec.config.image);
         let image = self.images.resolve(wanted).map_err(|error| with_tag(error, wanted))?;
-        // Clients take "not found" for a missing image and fetch it.
+        // Clients interpret "not found" as a missing image and pull it, so use another error kind.
         Box::pin(self.create_from(id, image, spec)).await.map_err(|error| match error.kind {
             ErrorKind::NotFound => Error::invalid(error.message),
             _ => error,
@@ -62,7 +62,7 @@ impl Containers {
     ) -> Result<(ContainerId, Vec<String>)> {
         let ContainerSpec { name, config, mut host, networks, plugin, without_image_volumes, files, image_id: _ } =
             spec;
-        // Most are started as soon as they are there.
+        // Most containers are started right after creation.
         shim::expect_start();
         let own_volumes = without_image_volumes.then(|| config.volumes.clone());
         let mut config = merge::with_image(config, &image.config);
@@ -80,7 +80,7 @@ impl Containers {
         check_links(&|name| self.registry.info(name), &endpoints)?;
         self.check_volumes_from(&host)?;
         let reservation = self.reserve_name(&name, &id)?;
-        // Last of all: what is refused makes no folders on the host.
+        // Do this last, so that a rejected request creates no directories on the host.
         sources::prepare(&wishes).await?;
         let layers = self.images.layer_dirs(&image.id)?;
         let mut info = ContainerInfo {
@@ -110,7 +110,7 @@ impl Containers {
         Ok((id, warnings))
     }
 
-    /// The effects: volumes, directories, the image's content of new volumes, the record.
+    /// Creates the container's volumes, directories and record, and fills new volumes from the image.
     async fn make(self: &Arc<Self>, info: &mut ContainerInfo, wishes: Vec<Wish>, layers: Vec<PathBuf>) -> Result<()> {
         let mut fresh = Vec::new();
         for wish in wishes {
@@ -160,7 +160,7 @@ impl Containers {
             host.log_config.driver = "json-file".into();
         }
         if let Some(other) = host.network_mode.strip_prefix("container:") {
-            // Stored by id: names change.
+            // Store the ID, because names can change.
             host.network_mode = format!("container:{}", self.registry.info(other)?.id);
         }
         for mode in [&mut host.pid_mode, &mut host.ipc_mode] {
@@ -180,7 +180,7 @@ impl Containers {
         Ok(host)
     }
 
-    /// The host name has a rule for each mode of the network.
+    /// Sets and validates the hostname according to the network and UTS modes.
     fn named_config(
         &self,
         mut config: ContainerConfig,
@@ -193,7 +193,7 @@ impl Containers {
             if !config.hostname.is_empty() {
                 return conflict("network");
             }
-            // Both have one `/etc/hosts`.
+            // Both containers share one `/etc/hosts`.
             let other = self.registry.info(other)?;
             config.hostname.clone_from(&other.config.hostname);
             config.domainname.clone_from(&other.config.domainname);
@@ -262,7 +262,7 @@ impl Containers {
         Ok(())
     }
 
-    /// Mounts of the containers in `--volumes-from`, unless the target is taken.
+    /// Returns the mounts inherited through `--volumes-from`, except those whose target is already used.
     fn mounts_of_others(&self, info: &ContainerInfo) -> Result<Vec<MountPoint>> {
         let mut out: Vec<MountPoint> = Vec::new();
         for other in &info.host.volumes_from {
@@ -334,14 +334,14 @@ impl Containers {
     }
 }
 
-/// Returns where a subpath leads now, for `inspect` and `--volumes-from`.
+/// Resolves a volume subpath to its current host path, for `inspect` and `--volumes-from`.
 async fn subpath(volume: &str, root: &str, wanted: &str) -> Result<String> {
     let opened = VolumeSource { root: root.into(), subpath: wanted.into() }.open(volume).await?;
     Ok(std::fs::read_link(fd_path(&opened))?.to_string_lossy().into_owned())
 }
 
-/// The root of an overlay looks like its upper directory. Everybody may enter it, whatever the image's archive
-/// says of its root: that is often the mode of a temporary directory.
+/// Creates a container's overlay directories. The upper directory, which determines the root's mode, is always 0755,
+/// because the root in an image's archive often has the mode of a temporary directory.
 fn make_overlay_dirs(overlay: &Path) -> Result<()> {
     let upper = overlay.join("diff");
     for dir in [&upper, &overlay.join("work"), &overlay.join("merged")] {
@@ -356,7 +356,7 @@ fn image_has(directory: &str, layers: &[PathBuf]) -> bool {
     Tree::of_layers(layers).is_ok_and(|tree| tree.open(directory, flags).is_ok())
 }
 
-/// Gives an empty volume what the image has at its place.
+/// Copies the image's content at `target` into the volume, if the volume is empty.
 fn populate(volume: &OwnedFd, target: &str, layers: &[PathBuf]) -> Result<()> {
     let volume = fd_path(volume);
     if std::fs::read_dir(&volume)?.next().is_some() {
@@ -366,7 +366,7 @@ fn populate(volume: &OwnedFd, target: &str, layers: &[PathBuf]) -> Result<()> {
     let flags = rustix::fs::OFlags::RDONLY | rustix::fs::OFlags::DIRECTORY;
     match tree.open(target, flags) {
         Ok(directory) => Ok(crate::volume::copy::copy_tree(&fd_path(&directory), &volume)?),
-        // The image has nothing, or no directory, there.
+        // The image has no directory at that path.
         Err(_) => Ok(()),
     }
 }

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 impl Containers {
-    /// Refuses all starts from now on, restarts by policy included.
+    /// Rejects all further container starts, including restarts by policy.
     pub(crate) fn begin_host_shutdown(&self) {
         self.host_shutdown.store(true, Ordering::SeqCst);
     }
@@ -19,7 +19,8 @@ impl Containers {
         self.host_shutdown.load(Ordering::SeqCst)
     }
 
-    /// Must be called with the container's lock held, so that no start slips past a stop.
+    /// Fails if the host is shutting down. Call this with the container's lock held, so that a start cannot race with
+    /// the stop.
     pub(super) fn check_host_is_up(&self) -> Result<()> {
         if self.is_host_shutting_down() {
             return Err(Error::unavailable("cannot start a container: the host is shutting down"));
@@ -27,7 +28,7 @@ impl Containers {
         Ok(())
     }
 
-    /// Stops the selected containers side by side, each with its own signal and timeout.
+    /// Stops the selected containers concurrently, each with its own stop signal and timeout.
     pub(crate) async fn stop_for_host_shutdown(self: &Arc<Self>, is_selected: impl Fn(&ContainerInfo) -> bool) {
         let selected = self.registry.all().into_iter().filter(|container| is_selected(&container.info()));
         join_all(selected.map(|container| self.stop_one(container))).await;

@@ -1,5 +1,5 @@
-//! The absolute paths in a container's record. They are derived again on loading, so that the data root can move,
-//! and are still stored, as older versions use them as they are.
+//! The absolute paths in a container's record. They are recomputed on load so that the data root can move, but are
+//! still stored because older versions read them.
 
 use super::Containers;
 use skep_model::container::{ContainerInfo, MountKind};
@@ -23,7 +23,8 @@ impl Containers {
         info.work_dir = text(overlay.join("work"));
     }
 
-    /// Points a loaded record at the present data root; bind mounts are the user's and stay. Returns whether it changed.
+    /// Updates a loaded record's paths for the current data root, leaving bind mounts alone. Returns whether anything
+    /// changed.
     pub(super) fn relocate(&self, info: &mut ContainerInfo) -> bool {
         // `<data root>/containers/<id>/hosts`
         let old_root = Path::new(&info.hosts_path).ancestors().nth(3).unwrap_or(&self.config.data_root).to_owned();

@@ -1,4 +1,4 @@
-//! Telling that a container ran out of memory when it happens, and not when it ends.
+//! Emits a container's `oom` event when the OOM kill happens, rather than at exit.
 
 use super::Containers;
 use crate::container::registry::Container;
@@ -9,7 +9,7 @@ use tokio::io::Interest;
 use tokio_util::sync::CancellationToken;
 
 impl Containers {
-    /// Watches a container that has a limit, for as long as its run.
+    /// Watches a container that has a memory limit for OOM kills until it exits.
     pub(super) fn watch_memory(self: &Arc<Self>, container: &Arc<Container>, run_ended: &CancellationToken) {
         container.forget_out_of_memory();
         let info = container.info();
@@ -21,7 +21,7 @@ impl Containers {
             watched.and_then(|(memory, fd)| Ok((memory, crate::sys::process::watch(fd, Interest::READABLE)?)));
         let (mut memory, events) = match watched {
             Ok(watched) => watched,
-            // Its end tells it then.
+            // An OOM kill is then reported at exit instead.
             Err(error) => return tracing::debug!(id = %info.id, %error, "its memory cannot be watched"),
         };
         let (this, container, run_ended) = (self.clone(), container.clone(), run_ended.clone());
@@ -32,7 +32,7 @@ impl Containers {
                     ready = events.readable() => ready,
                 };
                 let Ok(mut ready) = ready else { return };
-                // Only that there was something matters.
+                // Drain the descriptor; its content is irrelevant.
                 let _ = rustix::io::read(events.get_ref(), &mut [0; 4096]);
                 ready.clear_ready();
                 if memory.has_happened() && !run_ended.is_cancelled() {

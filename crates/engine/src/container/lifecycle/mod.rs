@@ -1,4 +1,4 @@
-//! The state machine of containers: the verbs that change a container's record.
+//! The container state machine: the operations that change a container's record.
 
 mod adopt;
 mod backup_pause;
@@ -31,7 +31,7 @@ use backup_pause::BackupPauses;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
-/// The parts that run a container's processes and carry their output.
+/// The components that run a container's processes and ship their logs.
 pub(crate) struct Processes {
     pub(crate) launcher: Arc<Launcher>,
     pub(crate) execs: Arc<Execs>,

@@ -13,10 +13,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 const RESTART: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(60));
-/// A run this long makes the next restart quick again.
+/// After running this long, a container's restart back-off is reset.
 const STABLE_RUN: Duration = Duration::from_secs(10);
 
-/// Whether a policy wants a process started again.
+/// Whether the restart policy calls for a restart after this exit code.
 pub(super) fn wants_restart(info: &ContainerInfo, exit_code: i32) -> bool {
     let policy = &info.host.restart_policy;
     let within = policy.maximum_retry_count == 0 || info.restart_count < policy.maximum_retry_count;
@@ -27,7 +27,7 @@ pub(super) fn wants_restart(info: &ContainerInfo, exit_code: i32) -> bool {
     }
 }
 
-/// The pause before the next restart: doubling, quick again after a stable run.
+/// Returns the delay before the next restart. It doubles each time and resets after a stable run.
 fn next_backoff(backoff: &mut Option<Backoff>, ran: Duration) -> Duration {
     if ran >= STABLE_RUN {
         *backoff = None;
@@ -36,7 +36,7 @@ fn next_backoff(backoff: &mut Option<Backoff>, ran: Duration) -> Duration {
 }
 
 impl Containers {
-    /// Watches a process to its end, and what comes of it.
+    /// Spawns a task that waits for the container's process to exit and then handles the exit.
     pub(super) fn watch_process(self: &Arc<Self>, container: Arc<Container>, started: Started) {
         self.shipper.ship_log(&container);
         let this = self.clone();
@@ -46,13 +46,13 @@ impl Containers {
                 Some(record) => record,
                 None => this.end_lost(&container.info()).await,
             };
-            // From here on it must not be torn: a shutdown waits for it.
+            // Exit handling must not be cancelled halfway, so daemon shutdown waits for it.
             let tasks = this.tasks.clone();
             tasks.finish(async move { this.process_ended(container, started, record).await });
         });
     }
 
-    /// Ends a container whose shim was killed, in its place.
+    /// Kills the processes and removes the cgroups of a container whose shim was killed.
     pub(super) async fn end_lost(&self, info: &ContainerInfo) -> ExitRecord {
         let groups = self.paths.cgroup_path(info);
         let end = move || {
@@ -87,11 +87,11 @@ impl Containers {
         }
     }
 
-    /// Takes the network away, writes the exit down and tells everybody.
+    /// Handles an exit: releases the network and volumes, saves the record, and emits events.
     pub(super) async fn settle(self: &Arc<Self>, container: &Container, exit: &ExitRecord, restart: bool) {
         let info = container.info();
         self.networks.release(&info).await;
-        // Who hears of the end, and looks, finds no leg any more.
+        // Clear the endpoints first, so that a client reacting to the event sees none.
         let info = container.change(|info| info.endpoints.values_mut().for_each(clear_leg));
         self.execs.forget_execs(&info.id);
         clear_run_dir(&self.paths.run_dir(&info.id));
@@ -126,7 +126,7 @@ impl Containers {
             info.ports.clear();
             info.sandbox_key.clear();
         };
-        // Before the waiters hear of it: who asks after a wait finds it written.
+        // Save before waking waiters, so that the exit is on disk when a `wait` returns.
         let mut after = (*info).clone();
         edit(&mut after);
         if let Err(error) = record::save(&self.paths.container_dir(&info.id), &after, false) {

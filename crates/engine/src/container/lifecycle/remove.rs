@@ -1,4 +1,4 @@
-//! `rm`: nothing of a container remains.
+//! Removes a container and all its files (`rm`).
 
 use super::Containers;
 use crate::container::RemoveOptions;
@@ -10,7 +10,7 @@ use skep_model::{Error, Result};
 use std::path::Path;
 use std::sync::Arc;
 
-/// Attempts of a forced removal, which may race with restarts.
+/// Maximum attempts of a forced removal, which can race with restarts.
 const FORCE_TRIES: usize = 5;
 
 impl Containers {
@@ -39,7 +39,7 @@ impl Containers {
             }
             let removed = self.remove_stopped(&container, options.volumes, options.force).await;
             tries += 1;
-            // One that was just being started, by its policy or by a user, runs only now.
+            // A concurrent start, by policy or by a user, may have completed in the meantime.
             let runs_now = removed.is_err() && container.info().state.status.is_running();
             if !(options.force && runs_now && tries < FORCE_TRIES) {
                 return removed;
@@ -47,7 +47,7 @@ impl Containers {
         }
     }
 
-    /// `--rm`: with its anonymous volumes. A user's `rm` may be faster, which is fine.
+    /// Removes an exited `--rm` container and its anonymous volumes. Losing the race to a user's `rm` is harmless.
     pub(super) async fn remove_after_exit(self: &Arc<Self>, container: &Arc<Container>) {
         if let Err(error) = self.remove_stopped(container, true, false).await {
             tracing::debug!(id = %container.info().id, %error, "not removed after exit");
@@ -59,12 +59,12 @@ impl Containers {
         let info = container.info();
         match info.state.status {
             ContainerStatus::Created | ContainerStatus::Exited | ContainerStatus::Dead => {}
-            // `--rm` had the turn before: it is gone, which is what was asked for.
+            // `--rm` already removed the container, which satisfies the request.
             ContainerStatus::Removing if force && info.host.auto_remove => return Ok(()),
             ContainerStatus::Removing => {
                 return Err(Error::conflict(format!("removal of container {} is already in progress", info.id)));
             }
-            // It was started again while we waited for our turn.
+            // The container was restarted while we waited for its lock.
             _ if force => return Err(Error::conflict(format!("container {} was started again", info.id))),
             _ => {
                 return Err(Error::conflict(format!(
@@ -82,7 +82,7 @@ impl Containers {
             failed => failed,
         };
         if let Err(error) = removed {
-            // Docker's word for a container that could not be taken apart.
+            // Docker marks a container that could not be removed as dead.
             container.change(|info| {
                 info.state.status = if before == ContainerStatus::Created { before } else { ContainerStatus::Dead };
                 info.state.error.clone_from(&error.message);
@@ -100,20 +100,19 @@ impl Containers {
         Ok(())
     }
 
-    /// Without `-v` the container's anonymous volumes stay, and must survive a crash from now on.
+    /// Without `-v`, marks the container's anonymous volumes as kept, so that they survive a crash.
     fn keep_volumes(&self, info: &ContainerInfo, remove: bool) -> Result<()> {
         let mut volumes = info.mounts.iter().filter(|point| point.kind == MountKind::Volume && !remove);
         volumes.try_for_each(|point| self.volumes.keep(&point.name))
     }
 
-    /// The record goes first: after a crash in between, the rest belongs to nobody and is
-    /// swept at the next start.
+    /// Deletes a container's files, record first. After a crash in between, the next startup sweeps the orphaned rest.
     pub(super) async fn delete_files(&self, info: &ContainerInfo) -> Result<()> {
         clear_run_dir(&self.paths.run_dir(&info.id));
         let dirs = [self.paths.container_dir(&info.id), self.paths.overlay_dir(&info.id)];
         let groups = self.paths.cgroup_path(info);
         let work = move || {
-            // What its shim could not remove: nobody will know later whose they were.
+            // Remove cgroups that the shim left behind; without the record they could not be identified.
             skep_cgroup::Groups::of_path(Path::new(&groups)).remove();
             dirs.iter().try_for_each(|dir| delete_tree(dir))
         };

@@ -1,5 +1,5 @@
-//! Gives running containers the daemon's new API socket. A bind mount holds the socket file of the daemon that ran
-//! when the container started, and nothing listens on that file once that daemon has ended.
+//! Remounts the daemon's API socket in running containers. A bind mount keeps the socket file of the daemon that
+//! started the container, and nothing listens on it after that daemon exits.
 
 use super::Containers;
 use crate::container::shim;
@@ -13,7 +13,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// The source of another bind mount may be on a machine that does not respond.
+/// The timeout for remounting, since another bind mount's source may be on an unresponsive remote host.
 const REMOUNT_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Containers {

@@ -1,4 +1,5 @@
-//! `start`: run directory, shim, network, go. What was done is undone if a step fails.
+//! Starts a container: prepares the run directory, spawns the shim, connects the network, then runs the process. A
+//! failure is rolled back.
 
 use super::Containers;
 use crate::container::attach::connect_pending;
@@ -20,7 +21,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long the shim of the last run may take to let go of the root filesystem.
+/// How long to wait for the previous run's shim to release the root file system.
 const LAST_SHIM_MAX: Duration = Duration::from_secs(10);
 const EXIT_CODE_NOT_STARTED: i32 = 128;
 
@@ -28,7 +29,7 @@ impl Containers {
     pub(crate) async fn start(self: &Arc<Self>, name: &str) -> Result<()> {
         let container = self.registry.find(name)?;
         self.check_host_is_up()?;
-        // A refusal does not wait for a backup.
+        // Check early, so that a rejected start does not wait for a backup.
         check_not_running(settled_status(&container).await)?;
         let volumes = self.lock_volumes_for_start(&container.info()).await;
         let mut owned = container.lock().await;
@@ -53,7 +54,7 @@ impl Containers {
         result
     }
 
-    /// Starts a container whose turn it is.
+    /// Starts a container whose lock is held.
     pub(super) async fn start_locked(self: &Arc<Self>, container: &Arc<Container>, owned: &mut Owned) -> Result<()> {
         if let Some((pid, ticks)) = owned.last_shim.take() {
             let _ = tokio::time::timeout(LAST_SHIM_MAX, shim::wait_gone(pid, ticks)).await;
@@ -69,7 +70,7 @@ impl Containers {
         owned.run_ended = tokio_util::sync::CancellationToken::new();
         let info = note_start(container, &started);
         if let Err(error) = record::save(&self.paths.container_dir(&info.id), &info, false) {
-            // It runs: its shim's record tells that, too.
+            // The container is running anyway, and the shim's record shows that too.
             tracing::error!(id = %info.id, %error, "cannot record a start");
         }
         for point in info.mounts.iter().filter(|point| !point.name.is_empty()) {
@@ -89,8 +90,7 @@ impl Containers {
         Ok(())
     }
 
-    /// Makes up for a record that an engine did not live to write: its shim had started the
-    /// process by then. The record of a start says when it was.
+    /// Records a start that the previous daemon did not live to save, using the shim's start record.
     pub(super) fn note_unrecorded_start(&self, container: &Container, started: &Started) {
         let info = container.info();
         if info.state.started_at == started.at {
@@ -110,7 +110,7 @@ impl Containers {
     fn record_failure(&self, container: &Container, failure: ExitRecord) -> Error {
         drop(container.take_pending());
         let info = container.change_at_exit(|info| {
-            // Docker leaves a container that never ran as created, one that did as exited.
+            // As in Docker, a container that never ran stays `created`; one that did becomes `exited`.
             if info.state.started_at.is_set() {
                 info.state.status = ContainerStatus::Exited;
             } else {
@@ -162,7 +162,7 @@ impl Containers {
         plan: &Plan,
         run_dir: &Path,
     ) -> Result<Started, ExitRecord> {
-        // The shim moves processes in some 10 ms. Again, for a container that was created long ago.
+        // The shim joins cgroups in about 10 ms. Warm up again, since the container may have been created long ago.
         shim::expect_start();
         clear_run_dir(run_dir);
         let subpaths = Subpaths::of(&self.volumes, info, run_dir).await.map_err(not_started)?;
@@ -181,7 +181,7 @@ impl Containers {
     }
 }
 
-/// Returns a container's status once the change that is under way has ended.
+/// Returns a container's status after any operation in progress has finished.
 async fn settled_status(container: &Container) -> ContainerStatus {
     let _owned = container.lock().await;
     container.info().state.status
@@ -195,7 +195,7 @@ fn check_not_running(status: ContainerStatus) -> Result<()> {
     }
 }
 
-/// A container's state from here on.
+/// Marks a container as running and resets the state of its previous run.
 fn note_start(container: &Container, started: &Started) -> Arc<ContainerInfo> {
     container.change(|info| {
         info.state.status = ContainerStatus::Running;

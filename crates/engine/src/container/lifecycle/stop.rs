@@ -1,4 +1,4 @@
-//! `stop`, `kill`, `restart`, `pause`, `unpause`.
+//! Container `stop`, `kill`, `restart`, `pause` and `unpause`.
 
 use super::Containers;
 use crate::container::registry::Container;
@@ -9,16 +9,16 @@ use skep_model::{Error, Result};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// After SIGKILL the kernel needs a moment to take a process apart.
+/// How long to wait for a container to exit after SIGKILL.
 const KILL_MAX: Duration = Duration::from_secs(10);
 const STOP_TIMEOUT_DEFAULT_S: i64 = 10;
 const SIGNAL_MAX: i32 = 64;
 const SIGKILL: i32 = libc::SIGKILL;
 
-/// `SIGTERM`, `term`, `15`, `RTMIN+3`.
+/// Parses a signal such as `SIGTERM`, `term`, `15` or `RTMIN+3`.
 ///
 /// # Errors
-/// `invalid signal: x`
+/// The signal is unknown.
 pub(super) fn signal_number(text: &str) -> Result<i32> {
     let bad = || Error::invalid(format!("invalid signal: {text}"));
     if let Ok(number) = text.parse::<i32>() {
@@ -63,7 +63,7 @@ impl Containers {
         Ok(())
     }
 
-    /// Stops without telling that it was asked for; nothing to do if it does not run.
+    /// Stops a container without emitting a `stop` event. Does nothing if it is not running.
     pub(super) async fn stop_container(
         self: &Arc<Self>,
         container: &Arc<Container>,
@@ -77,7 +77,7 @@ impl Containers {
         self.signal_and_wait(container, timeout_s, signal).await
     }
 
-    /// Sends the stop signal, and SIGKILL after the timeout. `None` is the container's own signal or timeout.
+    /// Sends the stop signal, then SIGKILL after the timeout. `None` uses the container's configured signal or timeout.
     pub(super) async fn signal_and_wait(
         &self,
         container: &Container,
@@ -88,7 +88,7 @@ impl Containers {
         let timeout_s = timeout_s.unwrap_or_else(|| stop_timeout_s(&info.config));
         let mut ended = container.subscribe();
         let ended = async move {
-            // An error means that the container is gone, which is ended enough.
+            // An error means that the container was removed, so it has stopped too.
             let _ = ended.wait_for(|snapshot| !snapshot.info.state.status.is_running()).await;
         };
         tokio::pin!(ended);
@@ -116,7 +116,7 @@ impl Containers {
         })
     }
 
-    /// No automatic restart until a user starts it again.
+    /// Disables automatic restarts until a user starts the container again.
     fn mark_stopped(&self, container: &Container) {
         let info = container.change(|info| info.manually_stopped = true);
         container.cancel_restart();
@@ -125,7 +125,7 @@ impl Containers {
         }
     }
 
-    /// Whether it was between two runs, and now is not any more.
+    /// Cancels a pending restart. Returns `true` if the container has no running process.
     pub(super) async fn end_waiting_restart(&self, container: &Container) -> bool {
         let owned = container.lock().await;
         if owned.running.is_some() {
@@ -181,7 +181,7 @@ impl Containers {
     ) -> Result<()> {
         let signal = signal.filter(|text| !text.is_empty()).map(signal_number).transpose()?;
         let container = self.registry.find(name)?;
-        // Between stop and start nobody may take it for one to remove.
+        // Disable `--rm`, so that the container is not removed between stop and start.
         let auto_remove = container.info().host.auto_remove;
         container.change(|info| info.host.auto_remove = false);
         let stopped = if container.info().state.status.is_running() {
@@ -199,13 +199,13 @@ impl Containers {
         Ok(())
     }
 
-    /// Sends a signal to the container's process. One that just ended is no error.
+    /// Sends a signal to the container's main process. It is not an error if the process has just exited.
     pub(super) async fn send_signal(&self, info: &ContainerInfo, number: i32) -> Result<()> {
         match shim::request(&self.paths.run_dir(&info.id), &ShimRequest::Signal { number }).await {
             Ok(ShimReply::Ok | ShimReply::Exited(_)) => Ok(()),
             Ok(ShimReply::Error { message }) if message.contains("not running") => Ok(()),
             Ok(ShimReply::Error { message }) => Err(Error::internal(message)),
-            // The shim has left; its exit is on its way to us.
+            // The shim has exited, and the exit is about to be handled.
             Err(error) => {
                 tracing::debug!(id = %info.id, %error, "signal not delivered");
                 Ok(())
@@ -276,7 +276,7 @@ impl Containers {
     }
 }
 
-/// The seconds between a stop signal and SIGKILL; negative is for ever.
+/// Returns the seconds between the stop signal and SIGKILL. A negative value means no timeout.
 fn stop_timeout_s(config: &ContainerConfig) -> i64 {
     config.stop_timeout_s.unwrap_or(STOP_TIMEOUT_DEFAULT_S)
 }

@@ -1,5 +1,5 @@
-//! After a start: what nobody refers to is removed. Each list is either complete, or nothing is
-//! removed by it: an error must not make somebody's data look like a leftover.
+//! Removes orphaned container data at engine startup. Nothing is removed based on an incomplete listing, so that an I/O
+//! error cannot make user data look orphaned.
 
 use super::Containers;
 use crate::container::launcher::clear_run_dir;
@@ -12,11 +12,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 impl Containers {
-    /// Removes directories and control groups no record refers to.
+    /// Removes the directories and cgroups that no container record refers to.
     pub(crate) async fn sweep(self: &Arc<Self>) {
         let all = self.registry.infos();
         let known: BTreeSet<&str> = all.iter().map(|info| info.id.as_str()).collect();
-        // Whether one runs whose record cannot be read is not for us to decide.
+        // A container with an unreadable record may be running, so treat it as alive.
         let alive = || all.iter().filter(|info| info.state.status.is_running() || info.unreadable.is_some());
         let run_names: BTreeSet<PathBuf> = alive().map(|info| self.paths.run_dir(&info.id)).collect();
         self.sweep_run_dirs(&run_names);
@@ -48,8 +48,8 @@ impl Containers {
         }
     }
 
-    /// Only empty groups below our own parent, of containers that were here and do not run: other
-    /// daemons may have the same parent.
+    /// Removes the empty cgroups of this daemon's stopped or removed containers. Others are left alone, because another
+    /// daemon may share the parent cgroup.
     fn sweep_groups(&self, over: &BTreeSet<String>) {
         let parent = self.config.cgroup_parent.trim_matches('/');
         if parent.is_empty() {
@@ -57,7 +57,7 @@ impl Containers {
         }
         for root in self.kernel.cgroup_roots() {
             let dir = root.join(parent);
-            // One that is gone or in use stays as it is.
+            // Removal fails harmlessly for a cgroup that is gone or in use.
             for name in listed(&dir).iter().filter(|name| over.contains(*name)) {
                 let _ = std::fs::remove_dir(dir.join(name));
             }
@@ -65,7 +65,7 @@ impl Containers {
     }
 }
 
-/// Removes the folders of containers that are not known. Returns the ids of those.
+/// Removes the directories of unknown containers and returns their IDs.
 fn sweep_folders(root: &Path, known: &BTreeSet<&str>) -> Vec<String> {
     let mut swept = Vec::new();
     for name in listed(root) {
@@ -81,8 +81,8 @@ fn sweep_folders(root: &Path, known: &BTreeSet<&str>) -> Vec<String> {
     swept
 }
 
-/// Moves a run directory away. A shim that is about to start its container finds no place to
-/// say so, and ends it; one that has said so is found by what it wrote.
+/// Renames a run directory. A shim that is about to start its container then fails to write its start record and kills
+/// the container; one that already wrote it can be found through that record.
 fn set_aside(run_dir: &Path) -> PathBuf {
     let aside = run_dir.with_extension("aside");
     match std::fs::rename(run_dir, &aside) {
@@ -91,13 +91,13 @@ fn set_aside(run_dir: &Path) -> PathBuf {
     }
 }
 
-/// A shim nobody has a record of: it ends with its container.
+/// Kills the container of an orphaned shim, which makes the shim exit.
 fn end_shim(run_dir: &Path) {
     let Ok(Some(started)) = shim::read_started(run_dir) else { return };
     process::kill(started.pid, started.pid_start_ticks);
 }
 
-/// Folders to look through for leftovers. One that cannot be seen now is found at another start.
+/// Lists the subdirectories to check for leftovers. Any that cannot be listed now are handled at a later startup.
 fn listed(dir: &Path) -> Vec<String> {
     let (names, complete) = subdirectories(dir);
     if let Err(error) = complete {

@@ -1,5 +1,5 @@
-//! Containers whose record cannot be read: damaged, or written by a newer version. They are shown
-//! with what can be found out, and all that they have stays until somebody removes them by force.
+//! Containers whose record is damaged or was written by a newer version. They are listed with whatever can be
+//! recovered, and their data is kept until they are removed by force.
 
 use super::Containers;
 use crate::container::launcher::read_plan;
@@ -19,11 +19,11 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// For the shim of a container that is removed by force.
+/// How long to wait for the shim of a force-removed container to exit.
 const SHIM_END_MAX: Duration = Duration::from_secs(10);
 
-/// Whether a folder without a record is what a `create` left that was cut off: neither a start nor
-/// the container has written anything.
+/// Whether a directory without a record was left by an interrupted `create`: neither a start nor the container has
+/// written anything.
 pub(super) fn is_half_made(folder: &Path, overlay: &Path) -> bool {
     let names = |folder: &Path| match std::fs::read_dir(folder) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Some(Vec::new()),
@@ -35,8 +35,8 @@ pub(super) fn is_half_made(folder: &Path, overlay: &Path) -> bool {
         && names(&overlay.join("diff")).is_some_and(|names| names.is_empty())
 }
 
-/// Recovers the intact fields of a damaged record. Labels and the like are left out: by them programs find what
-/// they may replace or remove without asking.
+/// Recovers the intact fields of a damaged record. Labels and similar fields are omitted, because tools use them to
+/// find containers to replace or remove automatically.
 fn salvage(id: &ContainerId, error: &Unreadable) -> ContainerInfo {
     let mut fields = state_file::fields(&error.bytes);
     let mut config: Map<String, Value> = take(&mut fields, "config");
@@ -76,7 +76,7 @@ fn salvage(id: &ContainerId, error: &Unreadable) -> ContainerInfo {
 }
 
 impl Containers {
-    /// Shows a container whose record cannot be read, and keeps its name, addresses and files.
+    /// Registers a container whose record cannot be read, preserving its name, addresses and files.
     pub(super) fn keep_unreadable(self: &Arc<Self>, id: &ContainerId, error: &Unreadable) {
         let run_dir = self.paths.run_dir(id);
         let started = shim::read_started(&run_dir).ok().flatten();
@@ -96,7 +96,7 @@ impl Containers {
         }
         let info = container.change(|info| {
             if info.name.is_empty() {
-                // Where names are looked up, a container's own comes first.
+                // An endpoint's first DNS name is the container's name.
                 let known = info.endpoints.values().find_map(|leg| leg.dns_names.first().cloned());
                 info.name = known.unwrap_or_else(|| info.id.short().to_owned());
             }
@@ -109,7 +109,7 @@ impl Containers {
         );
     }
 
-    /// Restores the container's legs, from the plan of its start if the damaged record lacks them.
+    /// Restores the container's endpoints, from the run's network plan if the damaged record lacks them.
     fn keep_network(&self, container: &Container, started: &Started) {
         if container.info().endpoints.is_empty() || container.info().sandbox_key.is_empty() {
             match read_plan(&self.paths.run_dir(&container.info().id)) {
@@ -120,7 +120,7 @@ impl Containers {
         self.networks.adopt_legs(&container.info());
     }
 
-    /// It may end by itself.
+    /// Spawns a task that records the exit of a running container with an unreadable record.
     fn watch_unreadable(self: &Arc<Self>, container: Arc<Container>, started: Started) {
         let this = self.clone();
         self.tasks.watch(async move {
@@ -144,7 +144,7 @@ impl Containers {
         });
     }
 
-    /// Removes it only if that is the user's explicit wish.
+    /// Removes a container with an unreadable record. Requires `force`.
     pub(super) async fn remove_unreadable(
         self: &Arc<Self>,
         container: &Arc<Container>,
@@ -178,7 +178,7 @@ impl Containers {
         Ok(())
     }
 
-    /// Ends whatever runs of it.
+    /// Kills all processes of a container with an unreadable record.
     async fn end_unreadable(&self, info: &ContainerInfo) {
         self.end_lost(info).await;
         let Ok(Some(started)) = shim::read_started(&self.paths.run_dir(&info.id)) else { return };

@@ -1,4 +1,4 @@
-//! Lines as services read them.
+//! Encodes log lines in the syslog, GELF and Fluentd formats.
 
 use crate::container::{LogLine, Stream};
 use flate2::write::{GzEncoder, ZlibEncoder};
@@ -13,10 +13,10 @@ use skep_model::syslog::SyslogHead;
 use std::collections::BTreeMap;
 use std::io::{Error, Result, Write};
 
-/// Severities of syslog, which GELF has too: what a process writes to its standard error is an error.
+/// Syslog severities, also used by GELF. Lines from stderr are errors.
 const ERROR: u8 = 3;
 const INFORMATION: u8 = 6;
-/// Larger datagrams of GELF go in pieces, at most so many.
+/// Maximum size of a GELF datagram. Larger messages are split into at most `CHUNKS_MAX` chunks.
 const CHUNK_BYTES_MAX: usize = 1420;
 const CHUNKS_MAX: usize = 128;
 const CHUNK_MAGIC: [u8; 2] = [0x1e, 0x0f];
@@ -34,32 +34,32 @@ pub(super) enum Format {
         facility: u8,
         hostname: String,
         tag: String,
-        /// Each message begins with its length instead of ending with a newline.
+        /// Whether to use octet-counting framing (a length prefix) instead of a trailing newline.
         counts_bytes: bool,
     },
     Gelf {
-        /// In each message.
+        /// Fields added to every message.
         fields: Map<String, Value>,
         compression: Compression,
     },
     Fluentd {
         tag: String,
-        /// In each record.
+        /// Fields added to every record.
         fields: BTreeMap<String, String>,
         has_nanoseconds: bool,
-        /// The server says what it has.
+        /// Whether to request an acknowledgement from the server.
         wants_receipt: bool,
     },
 }
 
-/// Bytes for a connection, and the receipt that the service gives for them.
+/// An encoded batch for a stream connection, with the acknowledgement ID to expect.
 pub(super) struct Message {
     pub(super) bytes: Vec<u8>,
     pub(super) receipt: Option<String>,
 }
 
 impl Format {
-    /// For a connection.
+    /// Encodes a batch of lines for a stream connection.
     pub(super) fn message(&self, batch: &[LogLine]) -> Result<Message> {
         let mut bytes = Vec::new();
         match self {
@@ -100,7 +100,7 @@ impl Format {
         Ok(Message { bytes, receipt: None })
     }
 
-    /// For a service that takes datagrams: one or several for a line.
+    /// Encodes one line as one or more datagrams.
     pub(super) fn datagrams(&self, line: &LogLine) -> Result<Vec<Vec<u8>>> {
         let Self::Gelf { fields, compression } = self else {
             return Ok(vec![self.message(std::slice::from_ref(line))?.bytes]);
@@ -124,7 +124,7 @@ impl Format {
     }
 }
 
-/// A message in pieces that say which they are, if it is too large for one datagram.
+/// Splits a message into numbered GELF chunks if it is too large for one datagram.
 fn chunks(message: Vec<u8>, id: [u8; 8]) -> Vec<Vec<u8>> {
     if message.len() <= CHUNK_BYTES_MAX {
         return vec![message];
@@ -148,7 +148,7 @@ fn text(line: &LogLine) -> &[u8] {
 fn gelf(fields: &Map<String, Value>, line: &LogLine) -> Value {
     let mut message = fields.clone();
     message.insert("short_message".into(), String::from_utf8_lossy(text(line)).into());
-    // Seconds, to the millisecond.
+    // Seconds with millisecond precision.
     message.insert("timestamp".into(), json!((line.at.0 / 1_000_000) as f64 / 1000.0));
     message.insert("level".into(), severity(line).into());
     Value::Object(message)
@@ -162,7 +162,7 @@ fn record(fields: &BTreeMap<String, String>, line: &LogLine) -> BTreeMap<String,
     record
 }
 
-/// A time as Fluentd has it: seconds, or its own type with nanoseconds.
+/// A Fluentd timestamp: whole seconds, or an `EventTime` with nanoseconds.
 struct Moment {
     at: Timestamp,
     exact: bool,

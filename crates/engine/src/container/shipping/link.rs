@@ -14,14 +14,14 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpStream, UdpSocket, UnixStream, lookup_host};
 
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// A receipt is a few words.
+/// Maximum size of a Fluentd acknowledgement.
 const RECEIPT_BYTES_MAX: usize = 4096;
 
 pub(super) trait Duplex: AsyncRead + AsyncWrite + Send + Sync + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Sync + Unpin> Duplex for T {}
 
 pub(super) enum Link {
-    /// With the socket below it, which is asked whether the other side is there.
+    /// A stream connection, with its underlying socket for detecting that the peer has closed it.
     Stream(Box<dyn Duplex>, OwnedFd),
     Datagrams(UdpSocket),
 }
@@ -64,20 +64,20 @@ impl Link {
         in_time(connecting).await
     }
 
-    /// A service that went away is seen before lines are sent into nowhere.
+    /// Whether the peer still has the connection open. Checked before sending, so that lines are not lost.
     pub(super) fn is_open(&self) -> bool {
         let Self::Stream(_, socket) = self else { return true };
         let looked = recv(socket.as_raw_fd(), &mut [0], MsgFlags::MSG_PEEK | MsgFlags::MSG_DONTWAIT);
         matches!(looked, Ok(1..) | Err(Errno::EAGAIN))
     }
 
-    /// Returns when the service has the lines, as far as it says so.
+    /// Sends a batch of lines and waits for the acknowledgement, if the format requests one.
     pub(super) async fn send(&mut self, format: &Format, batch: &[LogLine]) -> Result<()> {
         match self {
             Self::Datagrams(socket) => {
                 for line in batch {
                     for datagram in format.datagrams(line)? {
-                        // A datagram may be lost anywhere, here too.
+                        // Datagram delivery is unreliable anyway, so ignore send errors.
                         let _ = socket.send(&datagram).await;
                     }
                 }
@@ -105,7 +105,7 @@ async fn read_receipt(stream: &mut dyn Duplex, expected: &str) -> Result<()> {
         if stream.read_buf(&mut answer).await? == 0 || answer.len() > RECEIPT_BYTES_MAX {
             return Err(Error::new(ErrorKind::UnexpectedEof, "it gives no receipt"));
         }
-        // What cannot be read yet is not whole.
+        // A parse error means that the response is still incomplete.
         if let Ok(receipt) = rmp_serde::from_slice::<Receipt>(&answer) {
             return if receipt.ack == expected { Ok(()) } else { Err(Error::other("it gives another receipt")) };
         }

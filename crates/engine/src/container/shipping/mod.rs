@@ -1,5 +1,5 @@
-//! Lines on their way to a log service behind a connection. They are read from the container's own log,
-//! so a service that is slow or away holds up no container, and gets what it missed when it is back.
+//! Ships container logs to external log services. Lines are read from the container's log file, so a slow or
+//! unreachable service never blocks the container and receives the missed lines later.
 
 mod encode;
 mod link;
@@ -23,28 +23,28 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::mpsc::Receiver;
 
-/// Lines that go over as one.
+/// Maximum number of lines sent in one batch.
 const BATCH_MAX: usize = 256;
 const RECONNECT: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(30));
-/// How long the last lines of a removed container are kept for a service that is away.
+/// How long to keep retrying a removed container's last lines while its log service is unreachable.
 const FAREWELL_MAX: Duration = Duration::from_secs(60);
-/// How long a removal waits for them.
+/// How long a container's removal waits for its last lines to be shipped.
 const LAST_LINES_MAX: Duration = Duration::from_secs(1);
-/// In a container's folder.
+/// The file in a container's directory that stores the shipping position.
 const POSITION_FILE: &str = "shipped.json";
 
-/// The last line that the service has. Several may have one time.
+/// Identifies the last shipped line by its timestamp and a count, since lines can share a timestamp.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 struct Position {
     at: Timestamp,
-    /// Lines of that time.
+    /// Number of shipped lines with that timestamp.
     count: u64,
 }
 
 impl Position {
     fn read(dir: &Path) -> Self {
         let bytes = std::fs::read(dir.join(POSITION_FILE)).unwrap_or_default();
-        // Lines that come twice are better than lines that are lost.
+        // An unreadable position restarts from the beginning: duplicates are better than lost lines.
         serde_json::from_slice(&bytes).unwrap_or_default()
     }
 
@@ -67,7 +67,8 @@ impl Shipper {
         Self { registry, logs, paths: shared.paths.clone(), tasks: shared.tasks.clone() }
     }
 
-    /// Sends a container's lines to its log service, if it has one behind a connection, until it has ended.
+    /// Spawns a task that ships a container's log until it exits. Does nothing if the shim sends the lines or there is
+    /// no log service.
     pub(crate) fn ship_log(&self, container: &Arc<Container>) {
         let info = container.info();
         let service = match Service::of(&info) {
@@ -77,12 +78,12 @@ impl Shipper {
         };
         let dir = self.paths.container_dir(&info.id);
         let (logs, container) = (self.logs.clone(), container.clone());
-        // Taken before the process can have ended: a removal waits for it.
+        // Take the lock before the process can exit, so that a removal waits for shipping.
         let turn = container.shipping.clone().try_lock_owned();
         self.tasks.watch(async move {
             let _turn = match turn {
                 Ok(turn) => turn,
-                // What an earlier run has left comes first.
+                // Wait for the previous run's lines to be shipped first.
                 Err(_) => container.shipping.clone().lock_owned().await,
             };
             let position = Position::read(&dir);
@@ -96,13 +97,13 @@ impl Shipper {
         });
     }
 
-    /// Before the log of a container goes: waits until its service has it. One that is away gets it from a file
-    /// that is open by then.
+    /// Waits briefly for a container's log to be shipped before it is deleted. After the timeout, shipping continues
+    /// from the open file.
     pub(crate) async fn ship_last_lines(&self, container: &Container) {
         let _ = tokio::time::timeout(LAST_LINES_MAX, container.shipping.lock()).await;
     }
 
-    /// After a start: what containers that do not run any more had still to send.
+    /// At engine startup, ships the unsent lines of stopped containers.
     pub(crate) fn ship_remains(&self) {
         for container in self.registry.all() {
             if !container.info().state.status.is_running() {
@@ -112,7 +113,7 @@ impl Shipper {
     }
 }
 
-/// One container's way to its service.
+/// Ships one container's log to its log service.
 struct Shipment {
     service: Service,
     dir: PathBuf,
@@ -123,7 +124,7 @@ struct Shipment {
 
 impl Shipment {
     async fn run(mut self, mut position: Position, mut lines: Receiver<LogLine>) {
-        // The log is read from the time of the last line on: the service has the first ones.
+        // Reading resumes at the last shipped timestamp, so skip the lines with it that were already sent.
         let mut known = position;
         let mut is_new = move |line: &LogLine| {
             let is_known = known.count > 0 && line.at == known.at;
@@ -144,13 +145,13 @@ impl Shipment {
             }
             batch.iter().for_each(|line| position.pass(line));
             let (dir, bytes) = (self.dir.clone(), serde_json::to_vec(&position).unwrap_or_default());
-            // Without its folder the container is removed, and nobody reads on.
+            // If the directory is gone, the container was removed and the position is not needed.
             let save = move || state_file::write(&dir.join(POSITION_FILE), &bytes, Durability::Whole);
             let _ = tokio::task::spawn_blocking(save).await;
         }
     }
 
-    /// Tries until the service has the lines; `false` when they are given up.
+    /// Retries until the batch is delivered. Returns `false` on giving up for a removed container.
     async fn deliver(&mut self, batch: &[LogLine]) -> bool {
         let (mut backoff, troubles) = (RECONNECT, Recurring::default());
         let mut removed_at = None;

@@ -23,7 +23,7 @@ pub(crate) struct Service {
 
 pub(super) enum Address {
     Unix(PathBuf),
-    /// `host:port`
+    /// A TCP address, as `host:port`.
     Tcp(String),
     Tls(String, TlsConnector),
     Udp(String),
@@ -39,10 +39,10 @@ impl fmt::Display for Address {
 }
 
 impl Service {
-    /// `None`: the driver has none, or one that takes datagrams, which the shim sends.
+    /// Returns the container's log service, or `None` if its driver has none or the shim sends the datagrams itself.
     ///
     /// # Errors
-    /// Options that make no sense, or certificates that cannot be read.
+    /// An option is invalid, or a certificate cannot be read.
     pub(crate) fn of(info: &ContainerInfo) -> Result<Option<Self>> {
         let config = &info.host.log_config;
         match config.driver.as_str() {
@@ -72,7 +72,7 @@ fn syslog(info: &ContainerInfo) -> Result<Option<Service>> {
         facility: facility(option(config, "syslog-facility"))?,
         hostname: hostname(),
         tag: tag(option(config, "tag"), info)?,
-        // As RFC 5425 has it over TLS.
+        // RFC 5425 requires octet counting over TLS.
         counts_bytes: kind == "tcp+tls" && format == skep_model::shim::SyslogFormat::Rfc5424,
     };
     Ok(Some(Service { target, format }))
@@ -145,7 +145,7 @@ fn fluentd(info: &ContainerInfo) -> Result<Service> {
     };
     let own = [
         ("container_id", info.id.0.clone()),
-        // Docker's own way to write a name.
+        // Docker prefixes container names with a slash.
         ("container_name", format!("/{}", info.name.trim_start_matches('/'))),
     ];
     let own = own.into_iter().map(|(name, value)| (name.to_owned(), value));
@@ -159,7 +159,7 @@ fn fluentd(info: &ContainerInfo) -> Result<Service> {
     Ok(Service { target, format })
 }
 
-/// An address with its port; without a host it is this machine.
+/// Adds the default port to an address that lacks one. An empty host becomes `localhost`.
 fn with_port(address: &str, usual: u16) -> String {
     let (host, port) = match address.rsplit_once(':') {
         Some((host, port)) if port.parse::<u16>().is_ok() && (!host.contains(':') || host.ends_with(']')) => {

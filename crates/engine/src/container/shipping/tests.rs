@@ -30,7 +30,7 @@ async fn accept(server: &TcpListener) -> BufReader<TcpStream> {
     BufReader::new(server.accept().await.unwrap().0)
 }
 
-/// The text of so many messages.
+/// Receives `count` messages and returns their texts.
 async fn receive(stream: &mut BufReader<TcpStream>, count: usize) -> Vec<String> {
     let mut texts = Vec::new();
     for _ in 0..count {
@@ -55,7 +55,7 @@ async fn a_service_that_was_away_gets_every_line_once() {
     let server = TcpListener::bind(address).await.unwrap();
     let mut stream = accept(&server).await;
     assert_eq!(receive(&mut stream, 3).await, ["a", "b", "c"]);
-    // It is restarted: the next line goes to the new one.
+    // The service restarts, so the next line goes over a new connection.
     drop(stream);
     sender.send(line(3, "d")).await.unwrap();
     let mut stream = accept(&server).await;
@@ -71,7 +71,7 @@ async fn a_new_start_goes_on_behind_the_last_line() {
     let server = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let position = Position { at: Timestamp(2), count: 2 };
     let (sender, lines) = mpsc::channel(16);
-    // As the log is read: from the time of the last line on.
+    // The log is re-read starting at the last shipped timestamp.
     for (at, text) in [(2, "b"), (2, "c"), (2, "d"), (3, "e")] {
         sender.send(line(at, text)).await.unwrap();
     }

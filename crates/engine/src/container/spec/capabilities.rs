@@ -24,10 +24,10 @@ const DEFAULT: [&str; 14] = [
 
 const ALL: &str = "ALL";
 
-/// The set, at most `available`.
+/// Returns the container's capabilities, limited to `available`.
 ///
 /// # Errors
-/// A name that is no capability, in Docker's words.
+/// A capability name is unknown. The message matches Docker's.
 pub(crate) fn wanted(host: &HostConfig, available: &BTreeSet<String>) -> Result<BTreeSet<String>> {
     let added = normalise(&host.cap_add, "CapAdd")?;
     let dropped = normalise(&host.cap_drop, "CapDrop")?;

@@ -15,20 +15,20 @@ use std::path::Path;
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Confinement {
     pub(crate) capabilities: BTreeSet<String>,
-    /// An OCI profile; `None` allows every system call.
+    /// The seccomp profile in OCI form; `None` allows every system call.
     pub(crate) seccomp: Option<Value>,
 }
 
 /// Returns the confinement of a container's main process.
 ///
 /// # Errors
-/// Options that make no sense, or a profile that cannot be read.
+/// An option is invalid, or the seccomp profile cannot be parsed.
 pub(crate) fn of_container(host: &HostConfig, kernel: &Kernel) -> Result<Confinement> {
     let capabilities = capabilities::wanted(host, &kernel.capabilities)?;
     let security = security_options(&host.security_opt)?;
     let seccomp = match &security.seccomp_profile {
         _ if security.seccomp_unconfined => None,
-        // One that the user names holds for a privileged container, too.
+        // An explicit profile applies even to a privileged container.
         None if host.privileged => None,
         Some(text) => Some(seccomp::custom_profile(text, &capabilities)?),
         None => Some(seccomp::default_profile(&capabilities)),
@@ -46,11 +46,11 @@ pub(crate) fn of_exec(host: &HostConfig, privileged: bool, kernel: &Kernel) -> R
     Ok(Confinement { capabilities, ..of_container })
 }
 
-/// Puts the profile into `directory` unless it is there, under a name made from its content and
-/// from the version of this program, whose table of system calls it is compiled with.
+/// Stores a seccomp profile in `directory` unless it is already there. The file name hashes the content and skep's
+/// version, whose system call table is used to compile it.
 ///
 /// # Errors
-/// When it cannot be written.
+/// The file cannot be written.
 pub(crate) fn store_profile(directory: &Path, profile: &Value) -> Result<SeccompProfile> {
     let text = profile.to_string();
     let digest = Sha256::new().chain_update(env!("CARGO_PKG_VERSION")).chain_update(&text).finalize();
@@ -58,7 +58,7 @@ pub(crate) fn store_profile(directory: &Path, profile: &Value) -> Result<Seccomp
     let source = directory.join(format!("{name}.json"));
     if !source.exists() {
         std::fs::create_dir_all(directory)?;
-        // Two starts may do this at once: each writes a file of its own.
+        // Two starts may race here, so each writes its own temporary file.
         let mut file = tempfile::NamedTempFile::new_in(directory)?;
         file.write_all(text.as_bytes())?;
         file.persist(&source).map_err(|failed| failed.error)?;
@@ -70,10 +70,10 @@ pub(crate) fn store_profile(directory: &Path, profile: &Value) -> Result<Seccomp
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct SecurityOptions {
     pub(crate) no_new_privileges: bool,
-    /// Its control groups, for programs that arrange their own below.
+    /// Whether `/sys/fs/cgroup` is writable, for programs that manage their own child cgroups.
     pub(crate) writable_groups: bool,
     pub(crate) seccomp_unconfined: bool,
-    /// A profile's text.
+    /// The JSON text of a custom seccomp profile.
     pub(crate) seccomp_profile: Option<String>,
     pub(crate) apparmor_profile: Option<String>,
     pub(crate) warnings: Vec<String>,
@@ -82,7 +82,7 @@ pub(crate) struct SecurityOptions {
 /// Parses security options.
 ///
 /// # Errors
-/// An option Docker does not know either.
+/// An option is one that Docker would also reject.
 pub(crate) fn security_options(options: &[String]) -> Result<SecurityOptions> {
     let mut out = SecurityOptions::default();
     for option in options {

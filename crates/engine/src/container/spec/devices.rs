@@ -1,4 +1,4 @@
-//! Devices: which are made in the container, and which its processes may use.
+//! Computes a container's device nodes and device cgroup rules.
 
 use crate::container::cdi;
 use serde_json::Value;
@@ -8,7 +8,7 @@ use skep_model::{Error, Result};
 use std::os::unix::fs::{FileTypeExt, MetadataExt, PermissionsExt};
 use std::path::Path;
 
-/// (kind, major, minor, access) every container may use.
+/// Device cgroup rules that every container gets, as (type, major, minor, access).
 const ALLOWED: [(&str, Option<i64>, Option<i64>, &str); 12] = [
     ("c", None, None, "m"),
     ("b", None, None, "m"),
@@ -21,14 +21,14 @@ const ALLOWED: [(&str, Option<i64>, Option<i64>, &str); 12] = [
     ("c", Some(5), Some(1), "rwm"),
     ("c", Some(5), Some(2), "rwm"),
     ("c", Some(136), None, "rwm"),
-    // Tunnels: programs for them make the node themselves, and need a capability to use it.
+    // `/dev/net/tun`: VPN software creates the node itself and needs a capability to use it.
     ("c", Some(10), Some(200), "rwm"),
 ];
 
-/// `linux.devices` and the rules of the devices controller.
+/// Returns the OCI `linux.devices` list and the device cgroup rules.
 ///
 /// # Errors
-/// A device or rule that does not exist or parse.
+/// A device does not exist, or a rule is malformed.
 pub(crate) fn oci(host: &HostConfig) -> Result<(Vec<Value>, Vec<Value>)> {
     if host.privileged {
         return Ok((host_devices(), vec![json!({"allow": true, "access": "rwm"})]));
@@ -65,7 +65,7 @@ fn rule(kind: &str, major: Option<i64>, minor: Option<i64>, access: &str) -> Val
     rule
 }
 
-/// `c 1:3 rwm`, with `*` for any number.
+/// Parses a device cgroup rule such as `c 1:3 rwm`. `*` matches any number.
 fn parse_rule(text: &str) -> Result<Value> {
     let bad = || Error::invalid(format!("invalid device cgroup rule format: '{text}'"));
     let mut parts = text.split_ascii_whitespace();
@@ -84,17 +84,17 @@ fn parse_rule(text: &str) -> Result<Value> {
     Ok(rule(kind, number(major)?, number(minor)?, access))
 }
 
-/// A device, or all that are below a folder.
+/// Returns the device at `path`, or all devices below it if it is a directory.
 ///
 /// # Errors
-/// There is none.
+/// No device is found.
 fn nodes_at(path: &Path, inside: &Path) -> Result<Vec<Value>> {
     let failed = |reason: &str| {
         let path = path.display();
         Error::invalid(format!("error gathering device information while adding custom device \"{path}\": {reason}"))
     };
     let is_folder = std::fs::metadata(path).map_err(|_| failed("no such file or directory"))?.is_dir();
-    // What a folder leads to by links is elsewhere, and asked for by its own name.
+    // Skip symlinks inside a directory; their targets must be requested by their own path.
     let entries = walkdir::WalkDir::new(path).follow_root_links(true).into_iter().flatten();
     let found = entries.filter(|entry| entry.depth() == 0 || !entry.path_is_symlink()).filter_map(|entry| {
         let below = entry.path().strip_prefix(path).ok()?;
@@ -108,7 +108,7 @@ fn nodes_at(path: &Path, inside: &Path) -> Result<Vec<Value>> {
     }
 }
 
-/// A device node as OCI wants it; `None` if it is none.
+/// Returns the OCI description of a device node, or `None` if `path` is not a device.
 fn node(path: &Path, inside: &str) -> Option<Value> {
     let metadata = std::fs::metadata(path).ok()?;
     let kind = match metadata.file_type() {
@@ -128,7 +128,7 @@ fn node(path: &Path, inside: &str) -> Option<Value> {
     }))
 }
 
-/// Everything in `/dev` that a container does not get its own of.
+/// Returns the host's devices in `/dev`, except those that every container has its own copy of.
 fn host_devices() -> Vec<Value> {
     let own = ["pts", "shm", "fd", "mqueue", "console", "stdin", "stdout", "stderr", "core", "ptmx"];
     let walk = walkdir::WalkDir::new("/dev").max_depth(3).into_iter().filter_entry(move |entry| {
@@ -151,7 +151,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         assert!(nodes_at(folder.path(), folder.path()).unwrap_err().message.contains("no device in this folder"));
         assert!(nodes_at(Path::new("/dev/no"), Path::new("/x")).unwrap_err().message.contains("no such file"));
-        // Whoever runs this has the terminals' folder.
+        // `/dev/pts` exists on any host that runs this test.
         let found = nodes_at(Path::new("/dev/pts"), Path::new("/y")).unwrap();
         assert!(found.iter().all(|node| node["path"].as_str().unwrap().starts_with("/y/")));
     }

@@ -1,5 +1,4 @@
-//! The OCI runtime specification of a container: a pure function of what is wanted
-//! and what the machine can do.
+//! Builds a container's OCI runtime spec as a pure function of its configuration and the host's features.
 
 pub(crate) mod capabilities;
 pub(crate) mod confinement;
@@ -41,15 +40,15 @@ pub const READONLY_PATHS: [&str; 5] = ["/proc/bus", "/proc/fs", "/proc/irq", "/p
 /// The origin of one of a container's namespaces.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Namespace {
-    /// A new one.
+    /// A new namespace.
     Own,
-    /// That of the shim: for the network a new one too, for the others the host's.
+    /// The shim's namespace: the host's, except for a network namespace that the shim created.
     Inherited,
-    /// That of another container, by path.
+    /// Another container's namespace, given by its path.
     Of(String),
 }
 
-/// All namespaces that can be chosen.
+/// The configurable namespaces of a container.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Namespaces {
     pub(crate) network: Namespace,
@@ -59,7 +58,7 @@ pub(crate) struct Namespaces {
     pub(crate) cgroup: Namespace,
 }
 
-/// A file or directory of the host to show in the container.
+/// A host file or directory to bind-mount into the container.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct BindFile {
     pub(crate) source: String,
@@ -67,30 +66,30 @@ pub(crate) struct BindFile {
     pub(crate) readonly: bool,
 }
 
-/// Everything the specification depends on.
+/// All inputs for building the OCI spec.
 pub(crate) struct Input<'a> {
     pub(crate) info: &'a ContainerInfo,
     pub(crate) user: &'a User,
     pub(crate) kernel: &'a Kernel,
     pub(crate) namespaces: &'a Namespaces,
-    /// `/etc/hosts` and its like, secrets, configs.
+    /// Files to mount, such as `/etc/hosts`, secrets and configs.
     pub(crate) files: &'a [BindFile],
-    /// `NAME=value` of secrets, which are in no record.
+    /// Extra `NAME=value` variables, such as secrets, that are not stored in the record.
     pub(crate) variables: &'a [String],
-    /// Modes of folders of the image that a tmpfs covers.
+    /// Modes of the image directories that are covered by a tmpfs.
     pub(crate) covered_modes: &'a BTreeMap<String, u32>,
-    /// Shared memory that several containers see; `None` is some of its own.
+    /// The `/dev/shm` directory shared with other containers; `None` gives the container its own.
     pub(crate) shared_memory: Option<&'a Path>,
     pub(crate) cgroup_path: &'a str,
     pub(crate) hostname: &'a str,
-    /// Folders of CDI specifications.
+    /// Directories with CDI specifications.
     pub(crate) device_folders: &'a [PathBuf],
 }
 
-/// The specification, and warnings about wishes that cannot be fulfilled.
+/// Returns the OCI spec, and warnings about settings that this host cannot apply.
 ///
 /// # Errors
-/// Wishes that make no sense.
+/// A setting is invalid.
 pub(crate) fn build(input: &Input<'_>) -> Result<(Value, Vec<String>)> {
     let host = &input.info.host;
     mount_targets::check(input.info)?;
@@ -101,7 +100,7 @@ pub(crate) fn build(input: &Input<'_>) -> Result<(Value, Vec<String>)> {
     warnings.extend(more);
     let (process, more) = process(input, &security)?;
     warnings.extend(more);
-    // Without capabilities and system-call filter: the shim sets those itself.
+    // Capabilities and seccomp are omitted, because the shim applies them itself.
     let mut linux = json!({
         "cgroupsPath": input.cgroup_path,
         "namespaces": namespaces(input.namespaces),
@@ -116,7 +115,7 @@ pub(crate) fn build(input: &Input<'_>) -> Result<(Value, Vec<String>)> {
         }
     };
     if input.info.mounts.iter().any(|point| propagation::goes_out(&point.propagation)) {
-        // Otherwise all mounts only listen to the host before they are put into the container.
+        // Otherwise all mounts become slaves of the host's before they enter the container.
         linux["rootfsPropagation"] = "shared".into();
     }
     linux["maskedPaths"] = paths(&host.masked_paths, &MASKED_PATHS, &input.kernel.thermal_counters).into();
@@ -124,7 +123,7 @@ pub(crate) fn build(input: &Input<'_>) -> Result<(Value, Vec<String>)> {
     let sysctls: serde_json::Map<String, Value> = host
         .sysctls
         .iter()
-        // Those of a network that the shim makes are its own to set.
+        // The shim sets the `net.` sysctls of a network namespace that it creates.
         .filter(|(name, _)| !name.starts_with("net.") || matches!(input.namespaces.network, Namespace::Of(_)))
         .map(|(name, value)| (name.clone(), value.clone().into()))
         .collect();
@@ -163,7 +162,7 @@ fn process(input: &Input<'_>, security: &confinement::SecurityOptions) -> Result
         "cwd": if config.working_dir.is_empty() { "/" } else { &config.working_dir },
         "rlimits": limits,
     });
-    // Only when it differs: writing the score costs a right, even if it stays the same.
+    // Set it only if it differs, because writing the score needs a privilege even when unchanged.
     if score != input.kernel.oom_score_adj {
         process["oomScoreAdj"] = score.into();
     }
@@ -173,7 +172,7 @@ fn process(input: &Input<'_>, security: &confinement::SecurityOptions) -> Result
     Ok((process, warnings))
 }
 
-/// An exec's process, with the limits of the container's own.
+/// Returns the OCI process of an exec, with the same limits as the container's main process.
 pub(crate) fn exec_process(
     info: &ContainerInfo,
     exec: &ExecConfig,
@@ -202,15 +201,16 @@ pub(crate) fn exec_process(
     Ok(process)
 }
 
-/// The main group is among the supplementary ones, so that dropping it as the main one
-/// gives no way around "not for this group" permissions.
+/// Returns the OCI user. The primary group is also a supplementary one, so that dropping it cannot bypass permissions
+/// that deny that group.
 fn user(user: &User) -> Value {
     let mut groups = vec![user.gid];
     groups.extend(user.groups.iter().filter(|&&gid| gid != user.gid));
     json!({"uid": user.uid, "gid": user.gid, "additionalGids": groups})
 }
 
-/// The defaults, then `layers` in order, each replacing entries of the same key in place.
+/// Builds a process's environment from the defaults, then `base`, then `own`. A later entry replaces an earlier one
+/// with the same name in place.
 fn environment(hostname: &str, tty: bool, base: &[String], own: &[String], home: &str) -> Vec<String> {
     let mut out = vec![DEFAULT_PATH.to_owned(), format!("HOSTNAME={hostname}")];
     if tty {
@@ -275,11 +275,11 @@ fn mounts(input: &Input<'_>, writable_groups: bool) -> Vec<Value> {
     }
     let mut own = file_mounts(input);
     own.extend(user_mounts(input.info, input.covered_modes));
-    // Parents first, so that nothing is covered; a mount of the user's replaces ours.
+    // Sort parents first so that no mount is hidden. A user's mount replaces ours.
     own.sort_by_key(|mount| {
         mount["destination"].as_str().map_or(0, |path| path.trim_end_matches('/').matches('/').count())
     });
-    // What is mounted below one of the user's would be covered, and its place made for nothing.
+    // Drop default mounts that a user's mount would hide, to avoid creating needless mount points.
     let path = |mount: &Value| PathBuf::from(mount["destination"].as_str().unwrap_or_default());
     out.retain(|default| !own.iter().any(|mount| path(default).starts_with(path(mount))));
     out.extend(own);
@@ -300,7 +300,7 @@ fn file_mounts(input: &Input<'_>) -> Vec<Value> {
         .collect()
 }
 
-/// Returns the tmpfs mounts without a mode; each takes that of the folder that it covers.
+/// Returns the targets of tmpfs mounts without a mode. Each inherits the mode of the directory it covers.
 pub(crate) fn tmpfs_without_mode(info: &ContainerInfo) -> impl Iterator<Item = &str> {
     let short = info.host.tmpfs.iter().filter(|(_, options)| !options.split(',').any(|one| one.starts_with("mode=")));
     let long = info.host.mounts.iter().filter(|mount| mount.kind == MountKind::Tmpfs && mount.tmpfs_mode == 0);
@@ -318,7 +318,7 @@ fn user_mounts(info: &ContainerInfo, covered_modes: &BTreeMap<String, u32>) -> V
         let mut options = vec![if point.reach == BindReach::Alone { "bind" } else { "rbind" }, propagation];
         options.push(if point.rw { "rw" } else { "ro" });
         if !point.rw && point.reach == BindReach::Whole && crate::sys::mounts::makes_trees_readonly() {
-            // Otherwise what is mounted below the source could be written to.
+            // Otherwise submounts of the source would stay writable.
             options.push("rro");
         }
         out.push(json!({
@@ -349,7 +349,8 @@ fn user_mounts(info: &ContainerInfo, covered_modes: &BTreeMap<String, u32>) -> V
     out
 }
 
-/// One option a layer: the runtime gives each to the kernel by itself, and each may be 255 bytes.
+/// Returns an OCI overlay mount with one option per layer. The runtime passes each option to the kernel separately,
+/// with a limit of 255 bytes each.
 fn overlay(point: &OverlayPoint) -> Value {
     let mut options: Vec<String> = point.lower.iter().map(|path| format!("lowerdir+={}", path.display())).collect();
     match &point.writable {

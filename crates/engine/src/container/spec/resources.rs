@@ -1,4 +1,4 @@
-//! Resource limits in OCI form, less what the kernel cannot do.
+//! Converts resource limits to OCI form, omitting those that the kernel does not support.
 
 use crate::sys::kernel::Kernel;
 use serde_json::{Map, Value};
@@ -8,17 +8,17 @@ use skep_model::container::{HostConfig, RateKind, Resources, Ulimit};
 use skep_model::{Error, Result};
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
 
-/// Below this, even an empty process does not fit.
+/// The smallest memory limit allowed. Even a minimal process does not fit in less.
 const MEMORY_MIN_BYTES: i64 = 6 * 1024 * 1024;
 const CPU_PERIOD_US: i64 = 100_000;
 const NANO_PER_CPU: i64 = 1_000_000_000;
 pub(crate) const NO_IO_WEIGHT: &str =
     "Your kernel does not support Block I/O weight or the cgroup is not mounted. Weight discarded.";
 
-/// Refuses what can never work, with Docker's texts.
+/// Validates resource limits.
 ///
 /// # Errors
-/// 400 with the rule that is broken.
+/// A limit is invalid (400, with Docker's message).
 pub(crate) fn validate(resources: &Resources, kernel: &Kernel) -> Result<()> {
     let cpus = i64::try_from(kernel.cpus).unwrap_or(i64::MAX);
     if resources.memory_bytes != 0 && resources.memory_bytes < MEMORY_MIN_BYTES {
@@ -66,7 +66,7 @@ fn validate_cpu_set(set: &str, available: &Processors) -> Result<()> {
     }
 }
 
-/// `linux.resources`, and a warning for each wish that cannot be fulfilled here.
+/// Returns the OCI `linux.resources`, and a warning for each limit that this host cannot apply.
 pub(crate) fn oci(host: &HostConfig, devices: Vec<Value>, kernel: &Kernel) -> (Value, Vec<String>) {
     let mut warnings = Vec::new();
     let resources = &host.resources;
@@ -140,8 +140,8 @@ fn memory(resources: &Resources, kernel: &Kernel) -> Option<Value> {
     (!out.is_empty()).then_some(Value::Object(out))
 }
 
-/// Files of cgroup v2 that libcontainer would write wrongly: it skips a swap limit of zero, and its conversion of the
-/// weight overflows.
+/// Returns raw values for the cgroup v2 files that libcontainer gets wrong: it skips a zero swap limit, and its I/O
+/// weight conversion overflows.
 fn unified(resources: &Resources, weights: &[(&str, String)], kernel: &Kernel) -> Option<Value> {
     let mut files: Map<String, Value> =
         weights.iter().map(|(file, text)| ((*file).into(), text.clone().into())).collect();
@@ -162,7 +162,7 @@ pub(crate) fn io_weights(weight: u16, files: impl FnOnce() -> Vec<&'static str>)
     files().into_iter().map(|file| (file, scaled(file).to_string())).collect()
 }
 
-/// The rates, and if asked the weight. A disk that is gone since the container was made has none to limit.
+/// Returns the OCI block I/O limits, optionally with the weight. Disks that no longer exist are skipped.
 fn block_io(resources: &Resources, with_weight: bool) -> Option<Value> {
     let mut out = Map::new();
     if with_weight {
@@ -184,7 +184,7 @@ fn block_io(resources: &Resources, with_weight: bool) -> Option<Value> {
     (!out.is_empty()).then_some(Value::Object(out))
 }
 
-/// The numbers of a disk.
+/// Returns the major and minor number of a block device.
 fn block_device(path: &str) -> Result<(u32, u32)> {
     let metadata = std::fs::metadata(path).map_err(|error| Error::invalid(format!("{path}: {error}")))?;
     if !metadata.file_type().is_block_device() {
@@ -193,7 +193,7 @@ fn block_device(path: &str) -> Result<(u32, u32)> {
     Ok((rustix::fs::major(metadata.rdev()), rustix::fs::minor(metadata.rdev())))
 }
 
-/// Memory plus swap; twice the memory unless set.
+/// Returns the memory+swap limit, which defaults to twice the memory limit.
 pub(crate) fn swap(resources: &Resources) -> i64 {
     match resources.memory_swap_bytes {
         0 => resources.memory_bytes.saturating_mul(2),
@@ -201,7 +201,7 @@ pub(crate) fn swap(resources: &Resources) -> i64 {
     }
 }
 
-/// Quota and period in microseconds, if limited.
+/// Returns the CPU quota and period in microseconds, or `None` if there is no limit.
 pub(crate) fn cpu_quota(resources: &Resources) -> Option<(i64, i64)> {
     if resources.nano_cpus > 0 {
         return Some((resources.nano_cpus.saturating_mul(CPU_PERIOD_US) / NANO_PER_CPU, CPU_PERIOD_US));
@@ -237,15 +237,15 @@ fn pids(resources: &Resources) -> Option<Value> {
 }
 
 const OPEN_FILES: &str = "nofile";
-/// Bounds the default limit of open files. `LimitNOFILE=infinity` can mean 2^30, at which programs that size a table
-/// by the limit, or close every descriptor, take gigabytes or hang. This is the kernel's default `fs.nr_open`. It is
-/// the soft limit too, since many servers need more than 1024 and never raise theirs.
+/// The cap on the default `nofile` limit, equal to the kernel's default `fs.nr_open`. `LimitNOFILE=infinity` can mean
+/// 2^30, at which programs that size a table by the limit or close every descriptor use gigabytes or hang. It is also
+/// the soft limit, since many servers need more than 1024 and never raise theirs.
 const OPEN_FILES_DEFAULT_MAX: u64 = 1 << 20;
 
-/// `process.rlimits`, clamped to what we may set, with a warning for each clamped one.
+/// Returns the OCI `process.rlimits`, clamped to what the daemon may set, with a warning for each clamped limit.
 ///
 /// # Errors
-/// A name that is no limit, or soft above hard.
+/// A limit's name is unknown, or its soft value exceeds its hard value.
 pub(crate) fn rlimits(ulimits: &[Ulimit], kernel: &Kernel) -> Result<(Vec<Value>, Vec<String>)> {
     let mut warnings = Vec::new();
     let mut out = Vec::new();
@@ -283,7 +283,7 @@ pub(crate) fn rlimits(ulimits: &[Ulimit], kernel: &Kernel) -> Result<(Vec<Value>
     Ok((out, warnings))
 }
 
-/// The score, not below what we may set.
+/// Returns the OOM score adjustment, raised with a warning if the daemon may not set it that low.
 pub(crate) fn oom_score_adj(wanted: i32, kernel: &Kernel) -> (i32, Option<String>) {
     if wanted >= kernel.oom_score_adj || kernel.sys_resource {
         return (wanted, None);

@@ -1,29 +1,28 @@
-//! The default system-call filter: what ordinary programs need is allowed, what
-//! reaches into the kernel needs the capability that stands for it, the rest fails
-//! with EPERM.
+//! Seccomp profiles. The default one allows the system calls of ordinary programs, allows privileged calls only with
+//! the matching capability, and fails the rest with EPERM.
 
 use serde_json::Value;
 use skep_json::json;
 use std::collections::BTreeSet;
 
 const EPERM: u32 = 1;
-/// New or unknown calls look unimplemented, so that C libraries take their fallback.
+/// The error for new or unknown system calls, which makes C libraries use their fallback.
 const ENOSYS: u32 = 38;
 
-/// Flags of `clone` that make namespaces.
+/// The `clone` flags that create namespaces.
 const CLONE_NAMESPACES: u64 = 0x7E02_0000;
-/// Address families that containers may open sockets of: those below the first number, and these.
-/// Left out are [`ABSENT_FAMILIES`] and the way to a virtual machine's host (vsock).
-/// What is not named is refused: a filter compares 64 bits of an argument, the kernel takes 32.
+/// Containers may use socket address families below this number and those in `FAMILIES`. That excludes
+/// [`ABSENT_FAMILIES`] and vsock, which reaches a VM's host. This must be an allowlist, because seccomp compares all 64
+/// bits of an argument while the kernel uses only 32.
 const FAMILIES_BELOW: u64 = 12;
 const FAMILIES: [u64; 25] =
     [13, 14, 15, 16, 17, 18, 21, 22, 24, 26, 27, 28, 29, 30, 31, 32, 33, 35, 36, 39, 41, 42, 43, 44, 45];
-/// Families without users, which nobody looks after (DECnet, Econet, ATM, IrDA, WANPIPE, ISDN, CAIF), and
-/// the kernel's cryptography (ALG), through which a container could change files of images it shares. To
-/// programs they look unknown to the kernel, so that they do without.
+/// Address families that fail with `EAFNOSUPPORT`, so that programs do without them: obsolete, unmaintained ones
+/// (DECnet, Econet, ATM, IrDA, WANPIPE, ISDN, CAIF), and the kernel crypto API (ALG), through which a container could
+/// modify files of shared images.
 const ABSENT_FAMILIES: [u64; 8] = [12, 19, 20, 23, 25, 34, 37, 38];
 const EAFNOSUPPORT: u32 = 97;
-/// Execution domains programs may choose: Linux, 32-bit Linux, no randomisation, query.
+/// Allowed `personality` arguments: Linux, 32-bit Linux, no address randomisation, and query.
 const PERSONALITIES: [u64; 5] = [0x0, 0x8, 0x2_0000, 0x2_0008, 0xffff_ffff];
 
 #[rustfmt::skip]
@@ -74,11 +73,11 @@ const ALWAYS: &[&str] = &[
     "timerfd_gettime", "timerfd_gettime64", "timerfd_settime", "timerfd_settime64", "times", "tkill", "truncate",
     "truncate64", "ugetrlimit", "umask", "uname", "unlink", "unlinkat", "uretprobe", "utime", "utimensat",
     "utimensat_time64", "utimes", "vfork", "vmsplice", "wait4", "waitid", "waitpid", "write", "writev",
-    // This architecture's own.
+    // Architecture-specific calls.
     "arch_prctl", "modify_ldt",
 ];
 
-/// Calls that come with a capability.
+/// System calls that are allowed only with a given capability.
 #[rustfmt::skip]
 const WITH_CAPABILITY: &[(&str, &[&str])] = &[
     ("CAP_DAC_READ_SEARCH", &["open_by_handle_at"]),
@@ -102,7 +101,7 @@ const WITH_CAPABILITY: &[(&str, &[&str])] = &[
     ("CAP_PERFMON", &["perf_event_open"]),
 ];
 
-/// The profile for a container with these capabilities, in OCI form.
+/// Returns the default seccomp profile, in OCI form, for a container with these capabilities.
 pub(crate) fn default_profile(capabilities: &BTreeSet<String>) -> Value {
     let mut rules = vec![allow(ALWAYS)];
     for (capability, calls) in WITH_CAPABILITY {
@@ -125,7 +124,7 @@ pub(crate) fn default_profile(capabilities: &BTreeSet<String>) -> Value {
     }
     if !capabilities.contains("CAP_SYS_ADMIN") {
         rules.push(allow_if("clone", &[(0, CLONE_NAMESPACES, 0, "SCMP_CMP_MASKED_EQ")]));
-        // Its flags are behind a pointer no filter can follow.
+        // The flags of `clone3` are behind a pointer, which seccomp cannot inspect.
         rules.push(json!({"names": ["clone3"], "action": "SCMP_ACT_ERRNO", "errnoRet": ENOSYS}));
     }
     json!({
@@ -136,10 +135,10 @@ pub(crate) fn default_profile(capabilities: &BTreeSet<String>) -> Value {
     })
 }
 
-/// A profile as the client sent it (`--security-opt seccomp=<file>`), in OCI form.
+/// Converts a client's seccomp profile (`--security-opt seccomp=<file>`) to OCI form.
 ///
 /// # Errors
-/// It is not JSON or has no default action.
+/// The profile is not JSON or has no default action.
 pub(crate) fn custom_profile(text: &str, capabilities: &BTreeSet<String>) -> skep_model::Result<Value> {
     let bad = |why: &str| skep_model::Error::invalid(format!("Decoding seccomp profile failed: {why}"));
     let profile: Value = serde_json::from_str(text).map_err(|error| bad(&error.to_string()))?;
@@ -163,7 +162,7 @@ fn architectures_of(profile: &Value) -> Value {
     if given("architectures").is_some() {
         return profile["architectures"].clone();
     }
-    // Docker's form: each architecture with those whose programs its processors run, too.
+    // Docker's `archMap` lists each architecture with its compatible sub-architectures.
     let own = architectures().first().copied().unwrap_or_default();
     match given("archMap").and_then(|map| map.iter().find(|entry| entry["architecture"] == own)) {
         Some(entry) => {
@@ -174,14 +173,15 @@ fn architectures_of(profile: &Value) -> Value {
     }
 }
 
-/// Whether this machine's kernel is at least `major.minor`.
+/// Whether the host's kernel version is at least `major.minor`.
 fn is_kernel_at_least(wanted: &str) -> bool {
     let numbers =
         |text: &str| -> Vec<u32> { text.split(['.', '-']).map_while(|part| part.parse().ok()).take(2).collect() };
     numbers(&rustix::system::uname().release().to_string_lossy()) >= numbers(wanted)
 }
 
-/// Docker's conditions (`includes`, `excludes`) are decided here; OCI knows none.
+/// Converts a Docker seccomp rule to OCI form, which has no conditions. Returns `None` if its `includes` or `excludes`
+/// rule it out.
 fn convert_rule(rule: &Value, capabilities: &BTreeSet<String>) -> Option<Value> {
     let lists = |condition: &str, field: &str| -> Vec<String> {
         let list = rule[condition][field].as_array().map(Vec::as_slice).unwrap_or_default();
@@ -227,7 +227,7 @@ fn allow(names: &[&str]) -> Value {
     json!({"names": names, "action": "SCMP_ACT_ALLOW"})
 }
 
-/// Allows `name` when every (index, value, second value, operator) holds.
+/// Returns a rule that allows `name` when every (index, value, second value, operator) condition holds.
 fn allow_if(name: &str, arguments: &[(u32, u64, u64, &str)]) -> Value {
     let args: Vec<Value> = arguments
         .iter()
@@ -256,7 +256,7 @@ mod tests {
         assert!(allows(&strong, "mount") && allows(&strong, "clone3"));
         assert!(!allows(&plain, "clone3") && allows(&plain, "clone"));
         assert!(!allows(&plain, "keyctl") && !allows(&strong, "kexec_load"));
-        // Takes files out of other processes.
+        // This call takes descriptors from other processes.
         assert!(!allows(&plain, "pidfd_getfd"));
     }
 

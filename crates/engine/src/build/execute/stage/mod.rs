@@ -1,4 +1,4 @@
-//! One stage, from its FROM to its last step.
+//! Builds one stage, from its `FROM` to its last step.
 
 mod pending;
 
@@ -12,30 +12,30 @@ use crate::build::parse::{self, Instruction, Step};
 use crate::build::{cache, expand, stages};
 use crate::image::foreign_platform;
 
-/// The PATH of an image that sets none.
+/// The `PATH` for images that do not set one.
 const DEFAULT_PATH: &str = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
-/// The image that is nothing.
+/// The name of the empty base image.
 const SCRATCH: &str = "scratch";
 
-/// One stage of a build under way.
+/// Executes one stage of a running build.
 pub(super) struct StageBuilder<'b> {
     pub(super) build: &'b Build<'b>,
     pub(super) index: usize,
     pub(super) args: BuildArgs,
     pub(super) output: Output,
     pub(super) pending: pending::Pending,
-    /// The step under way came from the cache.
+    /// Whether the current step was a cache hit.
     pub(super) was_cached: bool,
-    /// Given on the command line, as a last step.
+    /// The final `LABEL` step generated from `--label`.
     labels: Option<Step>,
-    /// Steps announced so far in the text, of all.
+    /// The current step number and the total, for the `Step N/M` text output.
     number: usize,
     count: usize,
-    /// Steps told as events so far.
+    /// Number of steps reported as events so far.
     shown: usize,
 }
 
-/// A stage's index, and its image with the arguments it declared.
+/// A stage's index and result: its final state and the build arguments it declared.
 pub(super) type Ended = (usize, BuildResult<(State, Vec<String>)>);
 
 impl<'b> StageBuilder<'b> {
@@ -61,7 +61,7 @@ impl<'b> StageBuilder<'b> {
         }
     }
 
-    /// Builds the stage. What worked before a failure is kept for the cache.
+    /// Builds the stage. Steps that succeeded before a failure stay cached.
     pub(super) async fn run(mut self) -> Ended {
         let built = Box::pin(self.steps()).await;
         if built.is_err()
@@ -111,7 +111,7 @@ impl<'b> StageBuilder<'b> {
         announcement(self.number, self.count, step)
     }
 
-    /// Tells as an event that a step begins: `[builder 2/5] RUN make`.
+    /// Emits the start event of a step, such as `[builder 2/5] RUN make`.
     async fn begin(&mut self, text: &str) -> BuildResult<()> {
         let build = self.build;
         let stage = &build.stages[self.index];
@@ -166,7 +166,7 @@ impl<'b> StageBuilder<'b> {
         Ok(state)
     }
 
-    /// The base image's `ONBUILD` instructions, which are done with after that.
+    /// Runs the base image's `ONBUILD` instructions and clears them from the config.
     async fn triggers(&mut self, state: &mut State) -> BuildResult<()> {
         let triggers = std::mem::take(&mut state.config.on_build);
         if triggers.is_empty() {
@@ -199,10 +199,10 @@ impl<'b> StageBuilder<'b> {
         self.end(done).await
     }
 
-    /// A step that changes only the config.
+    /// Records a step that changes only the config.
     async fn settings_step(&mut self, state: &mut State, comment: &str) -> BuildResult<()> {
         let created_by = describe::no_operation(&state.shell(), &format!(" {comment}"));
-        // On top of an image that was made just now nothing can be known.
+        // The cache cannot have entries on top of a pending image.
         if self.pending.is_empty() {
             let key = self.key(state, &created_by, &[]);
             if self.use_cached(state, &key, Some(&created_by)).await? {
@@ -210,7 +210,7 @@ impl<'b> StageBuilder<'b> {
             }
         }
         self.pending.push(self.build.new_image(state, created_by, None));
-        // Docker makes a container for every step; here the id is all there is of it.
+        // Docker creates a container for every step. Here only a made-up ID is printed.
         let id = container_id();
         self.say(format!(" ---> Running in {id}\nRemoving intermediate container {id}\n")).await
     }
@@ -235,7 +235,7 @@ impl<'b> StageBuilder<'b> {
         Settings { args: &mut self.args, escape: self.build.escape }.apply(state, instruction)
     }
 
-    /// A word of an instruction with the stage's variables.
+    /// Expands the stage's variables in one word of an instruction.
     pub(super) fn expand(&self, state: &State, text: &str) -> BuildResult<String> {
         let lookup = self.lookup(state);
         expand::word(text, self.build.escape, &lookup).map_err(expand_error(text))

@@ -1,5 +1,5 @@
-//! Steps that change only the config cost no disk access of their own: those that follow
-//! each other are stored together. What the user is told of them waits for their ids.
+//! Batches consecutive config-only steps into one write to disk. Their output is buffered until their image IDs are
+//! known.
 
 use super::StageBuilder;
 use crate::build::cache;
@@ -8,7 +8,7 @@ use crate::build::execute::State;
 use crate::build::output::short_id;
 use crate::image::NewImage;
 
-/// Images of one stage that are not stored yet, each on top of the one before.
+/// A stage's images that are not stored yet, each based on the previous one, with their buffered output.
 #[derive(Debug, Default)]
 pub(in crate::build::execute) struct Pending {
     images: Vec<NewImage>,
@@ -18,7 +18,7 @@ pub(in crate::build::execute) struct Pending {
 #[derive(Debug)]
 enum Said {
     Text(String),
-    /// The line with the id of this pending image.
+    /// The output line with the ID of the pending image at this index.
     Image(usize),
 }
 
@@ -33,7 +33,7 @@ impl Pending {
 }
 
 impl StageBuilder<'_> {
-    /// Tells the user, in order with what is pending.
+    /// Prints build output, or buffers it while images are pending to preserve the order.
     pub(in crate::build::execute) async fn say(&mut self, text: String) -> BuildResult<()> {
         if self.pending.is_empty() {
             return self.output.print(text).await;
@@ -42,7 +42,7 @@ impl StageBuilder<'_> {
         Ok(())
     }
 
-    /// Tells the id of the image so far.
+    /// Prints the current image's ID, or buffers the line if that image is pending.
     pub(in crate::build::execute) async fn say_image(&mut self, state: &State) -> BuildResult<()> {
         match self.pending.images.len().checked_sub(1) {
             Some(last) => {
@@ -53,7 +53,7 @@ impl StageBuilder<'_> {
         }
     }
 
-    /// Stores what is pending; the state's image is one with an id afterwards.
+    /// Stores the pending images and makes the last one the state's current image.
     pub(in crate::build::execute) async fn flush(&mut self, state: &mut State) -> BuildResult<()> {
         if let Some(image) = self.store_pending().await? {
             state.image = Some(image);
@@ -61,7 +61,7 @@ impl StageBuilder<'_> {
         Ok(())
     }
 
-    /// Stores what is pending, tells of it, and returns the last image's id.
+    /// Stores the pending images, prints their buffered output, and returns the last image's ID.
     pub(in crate::build::execute) async fn store_pending(&mut self) -> BuildResult<Option<String>> {
         let pending = std::mem::take(&mut self.pending);
         if pending.is_empty() {
