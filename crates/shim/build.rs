@@ -1,6 +1,6 @@
-//! Builds the two programs that a shim carries inside: the monitor, and process 1 of `--init`.
+//! Builds the two binaries embedded in the shim: the monitor, and the PID 1 of `--init`.
 //!
-//! Stable cargo lets no crate depend on another's program, so this runs the compiler and cargo itself.
+//! Stable cargo does not let a crate depend on another crate's binary, so this script invokes rustc and cargo itself.
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
@@ -10,7 +10,7 @@ use std::{env, error::Error};
 type Result<T> = std::result::Result<T, Box<dyn Error>>;
 
 const INIT_SOURCE: &str = "init/main.rs";
-/// A few kilobytes without a library, a loader or a place of its own.
+/// Compiler options for a static, non-relocatable init binary of a few kilobytes, without libc or a dynamic loader.
 const INIT_OPTIONS: [&str; 12] = [
     "--edition=2024",
     "--crate-name=docker_init",
@@ -27,14 +27,15 @@ const INIT_OPTIONS: [&str; 12] = [
 ];
 
 const MONITOR: &str = "skep-monitor";
-/// One profile for every build of skep: tests run the monitor that users get.
+/// The cargo profile of the monitor. Every build of skep uses it, so tests run the same monitor as users.
 const MONITOR_PROFILE: &str = "monitor";
-/// Static and at a fixed address: what a loader relocates is memory of each container's own.
+/// Links the monitor statically and at a fixed address, because relocated pages would be private memory in each
+/// container's monitor.
 const MONITOR_OPTIONS: [&str; 2] = ["-Ctarget-feature=+crt-static", "-Crelocation-model=static"];
-/// The monitor's sources, from this folder.
+/// The monitor's sources, relative to this directory.
 const MONITOR_SOURCES: [&str; 7] =
     ["../monitor", "../cgroup", "../derive", "../model", "../os", "../../Cargo.toml", "../../Cargo.lock"];
-/// Levels of `OUT_DIR` below the target folder: `[triple/]profile/build/package/out`.
+/// Depth of `OUT_DIR` below the target directory: `[triple/]profile/build/package/out`.
 const OUT_DIR_DEPTH: usize = 5;
 
 fn main() -> Result<()> {
@@ -57,14 +58,15 @@ fn build_monitor(out: &Path) -> Result<()> {
     for source in MONITOR_SOURCES {
         println!("cargo::rerun-if-changed={source}");
     }
-    // A folder of its own, as the calling cargo has locked its one; shared by clippy, tests and release.
+    // Use a separate target directory, because the outer cargo has locked its own. Clippy, test and release builds
+    // share it.
     let outer = out.ancestors().take(OUT_DIR_DEPTH + 1).find(|folder| folder.join("CACHEDIR.TAG").exists());
     let folder = outer.unwrap_or(out).join("inner");
     let target = variable("TARGET")?;
     let mut cargo = Command::new(variable("CARGO")?);
     cargo.args(["rustc", "--locked", "--package", MONITOR, "--bin", MONITOR, "--profile", MONITOR_PROFILE]);
     cargo.arg("--target").arg(&target).arg("--target-dir").arg(&folder).arg("--").args(MONITOR_OPTIONS);
-    // Clippy, and flags such as a fuzzer's, are meant for the outer build.
+    // Clippy and extra flags, such as a fuzzer's, apply only to the outer build.
     cargo.env_remove("RUSTC_WORKSPACE_WRAPPER").env("CARGO_ENCODED_RUSTFLAGS", "").env("CARGO_INCREMENTAL", "0");
     cargo.env("CARGO_BUILD_BUILD_DIR", &folder);
     run(&mut cargo, MONITOR)?;

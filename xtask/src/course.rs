@@ -1,5 +1,5 @@
-//! Base images for the course's Dockerfiles and for other programs that tests run, made of Debian's
-//! packages, so that nothing is fetched from an image registry.
+//! Base images for the course's Dockerfiles and for other software that tests run. They are built from Debian packages,
+//! so nothing is fetched from an image registry.
 
 use crate::sh::{cmd, output, run, say, target};
 use anyhow::{Context, Result};
@@ -7,7 +7,7 @@ use std::fs;
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
 
-/// Packages that a base image does not need although others name them.
+/// Packages that base images omit even though other packages depend on them.
 const LEFT_OUT: [&str; 17] = [
     "perl",
     "libperl",
@@ -23,24 +23,24 @@ const LEFT_OUT: [&str; 17] = [
     "libtext-glob",
     "libfile-find",
     "tar_",
-    // PostgreSQL compiles queries only where it is.
+    // PostgreSQL uses JIT compilation only if LLVM is present.
     "libllvm",
     "libz3",
     "postgresql-common",
 ];
-/// Folders without which a program runs as well.
+/// Directories that are not needed at run time.
 const DOCUMENTS: [&str; 5] =
     ["usr/share/doc", "usr/share/man", "usr/share/locale", "usr/share/javascript", "usr/share/lintian"];
 
 /// Packages that the course installs with pip.
 const PYTHON_PACKAGES: [&str; 2] = ["flask==3.1.3", "redis==8.2.1"];
-/// Builds have no way to the index, so the image brings what pip is to find there.
+/// A pip configuration that uses packages bundled in the image, because builds cannot reach the package index.
 const PIP_CONF: &str = "[global]\n\
     no-index = true\n\
     find-links = /usr/share/pypi\n\
     break-system-packages = true\n\
     root-user-action = ignore\n";
-/// Knows of one package, and its program is a page of Python.
+/// A stub `apt-get` that can install only `curl`, which is a short Python script.
 const APT_GET: &str = "#!/bin/sh\n\
     case \"$*\" in\n\
     update) ;;\n\
@@ -54,16 +54,16 @@ const CURL: &str = "#!/usr/bin/python3\n\
     try:\n    print(urllib.request.urlopen(url, timeout=5).read().decode(), end='')\n\
     except OSError as error:\n    sys.exit(f'curl: {error}')\n";
 
-/// Tars of root file systems, for `docker import`.
+/// Tar archives of root filesystems, for `docker import`.
 pub(crate) struct Bases {
-    /// Python with pip, and the packages that the course installs by it.
+    /// Python with pip, and the packages that the course installs with pip.
     pub(crate) python: PathBuf,
     pub(crate) redis: PathBuf,
     pub(crate) postgresql: PathBuf,
     pub(crate) nginx: PathBuf,
 }
 
-/// Makes them, or finds them made.
+/// Returns the base image archives, building them if they are missing.
 pub(crate) fn bases() -> Result<Bases> {
     let folder = target().join("tools/course");
     let tar = |name: &str| folder.join(name).with_extension("tar");
@@ -97,17 +97,17 @@ pub(crate) fn bases() -> Result<Bases> {
     Ok(bases)
 }
 
-/// The packages and what they need, unpacked without running their scripts.
+/// Unpacks the packages and their dependencies into `root`, without running their maintainer scripts.
 fn unpack(packages: &[&str], root: &Path) -> Result<()> {
     let archives = tempfile::tempdir()?;
     fs::create_dir_all(archives.path().join("partial"))?;
     let cache = format!("Dir::Cache::archives={}", archives.path().display());
     let mut args = vec!["install", "--download-only", "-y", "-qq", "--no-install-recommends", "-o", &cache];
-    // As if nothing were installed: all that is needed, not what this machine lacks.
+    // Pretend that nothing is installed, to get all dependencies and not only those this host lacks.
     args.extend(["-o", "Dir::State::status=/dev/null", "-o", "Debug::NoLocking=1", "-o", "APT::Sandbox::User=root"]);
     args.extend(packages);
     output(&mut cmd("apt-get", args))?;
-    // Where the packages' own folders lead.
+    // Create the merged-/usr symlinks that the packages expect.
     for name in ["bin", "sbin", "lib", "lib64"] {
         fs::create_dir_all(root.join("usr").join(name))?;
         symlink(format!("usr/{name}"), root.join(name))?;
@@ -131,7 +131,7 @@ fn unpack(packages: &[&str], root: &Path) -> Result<()> {
     Ok(())
 }
 
-/// A shell and the usual tools, where no package brought them.
+/// Adds busybox as the shell and for the standard tools that no package provided.
 fn busybox(root: &Path) -> Result<()> {
     fs::copy("/bin/busybox", root.join("usr/bin/busybox")).context("package busybox-static is missing")?;
     for applet in output(&mut cmd("/bin/busybox", ["--list"]))?.lines().filter(|name| *name != "busybox") {

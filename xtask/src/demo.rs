@@ -1,5 +1,5 @@
-//! `cargo xtask demo`: from a Dockerfile to a load-balanced service, on this machine,
-//! on a data root and a socket of its own.
+//! `cargo xtask demo`: goes from a Dockerfile to a load-balanced service on this host, with a separate data root and
+//! socket.
 
 use crate::sh::{cmd, output, run, say, target};
 use crate::{images, setup};
@@ -19,7 +19,7 @@ const ANSWER_DEADLINE: Duration = Duration::from_secs(60);
 const CALL_MAX: Duration = Duration::from_secs(5);
 const POLL: Duration = Duration::from_millis(50);
 const BUILD_TIME: &str = "6 to 13 minutes";
-/// Sockets want short paths, so the run directory is not below `target/`.
+/// The demo's run directory. It is not below `target/`, because socket paths must be short.
 const EXEC_ROOT: &str = "/run/skep-demo";
 
 struct Demo {
@@ -28,7 +28,7 @@ struct Demo {
 }
 
 impl Demo {
-    /// With the program as the demo builds it, or an optimised one if there is no other.
+    /// Uses the debug binary that the demo builds, or the release binary if only that exists.
     fn new() -> Self {
         let programs = ["debug/skep", "release/skep"].map(|path| target().join(path));
         let built = programs.iter().find(|path| path.exists()).unwrap_or(&programs[0]);
@@ -55,7 +55,7 @@ impl Demo {
     }
 }
 
-/// Builds and shows.
+/// Builds skep and runs the demo.
 pub(crate) fn up() -> Result<()> {
     println!("This shows a service with {REPLICAS} replicas behind port {PORT} of this machine:");
     println!("  1. install gcc, pkg-config and libseccomp-dev, if they are missing");
@@ -102,7 +102,7 @@ pub(crate) fn up() -> Result<()> {
     Ok(())
 }
 
-/// Undoes all that [`up`] did.
+/// Undoes everything that [`up`] did.
 pub(crate) fn down() -> Result<()> {
     let demo = Demo::new();
     if !demo.answers() && demo.skep.exists() && demo.data_root.exists() {
@@ -182,7 +182,7 @@ fn is_zombie(pid: u32) -> bool {
     fs::read_to_string(format!("/proc/{pid}/stat")).is_ok_and(|stat| stat.contains(") Z "))
 }
 
-/// One request, on a connection of its own.
+/// Sends one HTTP request to the service on a new connection.
 fn call() -> std::io::Result<String> {
     let mut stream = TcpStream::connect_timeout(&SocketAddr::from(([127, 0, 0, 1], PORT)), CALL_MAX)?;
     stream.set_read_timeout(Some(CALL_MAX))?;

@@ -1,4 +1,4 @@
-//! Programs, images and files that scenarios find by variables of their environment.
+//! Test fixtures: binaries, images and files that scenarios find through environment variables.
 
 use crate::bench::engine::Docker;
 use crate::sh::root;
@@ -6,10 +6,10 @@ use crate::{course, images, sdk, setup, unpack};
 use anyhow::Result;
 use std::path::PathBuf;
 
-/// Variables with their values.
+/// Environment variables and the fixture paths that they hold.
 pub(crate) type Fixtures = Vec<(&'static str, PathBuf)>;
 
-/// Makes those that are missing. None needs skep itself.
+/// Builds the missing fixtures. None of them requires skep itself.
 pub(crate) fn prepare() -> Result<Fixtures> {
     setup::packages()?;
     let bases = course::bases()?;

@@ -1,17 +1,17 @@
-//! `cargo xtask fuzz`: coverage-guided fuzzers over every parser of foreign bytes.
+//! `cargo xtask fuzz`: coverage-guided fuzzers for every parser of untrusted input.
 
 use crate::setup;
 use crate::sh::{cmd, output, root, run, say, target};
 use anyhow::{Context, Result, bail};
 
 const CARGO_FUZZ_VERSION: &str = "0.13.1";
-/// No input that matters is larger.
+/// Maximum size of a fuzzer input. No relevant input is larger.
 const INPUT_BYTES_MAX: u32 = 16 * 1024;
-/// A single input that takes longer is a bug of its own.
+/// Time limit for a single input. Exceeding it counts as a bug.
 const INPUT_TIMEOUT_SECONDS: u32 = 10;
 
-/// Runs one fuzzer, or each in turn, for so many seconds. What one finds is kept in
-/// `fuzz/artifacts`, with the command that repeats it.
+/// Runs one fuzzer, or each in turn, for `seconds`. Findings are saved in `fuzz/artifacts`, with the command that
+/// reproduces them.
 pub(crate) fn run_all(only: Option<&str>, seconds: u32) -> Result<()> {
     setup::packages()?;
     copy_lock_file()?;
@@ -33,19 +33,19 @@ pub(crate) fn run_all(only: Option<&str>, seconds: u32) -> Result<()> {
         ];
         let sanitizer = ["fuzz", "run", "--sanitizer=none", name, "--"];
         let args = sanitizer.into_iter().chain(limits.iter().map(String::as_str));
-        // Its flags of the compiler are not stable ones; the project's own code stays on stable.
+        // cargo-fuzz uses unstable compiler flags; the project's own code stays on stable.
         run(cmd(&program, args).env("RUSTC_BOOTSTRAP", "1"))?;
     }
     Ok(())
 }
 
-/// Gives the fuzzers the versions that skep is built with. Cargo adds libFuzzer to the copy.
+/// Copies `Cargo.lock` so that the fuzzers use the same dependency versions as skep. Cargo adds libFuzzer to the copy.
 pub(crate) fn copy_lock_file() -> Result<()> {
     let copied = std::fs::copy(root().join("Cargo.lock"), root().join("fuzz/Cargo.lock"));
     copied.map(drop).context("cannot copy Cargo.lock to fuzz/")
 }
 
-/// cargo-fuzz, built once below the target folder.
+/// Returns the path of cargo-fuzz, building it in the target directory on first use.
 fn cargo_fuzz() -> Result<String> {
     let folder = target().join("tools/cargo-fuzz");
     let program = folder.join("bin/cargo-fuzz");

@@ -1,17 +1,17 @@
-//! `cargo xtask guards`: the fixed set of long tests that CI runs after `cargo xtask test`. Each covers something
-//! that the short tests cannot reach, or a grave fault of the past.
+//! `cargo xtask guards`: the fixed set of long tests that CI runs after `cargo xtask test`. Each covers something that
+//! the short tests cannot reach, or a serious past bug.
 
 use crate::sh::{cmd, output, say, target};
 use crate::times::Times;
 use crate::{fuzz, guest, programs, test};
 use anyhow::{Context, Result, ensure};
 
-/// A name, and what to run.
+/// A guard's name and the function that runs it.
 type Guard = (&'static str, fn() -> Result<()>);
 
 const SPECIAL_BUILDS: [Guard; 2] =
     [("check_fuzzers", check_fuzzers), ("check_simulated_network", check_simulated_network)];
-/// One after the other and each alone, since they have deadlines.
+/// The guards that are tests. They run one at a time, because they have deadlines.
 const TESTS: [Guard; 5] = [
     (DEBIAN_13, || test::debian_13(None)),
     ("sixty_replicas", || cluster("sixty_replicas_come_and_go")),
@@ -40,7 +40,7 @@ pub(crate) fn run(filter: Option<&str>) -> Result<()> {
     };
     crate::setup::packages()?;
     std::thread::scope(|scope| {
-        // Making the image waits for downloads and uses one processor. If it fails, its guard tries once more.
+        // Building the image waits for downloads and uses one CPU. If it fails, its guard retries once.
         let image = || guest::image().inspect_err(|error| println!("the image of Debian 13: {error:#}"));
         let _joined_by_the_scope = is_chosen(DEBIAN_13).then(|| scope.spawn(image));
         run_chosen(&SPECIAL_BUILDS)

@@ -1,4 +1,4 @@
-//! Test images made from what Debian ships, so that nothing is fetched from a registry.
+//! Test images built from Debian packages, so that nothing is fetched from a registry.
 
 use crate::sh::{cmd, is_newer, root, run, target};
 use anyhow::{Context, Result};
@@ -35,7 +35,7 @@ pub(crate) fn busybox_tar() -> Result<PathBuf> {
     Ok(tar)
 }
 
-/// The folder of the example's volume plugin: its config and a root filesystem of one program.
+/// Returns the directory of the example volume plugin: its config and a root filesystem with a single binary.
 pub(crate) fn volume_plugin() -> Result<PathBuf> {
     let source = root().join("examples/volume-plugin");
     let folder = target().join("tools/volume-plugin");
@@ -45,7 +45,7 @@ pub(crate) fn volume_plugin() -> Result<PathBuf> {
     Ok(folder)
 }
 
-/// The build context of the example service, with its program compiled statically.
+/// Returns the build context of the example service, with its statically linked binary.
 pub(crate) fn whoami_context() -> Result<PathBuf> {
     let source = root().join("examples/whoami");
     let context = target().join("tools/whoami");
@@ -55,7 +55,7 @@ pub(crate) fn whoami_context() -> Result<PathBuf> {
     Ok(context)
 }
 
-/// A program of one file that needs nothing around it.
+/// Compiles a single source file into a self-contained binary.
 fn compile(source: &Path, program: &Path) -> Result<()> {
     if is_newer(program, &[source])? {
         return Ok(());

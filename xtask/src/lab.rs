@@ -1,4 +1,4 @@
-//! `cargo xtask lab`: machines to try a cluster on by hand.
+//! `cargo xtask lab`: simulated hosts for trying out a cluster manually.
 
 use crate::sh::{cmd, run as run_command, say, target};
 use crate::{guest, images, release, setup};
@@ -9,22 +9,22 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Instant;
 
-/// The lab is found again by its name.
+/// The fixed name by which later commands find the lab.
 const NAME: &str = "skl-lab";
 
 #[derive(clap::Subcommand)]
 pub(crate) enum Command {
-    /// Bring machines up, a daemon on each
+    /// Start simulated hosts, each with a daemon
     Up {
-        /// How many
+        /// Number of hosts
         nodes: usize,
-        /// Form a swarm with so many managers; the others join as workers
+        /// Form a swarm with this many managers; the other hosts join as workers
         #[arg(long)]
         managers: Option<usize>,
-        /// Disks that lose in a power cut what was not synced
+        /// Use disk images that lose unsynced data in a simulated power cut
         #[arg(long)]
         images: bool,
-        /// A built skep, instead of building one
+        /// Use this skep binary instead of building one
         #[arg(long)]
         skep: Option<PathBuf>,
         /// Also boot Debian 13 in the emulator and install skep's package there; it joins a swarm as a worker
@@ -38,11 +38,11 @@ pub(crate) enum Command {
         #[arg(long)]
         input: Option<PathBuf>,
     },
-    /// Remove every trace of it
+    /// Remove the lab completely
     Down,
 }
 
-/// Size of a disk in MiB; it takes only what is written.
+/// Size of a disk image in MiB. Only written blocks take up space.
 const DISK_MIB: u32 = 4096;
 
 pub(crate) fn run(command: &Command) -> Result<ExitCode> {

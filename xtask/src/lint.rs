@@ -1,10 +1,10 @@
-//! Everything that can be checked without running the product.
+//! Static checks that do not run the product.
 
 use crate::sh::{self, cmd, say};
 use crate::{setup, tidy};
 use anyhow::Result;
 
-/// Checks; writes nothing but build output.
+/// Runs all checks. Writes nothing except build output.
 pub(crate) fn run() -> Result<()> {
     setup::packages()?;
     say("formatting");
@@ -16,7 +16,7 @@ pub(crate) fn run() -> Result<()> {
     sh::run(&mut cmd("cargo", args))
 }
 
-/// Repairs.
+/// Applies automatic lint and formatting fixes.
 pub(crate) fn fix() -> Result<()> {
     setup::packages()?;
     let args = ["clippy", "--workspace", "--all-targets", "--fix", "--allow-dirty", "--allow-staged", "--quiet"];

@@ -1,5 +1,5 @@
-//! The project's own commands, `cargo xtask <command>`: everything a newcomer or the
-//! build farm runs. Each installs what it needs, says what it does, and can be run again.
+//! The project's development commands, `cargo xtask <command>`, for contributors and CI. Each installs its
+//! prerequisites, reports what it does, and can be rerun.
 
 #![allow(clippy::print_stdout, clippy::print_stderr, reason = "a command-line tool talks to its user")]
 
@@ -45,7 +45,7 @@ struct Args {
 enum Command {
     /// Build skep, start it on a scratch data root and show a load-balanced service
     Demo {
-        /// Remove every trace of an earlier demo
+        /// Remove everything that an earlier demo created
         #[arg(long)]
         down: bool,
     },
@@ -53,7 +53,7 @@ enum Command {
     Test {
         /// Only tests whose name contains this
         filter: Option<String>,
-        /// Also what takes long: storms, power cuts, the simulated network, Debian's kernel in full
+        /// Also run the long tests: fault storms, power cuts, the simulated network, the full suite on Debian's kernel
         #[arg(long)]
         all: bool,
     },
@@ -62,11 +62,11 @@ enum Command {
         /// Only guards whose name contains this; `debian_13::NAME` runs some of that guard's checks
         filter: Option<String>,
     },
-    /// Run only the tests that need no daemon around them
+    /// Run only the tests that need no running daemon
     Units {
         /// Only tests whose name contains this
         filter: Option<String>,
-        /// Test programs at one time: several make a busy machine, on which all must pass too
+        /// Number of test binaries to run at once; tests must also pass under the resulting load
         #[arg(long, default_value = "1")]
         at_once: NonZeroUsize,
     },
@@ -80,20 +80,20 @@ enum Command {
         /// Only tests whose name contains this
         filter: Option<String>,
     },
-    /// Run only the tests of clusters of several machines
+    /// Run only the multi-host cluster tests
     Clusters {
         /// Only tests whose name contains this
         filter: Option<String>,
     },
-    /// Check formatting, lints, licences and the rules of the tree; writes nothing
+    /// Check formatting, lints, licences and the repository rules; writes nothing
     Lint,
-    /// Check the rules of the tree alone, which compiles nothing
+    /// Check only the repository rules, without compiling
     Tidy,
     /// Everything that CI checks: lint, test, then guards
     Verify,
-    /// Repair what can be repaired without a person: formatting and simple lints
+    /// Fix formatting and simple lints automatically
     Fix,
-    /// Pack what people install: an archive, a Debian package and their checksums
+    /// Build the release files: an archive, a Debian package and their checksums
     Release(release::Options),
     /// Run the seeded simulation of the control plane
     Sim {
@@ -101,50 +101,50 @@ enum Command {
         #[arg(long, default_value_t = 500)]
         seeds: u64,
     },
-    /// Run what takes too long for every change, for hours: thousands of seeds, many rounds of faults
+    /// Run the hours-long nightly tests: thousands of seeds, many rounds of faults
     Nightly,
     /// Run real managers on a simulated network: `--seeds N`, `--seed N --show`, `--twice`, `--planted`
     Turmoil {
-        /// Arguments of the program
+        /// Arguments for skep-turmoil
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         words: Vec<String>,
     },
-    /// Measure skep, and Docker beside it when dockerd is present
+    /// Benchmark skep, and Docker for comparison if dockerd is present
     Bench(bench::Options),
-    /// Renew the list of functions that the linker puts side by side because they run at the start
+    /// Regenerate the list of startup functions that the linker places together
     #[cfg(target_arch = "x86_64")]
     Order {
         /// A release build with symbols, instead of building one
         built: Option<std::path::PathBuf>,
     },
-    /// Run the fuzzers of everything that parses foreign bytes
+    /// Run the fuzzers for all parsers of untrusted input
     Fuzz {
-        /// Only this one
+        /// Run only this fuzzer
         target: Option<String>,
-        /// Seconds for each
+        /// Seconds per fuzzer
         #[arg(long, default_value_t = 30)]
         seconds: u32,
     },
-    /// Several machines on this one, to try a cluster by hand
+    /// Simulate several hosts on this one, to try out a cluster manually
     Lab {
         #[command(subcommand)]
         command: lab::Command,
     },
     /// Install the packages that building and testing need
     Setup {
-        /// Also make the images and clients that tests use
+        /// Also build the images and clients that tests use
         #[arg(long)]
         images: bool,
     },
-    /// Run a command of this machine on Debian's stock kernel, in a virtual machine
+    /// Run a command from this host on Debian's stock kernel, in a virtual machine
     Vm {
         /// Memory in MiB
         #[arg(long, default_value_t = 1024)]
         memory: u32,
-        /// Processors
+        /// Number of CPUs
         #[arg(long, default_value_t = 2)]
         processors: u32,
-        /// Seconds until the command is given up
+        /// Timeout for the command in seconds
         #[arg(long, default_value_t = 600)]
         timeout: u64,
         /// The command, run as root in the workspace's root

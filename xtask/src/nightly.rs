@@ -1,5 +1,5 @@
-//! `cargo xtask nightly`: what takes too long for every change. Everything runs, also after a
-//! failure; a table at the end says how each part ended. Each day has seeds of its own.
+//! `cargo xtask nightly`: tests that take too long to run on every change. All parts run even after a failure, and a
+//! final table shows each result. Each day uses different seeds.
 
 use crate::sh::say;
 use crate::{fuzz, test};
@@ -12,12 +12,12 @@ const TURMOIL_TWICE_SEEDS: u64 = 20;
 const LEADERS_KILLED: u32 = 50;
 const POWER_CUTS: u32 = 100;
 const ENGINES_KILLED: u32 = 200;
-/// With 25 one after the other for each.
+/// Number of concurrent containers; each slot runs 25 in sequence.
 const CONTAINERS_AT_ONCE: u32 = 200;
-/// Quiet points, each after six events: more than ten minutes of storm.
+/// Number of storm rounds, each with six events followed by a quiet point. Takes more than ten minutes.
 const STORM_ROUNDS: u32 = 100;
 const FUZZ_SECONDS: u32 = 120;
-/// Tries of each kind; more than 10,000 in all.
+/// Attempts per kind of attack; more than 10,000 in total.
 const ATTACKS: u32 = 2_000;
 
 /// A named part of the run.
@@ -73,7 +73,7 @@ fn parts() -> Vec<Part> {
     parts
 }
 
-/// The first of today's seeds, of which each day takes so many.
+/// Returns today's first seed, given the number of seeds used per day.
 fn first_seed(seeds_a_day: u64) -> u64 {
     let days = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs() / 86_400;
     days * seeds_a_day

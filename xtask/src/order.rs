@@ -1,8 +1,8 @@
-//! `cargo xtask order`: finds the functions that run at the start of the daemon and of a container, and has the
-//! linker put them side by side.
+//! `cargo xtask order`: finds the functions that run when the daemon or a container starts, and has the linker place
+//! them together.
 //!
-//! The kernel maps 64 KiB of a program around each page that is touched. Scattered, these functions make most of
-//! the code resident, and cost each shim a page fault apiece.
+//! The kernel maps 64 KiB of a binary around each page that is touched. If scattered, these functions make most of the
+//! code resident, and each costs every shim a page fault.
 
 use crate::bench::network::lab;
 use crate::images;
@@ -22,9 +22,10 @@ const SCRIPT: &str = "crates/daemon/startup.ld";
 const HEAD: &str = "/* Functions of the start, in the order of their first call. Written by `cargo xtask order`. */";
 /// x86's `int3`.
 const BREAKPOINT: u8 = 0xcc;
-/// Characters of a name that are kept: the rest seldom tells functions apart.
+/// Number of characters kept of a symbol name. The rest rarely distinguishes functions.
 const NAME_LENGTH_MAX: usize = 100;
-/// The work that is watched: `$1` has the breakpoints, `$2` is a folder, `$3` the client. An idle daemon comes first.
+/// The traced workload script, which starts with an idle daemon. `$1` is the binary with breakpoints, `$2` a directory,
+/// `$3` the client.
 const WORK: &str = r#"read -r _ <"$2/go"; exec >"$2/log" 2>&1
 "$1" daemon &
 curl -sS --retry 60 --retry-delay 1 --retry-all-errors --unix-socket /run/skep/skep.sock engine/version engine/_ping
@@ -33,10 +34,10 @@ curl -sS --retry 60 --retry-delay 1 --retry-all-errors --unix-socket /run/skep/s
 "$3" exec box true
 "$3" rm -f box"#;
 
-/// Names by address, each with the byte that its breakpoint replaces.
+/// Function names by address, each with the original byte that its breakpoint replaced.
 type Functions = BTreeMap<u64, (String, u8)>;
 
-/// `built` is a release build with symbols; without one it is made.
+/// Regenerates the linker script. `built` is a release build with symbols; if it is `None`, one is built.
 pub(crate) fn write(built: Option<&Path>) -> Result<()> {
     let own = target().join("release/skep");
     if built.is_none() {
@@ -58,7 +59,7 @@ pub(crate) fn write(built: Option<&Path>) -> Result<()> {
         ["sh", "-ec", WORK, "sh", &copy.to_string_lossy(), &folder.to_string_lossy(), &program.to_string_lossy()]
             .map(str::to_owned);
     let work = Pid::from_raw(node.spawn_beside_daemon(&words.each_ref().map(String::as_str))?.id().try_into()?);
-    // On a thread that has no children, so that it waits for none of the lab's.
+    // Trace on a thread without children, so that it does not wait for the lab's processes.
     let called = std::thread::scope(|scope| scope.spawn(|| trace(work, &folder.join("go"), &functions)).join());
     let called = called.unwrap_or_else(|panic| std::panic::resume_unwind(panic));
     let called = called.with_context(|| fs::read_to_string(folder.join("log")).unwrap_or_default())?;
@@ -66,7 +67,7 @@ pub(crate) fn write(built: Option<&Path>) -> Result<()> {
     Ok(fs::write(root().join(SCRIPT), script(called.iter().map(|address| functions[address].0.as_str())))?)
 }
 
-/// Copies a program, with a breakpoint at the start of each function that is written in Rust.
+/// Copies a binary and sets a breakpoint at the start of each Rust function in the copy.
 fn set_breakpoints(program: &Path, copy: &Path) -> Result<Functions> {
     let sections = output(cmd("objdump", ["--section-headers"]).arg(program))?;
     let mut starts = Vec::new();
@@ -94,7 +95,8 @@ fn set_breakpoints(program: &Path, copy: &Path) -> Result<Functions> {
     Ok(functions)
 }
 
-/// Lets `work` go, and returns the functions that it and its descendants call until it ends, first calls first.
+/// Releases `work` and traces it until it exits. Returns the functions that it and its descendants called, in order of
+/// first call.
 fn trace(work: Pid, go: &Path, functions: &Functions) -> Result<Vec<u64>> {
     ptrace::seize(work, Options::PTRACE_O_TRACECLONE | Options::PTRACE_O_TRACEFORK | Options::PTRACE_O_TRACEVFORK)?;
     fs::write(go, "\n")?;
@@ -113,12 +115,13 @@ fn trace(work: Pid, go: &Path, functions: &Functions) -> Result<Vec<u64>> {
             WaitStatus::PtraceEvent(thread, ..) => (thread, None),
             _ => continue,
         };
-        // Its process may have ended meanwhile.
+        // The thread's process may have exited meanwhile.
         let _ = ptrace::cont(thread, signal);
     }
 }
 
-/// Returns the function at which a thread has stopped, and lets it begin there again; `None` if the thread is gone.
+/// Removes the breakpoint at which a thread stopped and rewinds the thread to it. Returns the function's address, or
+/// `None` if the thread is gone.
 fn remove_breakpoint(thread: Pid, functions: &Functions) -> Option<u64> {
     let mut registers = ptrace::getregs(thread).ok()?;
     registers.rip -= 1;

@@ -1,4 +1,4 @@
-//! Runs test programs, several at a time if asked to, and says how long each took.
+//! Runs test binaries, optionally in parallel, and reports how long each took.
 
 use crate::sh::{cmd, output};
 use anyhow::{Context, Result, bail, ensure};
@@ -9,17 +9,17 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Instant;
 
-/// One test program, built.
+/// A compiled test binary.
 pub(crate) struct Program {
     pub(crate) executable: PathBuf,
-    /// Its package's folder, where cargo runs it.
+    /// The package directory, in which cargo would run the binary.
     folder: PathBuf,
-    /// As in `manager/tests/hostile.rs`.
+    /// The display name, such as `manager/tests/hostile.rs`.
     name: String,
 }
 
 impl Program {
-    /// Returns the command that runs it as cargo would.
+    /// Returns a command that runs the binary as cargo would.
     pub(crate) fn command(&self) -> Command {
         let mut command = Command::new(&self.executable);
         command.current_dir(&self.folder).env("CARGO_MANIFEST_DIR", &self.folder);
@@ -32,7 +32,7 @@ pub(crate) fn build_test(name: &str) -> Result<Program> {
     build(&["--test", name])?.pop().with_context(|| format!("cargo names no program for the test {name}"))
 }
 
-/// Builds what `cargo test` with these arguments would run.
+/// Builds the test binaries that `cargo test` would run with these arguments.
 pub(crate) fn build(arguments: &[&str]) -> Result<Vec<Program>> {
     let common = ["test", "--locked", "--no-run", "--message-format=json", "--workspace"];
     let messages = output(&mut cmd("cargo", common.iter().chain(arguments)))?;
@@ -40,7 +40,7 @@ pub(crate) fn build(arguments: &[&str]) -> Result<Vec<Program>> {
 }
 
 fn program(message: &Value) -> Option<Program> {
-    // Programs that tests start are named as well.
+    // Cargo also lists the non-test binaries that tests start.
     message["profile"]["test"].as_bool().filter(|&is_test| is_test && message["target"]["test"] == true)?;
     let executable = message["executable"].as_str()?.into();
     let folder = Path::new(message["manifest_path"].as_str()?).parent()?.to_owned();
@@ -49,7 +49,7 @@ fn program(message: &Value) -> Option<Program> {
     Some(Program { executable, folder, name })
 }
 
-/// Runs them all, with `arguments`, so many `at_once`. Shows one line for each, and the whole output of one
+/// Runs all test binaries with `arguments`, `at_once` in parallel. Prints one line for each, and the full output of any
 /// that fails.
 pub(crate) fn run(programs: &[Program], arguments: &[&str], at_once: usize) -> Result<()> {
     let (next, failed) = (AtomicUsize::new(0), Mutex::new(Vec::new()));
@@ -69,10 +69,10 @@ pub(crate) fn run(programs: &[Program], arguments: &[&str], at_once: usize) -> R
     if failed.is_empty() { Ok(()) } else { bail!("failed: {}", failed.join(", ")) }
 }
 
-/// Runs one test, also if it is a long one.
+/// Runs one test, even if it is ignored by default.
 ///
 /// # Errors
-/// When it fails, is skipped, or does not exist any more.
+/// The test fails, is skipped, or no longer exists.
 pub(crate) fn run_exactly(program: &Program, test: &str, environment: &[(&str, PathBuf)]) -> Result<()> {
     let summary = run_one(program, &["--include-ignored", "--exact", test], environment)?;
     ensure!(summary == "1 passed", "{test} of {} did not run: {summary}", program.name);
@@ -92,11 +92,11 @@ fn run_one(program: &Program, arguments: &[&str], environment: &[(&str, PathBuf)
     Ok(summary)
 }
 
-/// Condenses the output of a program that succeeded: the number of passed tests, and a line for each skipped one.
+/// Summarizes the output of a successful test binary: the number of passed tests, and a line for each skipped one.
 fn summary(output: &str) -> Option<String> {
     let passed = output.lines().rev().find_map(|line| line.strip_prefix("test result: ok. ")?.split(';').next())?;
     let skipped = output.lines().filter_map(|line| line.strip_prefix("test ")?.split_once(" ... ignored"));
-    // These are no tests but the entry points of child processes.
+    // These are entry points of child processes, not tests.
     let skipped =
         skipped.filter(|(name, _)| !["netd_process", "::victim"].iter().any(|end| name.trim().ends_with(end)));
     let lines = skipped.map(|(name, reason)| format!("\n           skipped: {}{reason}", name.trim()));

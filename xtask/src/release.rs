@@ -1,4 +1,4 @@
-//! `cargo xtask release`: what people install, as an archive for any Linux and as a Debian package.
+//! `cargo xtask release`: builds the release files, an archive for any Linux and a Debian package.
 
 use crate::setup;
 use crate::sh::{cmd, is_newer, output, root, run, say, target};
@@ -13,15 +13,15 @@ const SUMS: &str = "SHA256SUMS";
 
 #[derive(Args)]
 pub(crate) struct Options {
-    /// Pack this program instead of building one
+    /// Package this binary instead of building one
     #[arg(long)]
     binary: Option<PathBuf>,
-    /// Folder for the files [default: target/release-files]
+    /// Output directory [default: target/release-files]
     #[arg(long)]
     output: Option<PathBuf>,
 }
 
-/// Builds the program and packs it.
+/// Builds the binary and packages it.
 pub(crate) fn run_with(options: &Options) -> Result<()> {
     let binary = match &options.binary {
         Some(binary) => binary.clone(),
@@ -34,7 +34,7 @@ pub(crate) fn run_with(options: &Options) -> Result<()> {
     Ok(())
 }
 
-/// Packs the program that tests run, unless that was done since it was built.
+/// Packages the binary under test, unless the packages are up to date.
 pub(crate) fn for_tests(binary: &Path) -> Result<PathBuf> {
     let folder = binary.with_file_name("release-files");
     if !is_newer(&folder.join(SUMS), &[binary, &root().join("deploy")])? {
@@ -43,7 +43,7 @@ pub(crate) fn for_tests(binary: &Path) -> Result<PathBuf> {
     Ok(folder)
 }
 
-/// Builds the program as users have it.
+/// Builds the release binary.
 pub(crate) fn build() -> Result<PathBuf> {
     setup::packages_to_build()?;
     say("building skep: 20 minutes on two processors");
@@ -51,7 +51,8 @@ pub(crate) fn build() -> Result<PathBuf> {
     Ok(target().join("release/skep"))
 }
 
-/// Packs `binary` into `folder`: the archive, the package and their checksums. `level` is gzip's.
+/// Writes the archive, the Debian package and their checksums for `binary` to `folder`. `level` is the gzip compression
+/// level.
 pub(crate) fn pack(binary: &Path, folder: &Path, level: u32) -> Result<Vec<PathBuf>> {
     let version = env!("CARGO_PKG_VERSION");
     if folder.exists() {
@@ -62,7 +63,7 @@ pub(crate) fn pack(binary: &Path, folder: &Path, level: u32) -> Result<Vec<PathB
     archive_tree(binary, &stage.join(&name))?;
     let archive = folder.join(format!("{name}.tar.gz"));
     say(&format!("packing {}", archive.display()));
-    // The same files give the same archive: no times, no owners, one order.
+    // Make the archive reproducible: no timestamps, no owners, sorted entries.
     let compress = format!("gzip --no-name -{level}");
     let args = ["--sort=name", "--owner=0", "--group=0", "--numeric-owner", "--mtime=@0", "--use-compress-program"];
     run(cmd("tar", args).arg(compress).arg("-cf").arg(&archive).arg("-C").arg(&stage).arg(&name))?;
@@ -89,7 +90,7 @@ pub(crate) fn pack(binary: &Path, folder: &Path, level: u32) -> Result<Vec<PathB
     Ok(files.into_iter().chain([sums_file]).collect())
 }
 
-/// Lays out what the archive holds: all that `install.sh` needs, and what packagers want.
+/// Lays out the archive's contents: everything that `install.sh` and packagers need.
 fn archive_tree(binary: &Path, tree: &Path) -> Result<()> {
     fs::create_dir_all(tree.join("completions"))?;
     let skep = tree.join("skep");
@@ -110,7 +111,7 @@ fn archive_tree(binary: &Path, tree: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Lays out the Debian package with what the archive has.
+/// Lays out the Debian package from the archive's contents.
 fn package_tree(archive: &Path, tree: &Path, version: &str, architecture: &str) -> Result<()> {
     let places = [
         ("skep", "usr/bin/skep"),
@@ -155,7 +156,7 @@ fn package_tree(archive: &Path, tree: &Path, version: &str, architecture: &str) 
     Ok(())
 }
 
-/// The newest version of glibc whose symbols the program wants.
+/// Returns the newest glibc symbol version that the binary requires.
 fn newest_libc(program: &Path) -> Result<String> {
     let symbols = output(Command::new("objdump").arg("-T").arg(program))?;
     let versions = symbols.split("GLIBC_").skip(1).filter_map(|rest| {

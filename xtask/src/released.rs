@@ -1,4 +1,4 @@
-//! Released versions, built once from the repository's history, for the tests of upgrades.
+//! Released versions, built once from the git history, for upgrade tests.
 
 use crate::sh::{cmd, run, say, target};
 use anyhow::{Context, Result};
@@ -8,7 +8,7 @@ use std::path::PathBuf;
 /// Versions that the scenarios `upgraded_from_VERSION_...` start from, with their commits.
 pub(crate) const RELEASES: [(&str, &str); 2] = [("0_1", "ee048f4"), ("0_3", "e5882266")];
 
-/// Returns the program of a commit, after building it if it is missing.
+/// Returns the skep binary of a commit, building it if it is missing.
 pub(crate) fn program(commit: &str) -> Result<PathBuf> {
     let program = target().join(format!("tools/{commit}/skep"));
     if program.exists() {

@@ -1,5 +1,4 @@
-//! SDKs that the clients' tests use, from the registries of their languages, in the versions
-//! that the tests pin.
+//! Installs the pinned versions of the Docker SDKs for the client tests, from their languages' package registries.
 
 use crate::sh::{cmd, root, run, say, target};
 use anyhow::Result;
@@ -8,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 const SCRIPTS: &str = "tests/conformance/tests/clients/sdk";
 
-/// Where Python finds the modules of `requirements.txt`.
+/// Installs the modules of `requirements.txt` and returns their directory.
 pub(crate) fn python_modules() -> Result<PathBuf> {
     modules("python", SCRIPTS, "requirements.txt", &[], |folder, pinned| {
         run(cmd(
@@ -22,12 +21,12 @@ pub(crate) fn python_modules() -> Result<PathBuf> {
     })
 }
 
-/// Where Node finds the packages of `package-lock.json`.
+/// Installs the packages of `package-lock.json` and returns their directory.
 pub(crate) fn node_modules() -> Result<PathBuf> {
     by_npm("node", SCRIPTS)
 }
 
-/// The same for the console's test in a browser.
+/// Installs the npm packages for the console's browser test and returns their directory.
 pub(crate) fn console_modules() -> Result<PathBuf> {
     by_npm("console", "tests/conformance/tests/cluster/console")
 }
@@ -40,17 +39,17 @@ fn by_npm(name: &str, source: &str) -> Result<PathBuf> {
     })
 }
 
-/// The program that uses Go's SDK, built with Debian's.
+/// Builds the Go test client against Debian's Docker SDK package and returns its path.
 pub(crate) fn go_program() -> Result<PathBuf> {
     let program = target().join("tools/sdk/docker-go");
     let source = root().join(SCRIPTS).join("docker.go");
-    // Go's own cache knows whether there is anything to do.
+    // Go's build cache skips the work if nothing changed.
     let build = [PathBuf::from("build"), "-o".into(), program.clone(), source];
     run(cmd("go", build).env("GO111MODULE", "off").env("GOPATH", "/usr/share/gocode"))?;
     Ok(program)
 }
 
-/// Installs what a file pins, unless that was done already.
+/// Installs the packages pinned in a file, unless they are already installed.
 fn modules(
     language: &str,
     source: &str,

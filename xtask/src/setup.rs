@@ -5,10 +5,10 @@ use crate::sh::{cmd, output, run, say};
 use anyhow::{Context, Result, bail};
 use std::path::{Path, PathBuf};
 
-/// Packages for building, each with the file that shows it is there.
+/// Packages needed for building, each with a file that indicates it is installed.
 const BUILD: [(&str, &str); 3] =
     [("gcc", "/usr/bin/gcc"), ("pkg-config", "/usr/bin/pkg-config"), ("libseccomp-dev", "/usr/include/seccomp.h")];
-/// Further packages for testing.
+/// Additional packages needed for testing.
 const TESTS: [(&str, &str); 24] = [
     ("busybox-static", "/bin/busybox"),
     ("curl", "/usr/bin/curl"),
@@ -17,34 +17,34 @@ const TESTS: [(&str, &str); 24] = [
     ("openssl", "/usr/bin/openssl"),
     ("util-linux", "/usr/bin/nsenter"),
     ("docker-registry", "/usr/bin/docker-registry"),
-    // Brings the SDK for Python with it.
+    // Also installs the Python SDK.
     ("docker-compose", "/usr/bin/docker-compose"),
     ("e2fsprogs", "/sbin/mkfs.ext4"),
     ("perl-base", "/usr/bin/perl"),
-    // Volumes on other machines, one of which a test plays.
+    // For remote volumes; a test acts as the remote host.
     ("sshfs", "/usr/bin/sshfs"),
     ("openssh-server", "/usr/sbin/sshd"),
-    // ADD of a repository.
+    // For ADD of a git repository.
     ("git", "/usr/bin/git"),
-    // Servers to install the release on.
+    // For fresh servers to install the release on.
     ("debootstrap", "/usr/sbin/debootstrap"),
-    // An authority that speaks ACME, and what reads backups of volumes.
+    // An ACME certificate authority, and the tool that reads volume backups.
     ("pebble", "/usr/bin/pebble"),
     ("zstd", "/usr/bin/zstd"),
-    // Clocks that are wrong.
+    // For simulating clock skew.
     ("libfaketime", "/usr/lib/x86_64-linux-gnu/faketime"),
-    // Services that containers' logs go to.
+    // Servers that receive container logs.
     ("rsyslog", "/usr/sbin/rsyslogd"),
     ("rsyslog-gnutls", "/usr/share/doc/rsyslog-gnutls"),
     ("golang-go", "/usr/bin/go"),
     ("golang-github-docker-docker-dev", "/usr/share/gocode/src/github.com/docker/docker/client"),
-    // SDKs from the registries of their languages.
+    // For installing SDKs from their languages' package registries.
     ("python3-pip", "/usr/lib/python3/dist-packages/pip"),
     ("nodejs", "/usr/bin/node"),
     ("npm", "/usr/bin/npm"),
 ];
 
-/// Stops package scripts from starting services, for the time of one installation.
+/// Prevents package scripts from starting services during an installation.
 struct PolicyGuard(Option<PathBuf>);
 
 impl PolicyGuard {
@@ -67,17 +67,17 @@ impl Drop for PolicyGuard {
     }
 }
 
-/// Installs what building needs.
+/// Installs the packages needed for building.
 pub(crate) fn packages_to_build() -> Result<()> {
     install(&BUILD)
 }
 
-/// Installs what building and testing need.
+/// Installs the packages needed for building and testing.
 pub(crate) fn packages() -> Result<()> {
     install(&[BUILD.as_slice(), &TESTS].concat())
 }
 
-/// Installs what is missing of these packages, each given with a file that shows it is there.
+/// Installs the missing packages. Each is given with a file that indicates it is installed.
 pub(crate) fn install(packages: &[(&str, &str)]) -> Result<()> {
     let missing: Vec<&str> =
         packages.iter().filter(|(_, file)| !Path::new(file).exists()).map(|(package, _)| *package).collect();

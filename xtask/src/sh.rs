@@ -1,31 +1,31 @@
-//! Running other programs, with errors that say which and why.
+//! Runs external commands, with errors that name the command and the cause.
 
 use anyhow::{Context, Result, bail};
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-/// The workspace's root folder.
+/// Returns the workspace's root directory.
 pub(crate) fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().map_or_else(|| PathBuf::from("."), Path::to_path_buf)
 }
 
-/// Cargo's output folder.
+/// Returns cargo's target directory.
 pub(crate) fn target() -> PathBuf {
     std::env::var_os("CARGO_TARGET_DIR").map_or_else(|| root().join("target"), PathBuf::from)
 }
 
-/// Says what comes next.
+/// Prints a heading for the next step.
 pub(crate) fn say(text: &str) {
     println!("\x1b[1m==> {text}\x1b[0m");
 }
 
-/// A command in the workspace's root.
+/// Creates a command that runs in the workspace's root.
 pub(crate) fn cmd<S: AsRef<OsStr>>(program: &str, args: impl IntoIterator<Item = S>) -> Command {
     let mut command = Command::new(program);
     command.args(args).current_dir(root());
-    // Cargo says there which package it runs. Build scripts look at it: a call by hand between two of
-    // ours would have cargo compile half of the dependencies anew, twice.
+    // Cargo sets these variables for xtask itself, and build scripts watch them. If they were passed on, a manual cargo
+    // call between two xtask runs would recompile half of the dependencies twice.
     for (name, _) in std::env::vars_os() {
         if ["CARGO_PKG_", "CARGO_MANIFEST_"].iter().any(|own| name.to_string_lossy().starts_with(own)) {
             command.env_remove(name);
@@ -43,7 +43,7 @@ pub(crate) fn run(command: &mut Command) -> Result<()> {
     Ok(())
 }
 
-/// Runs quietly and gives standard output; on failure the error holds standard error.
+/// Runs a command and returns its standard output. On failure, the error contains its standard error.
 pub(crate) fn output(command: &mut Command) -> Result<String> {
     let output = command.stdin(Stdio::null()).output().with_context(|| format!("cannot run {}", line(command)))?;
     if !output.status.success() {
@@ -52,12 +52,12 @@ pub(crate) fn output(command: &mut Command) -> Result<String> {
     Ok(String::from_utf8_lossy(&output.stdout).trim_end().to_owned())
 }
 
-/// Says whether `made` exists, and nothing in `sources`, files or folders, has changed since.
+/// Returns whether `made` exists and is at least as new as all files and directories in `sources`.
 pub(crate) fn is_newer(made: &Path, sources: &[&Path]) -> Result<bool> {
     Ok(made.exists() && output(cmd("find", sources).arg("-newer").arg(made))?.is_empty())
 }
 
-/// A command as one types it.
+/// Formats a command as it would be typed.
 fn line(command: &Command) -> String {
     let words = std::iter::once(command.get_program()).chain(command.get_args());
     words.map(OsStr::to_string_lossy).collect::<Vec<_>>().join(" ")

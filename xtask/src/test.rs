@@ -1,5 +1,5 @@
-//! `cargo xtask test`: unit and integration tests, the simulation, stock clients against
-//! a running daemon, clusters of machines, and with `--all` the emulated machines.
+//! `cargo xtask test`: unit and integration tests, the simulation, stock clients against a running daemon, multi-host
+//! clusters, and with `--all` the virtual machines.
 
 use crate::fixtures::{self, Fixtures};
 use crate::sh::{cmd, output, say, target};
@@ -8,25 +8,24 @@ use crate::{guest, programs, release, released, sdk, setup, unpack, vm};
 use anyhow::{Context, Result, bail};
 use std::time::Duration;
 
-/// Seeds of the simulation in a whole run; a normal one has those of its own tests.
+/// Number of simulation seeds in a full run. A normal run uses only the seeds of the simulation's own tests.
 const SIMULATION_SEEDS: u64 = 500;
-/// Runs of the simulated network, a few seconds each, and those that are run twice to see that a
-/// seed decides everything.
+/// Number of simulated network runs, a few seconds each, and of seeds that run twice to check determinism.
 const TURMOIL_SEEDS: &str = "8";
 const TURMOIL_TWICE_SEEDS: &str = "2";
-/// For a few machines with their containers, all files they write included.
+/// Memory of the virtual machine: enough for a few hosts with their containers and all files they write.
 const STOCK_KERNEL_MEMORY_MIB: u32 = 6144;
-/// An emulated machine is ten to twenty times slower.
+/// Timeout for the stock kernel tests. Emulation is ten to twenty times slower.
 const STOCK_KERNEL_TIMEOUT: Duration = Duration::from_secs(3600);
 /// The deadlines of the lab are multiplied by this for the emulated Debian 13.
 const EMULATOR_PATIENCE: &str = "4";
-/// Test programs side by side: one alone leaves two processors idle for a third of the time.
+/// Number of test binaries run in parallel. A single one leaves two CPUs idle for a third of the time.
 const UNITS_AT_ONCE: usize = 2;
 /// Unit tests that run with `--all`, with `cargo xtask units`, or when a filter is given.
 const LONG_UNITS: [&str; 3] = ["old_failures_stay_fixed", "planted_bugs_are_found", "texts_that_try_to_take_long"];
-/// The package whose tests want a daemon.
+/// The package whose tests need a running daemon.
 const SCENARIOS: &str = "skep-conformance";
-/// The endings of the two upgrade scenarios of each released version.
+/// The name suffixes of the two upgrade scenarios of each released version.
 const UPGRADE_ORDERS: [&str; 2] = ["leader_first", "leader_last"];
 const BROWSER_SCENARIO: &str = "docker_20_10::console_in_chromium";
 /// Further scenarios that need version 0.3.
@@ -38,8 +37,8 @@ const OWN_PACKAGES: [(&str, &[(&str, &str)]); 2] = [
     (BROWSER_SCENARIO, &[("chromium", "/usr/bin/chromium"), ("fonts-dejavu-core", "/usr/share/fonts/truetype/dejavu")]),
     ("docker_20_10::monitoring_by_prometheus", &[("prometheus", "/usr/bin/promtool")]),
 ];
-/// Containers on cgroup v2, encryption, then IPVS: netd's own tests on one host and on several, the take-over from Docker,
-/// and clusters. `$6` is the filter.
+/// The script for the stock kernel. Tests containers on cgroup v2 and encryption, then with IPVS: netd on one and on
+/// several hosts, the takeover from Docker, and clusters. `$6` is the filter.
 const STOCK_KERNEL_SCRIPT: &str = "code=0
 \"$1\" ${6:+\"$6\"} || code=1
 \"$2\" --include-ignored --skip netd_process ${6:+\"$6\"} || code=1
@@ -59,7 +58,7 @@ for scenario in ${6:-$scenarios}; do
 done
 exit $code";
 
-/// The tests, or those whose name contains `filter`; with `all` also those that take long.
+/// Runs all tests, or those whose name contains `filter`. With `all`, includes the long ones.
 pub(crate) fn run(filter: Option<&str>, all: bool) -> Result<()> {
     let mut times = Times::default();
     if times.measure("build and fixtures", prepare)? {
@@ -82,7 +81,7 @@ pub(crate) fn run(filter: Option<&str>, all: bool) -> Result<()> {
     Ok(())
 }
 
-/// Builds, and makes the fixtures meanwhile: they use one core, and wait for downloads.
+/// Builds skep and the fixtures in parallel. The fixtures use one core and wait for downloads.
 fn prepare() -> Result<()> {
     setup::packages()?;
     say("building skep and all tests");
@@ -93,7 +92,7 @@ fn prepare() -> Result<()> {
     })
 }
 
-/// Tests that need no daemon around them, the simulation's among them; so many programs `at_once`.
+/// Runs the tests that need no daemon, including the simulation's, with `at_once` binaries in parallel.
 pub(crate) fn units(filter: Option<&str>, all: bool, at_once: usize) -> Result<()> {
     setup::packages()?;
     let names = ordinary_tests()?;
@@ -104,9 +103,8 @@ pub(crate) fn units(filter: Option<&str>, all: bool, at_once: usize) -> Result<(
     programs::run(&programs, &filter.into_iter().chain(skipped).collect::<Vec<_>>(), at_once)
 }
 
-/// Names of the test programs that need nothing around them. They are run with `--workspace`, as all
-/// builds of tests are: another choice of packages is another choice of their dependencies' features, and
-/// has cargo compile those anew.
+/// Returns the names of the test binaries that need no daemon. Like all test builds, they use `--workspace`: a
+/// different package selection would change dependency features and make cargo recompile them.
 fn ordinary_tests() -> Result<Vec<String>> {
     let arguments = ["metadata", "--format-version", "1", "--locked", "--no-deps"];
     let metadata: serde_json::Value = serde_json::from_str(&output(&mut cmd("cargo", arguments))?)?;
@@ -117,12 +115,12 @@ fn ordinary_tests() -> Result<Vec<String>> {
     Ok(tests.filter_map(|target| target["name"].as_str().map(str::to_owned)).collect())
 }
 
-/// Stock clients against a running daemon.
+/// Runs the tests of stock clients against a running daemon.
 pub(crate) fn clients(filter: Option<&str>, all: bool) -> Result<()> {
     conformance("clients", "stock clients against a running daemon", (filter, all), Build::Debug, &[])
 }
 
-/// Clusters of several machines.
+/// Runs the multi-host cluster tests.
 pub(crate) fn clusters(filter: Option<&str>, all: bool) -> Result<()> {
     let is_run = |name: &str| filter.map_or(all, |filter| name.contains(filter));
     for (_, packages) in OWN_PACKAGES.iter().filter(|(name, _)| is_run(name)) {
@@ -146,24 +144,24 @@ pub(crate) fn clusters(filter: Option<&str>, all: bool) -> Result<()> {
     conformance("cluster", "clusters of machines", (filter, all), Build::Debug, &more)
 }
 
-/// One scenario of `test`, clients or clusters, its fault repeated so often. One failure in so many
-/// rounds is what they are for: there is no second try.
+/// Runs one client or cluster scenario with its fault repeated `rounds` times. The aim is to catch rare failures, so a
+/// failure is not retried.
 pub(crate) fn rounds(test: &str, scenario: &str, rounds: u32) -> Result<()> {
     let more = [("SKEP_TEST_ROUNDS".into(), rounds.to_string()), ("SKEP_TEST_STRICT".into(), "1".into())];
     conformance(test, scenario, (Some(scenario), true), Build::Release, &more)
 }
 
-/// The attacks on the cluster port, each kind so often.
+/// Runs the attack tests on the cluster port, with `tries` attempts of each kind.
 pub(crate) fn attacks(tries: u32) -> Result<()> {
     let args = ["test", "--locked", "--quiet", "--package", "skep-manager", "--test", "hostile"];
     crate::sh::run(cmd("cargo", args).env("SKEP_TEST_TRIES", tries.to_string()))
 }
 
-/// Which skep is tested.
+/// The build profile of the skep binary under test.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Build {
     Debug,
-    /// As users have it: for faults whose cost is measured, and for many rounds.
+    /// The release build, for scenarios that measure the cost of a fault or run many rounds.
     Release,
 }
 
@@ -187,7 +185,7 @@ pub(crate) fn debug_fixtures() -> Result<Fixtures> {
     with_skep(Build::Debug)
 }
 
-/// Prepares the fixtures, and adds the program under test and its packed release.
+/// Prepares the fixtures, and adds the binary under test and its release packages.
 fn with_skep(build: Build) -> Result<Fixtures> {
     let mut fixtures = fixtures::prepare()?;
     build_all()?;
@@ -236,12 +234,12 @@ pub(crate) fn debian_13(filter: Option<&str>) -> Result<()> {
     crate::sh::run(&mut command)
 }
 
-/// Builds skep and all tests, once for all that run them: see [`ordinary_tests`].
+/// Builds skep and all tests once, for all test stages; see [`ordinary_tests`].
 pub(crate) fn build_all() -> Result<()> {
     cargo(&["build", "--locked", "--quiet", "--workspace", "--all-targets"])
 }
 
-/// The seeded world, from seed `first` on; prints its own summary line.
+/// Runs the simulation with `seeds` seeds, starting at `first`. The simulation prints its own summary.
 pub(crate) fn simulation(first: u64, seeds: u64) -> Result<()> {
     say(&format!("simulation, {seeds} seeds from {first}"));
     let (first, seeds) = (first.to_string(), seeds.to_string());
@@ -249,8 +247,7 @@ pub(crate) fn simulation(first: u64, seeds: u64) -> Result<()> {
     cargo(&[run.as_slice(), &["--", "--from", &first, "--seeds", &seeds]].concat())
 }
 
-/// Real managers on a simulated network; the program makes its own build. Prints its own
-/// summary line.
+/// Runs real managers on a simulated network. `skep-turmoil` makes its own build and prints its own summary.
 pub(crate) fn turmoil(words: &[&str]) -> Result<()> {
     say(&format!("simulated network {}", words.join(" ")));
     cargo(&[["run", "--locked", "--quiet", "--package", "skep-turmoil", "--"].as_slice(), words].concat())

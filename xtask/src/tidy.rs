@@ -1,6 +1,5 @@
-//! Rules of the tree that the compiler does not hold: which crate may use which, what
-//! pure crates may not name, file sizes, licences, dependencies that nothing uses, and that the docs list
-//! every crate.
+//! Checks repository rules that the compiler does not enforce: the crate dependency graph, names banned in pure crates,
+//! file sizes, licences, unused dependencies, and that the docs list every crate.
 
 mod circles;
 mod defaults;
@@ -14,15 +13,15 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// Lines of non-test code a source file may have.
+/// Maximum number of non-test lines in a source file.
 const FILE_LINES_MAX: usize = 500;
 
-/// Crates that decide and do no IO.
+/// Pure crates, which contain logic only and do no I/O.
 const PURE: [&str; 6] = ["skep-json", "skep-model", "skep-cluster", "skep-compose", "skep-gotemplate", "skep-units"];
 /// Helpers that need no entry in [`ALLOWED`]; a pure crate may use pure ones only.
 const HELPERS: [&str; 4] = ["skep-json", "skep-os", "skep-recurring", "skep-units"];
 
-/// Dependencies between our own crates; everything not listed is refused.
+/// The allowed dependencies between workspace crates. All others are rejected.
 const ALLOWED: [(&str, &[&str]); 35] = [
     ("skep-derive", &[]),
     ("skep-os", &["skep-model"]),
@@ -64,7 +63,7 @@ const ALLOWED: [(&str, &[&str]); 35] = [
     ("xtask", &["skep-lab"]),
 ];
 
-/// Words that pure crates must not contain, with the reason shown to whoever used one.
+/// Words that pure crates must not contain, each with the reason shown in the error.
 const BANNED_IN_PURE: [(&str, &str); 7] = [
     ("std::time::Instant", "time is an argument"),
     ("SystemTime", "time is an argument"),
@@ -75,10 +74,10 @@ const BANNED_IN_PURE: [(&str, &str); 7] = [
     ("tokio", "deciding does no IO"),
 ];
 
-/// Dependencies that only generated code names.
+/// Dependencies that only generated code refers to.
 const NAMED_BY_GENERATED_CODE: [&str; 2] = ["prost", "tonic-prost"];
 
-/// Left-over debugging and unfinished work.
+/// Macros that indicate leftover debugging or unfinished work.
 const BANNED_EVERYWHERE: [&str; 3] = ["todo!(", "unimplemented!(", "dbg!("];
 
 #[derive(Deserialize)]
@@ -101,13 +100,13 @@ struct Package {
 struct Dependency {
     name: String,
     kind: Option<String>,
-    /// Its name in this package, if it has another one here.
+    /// The dependency's name in this package, if it is renamed.
     rename: Option<String>,
-    /// The `cfg` that it is limited to.
+    /// The `cfg` target that the dependency is limited to.
     target: Option<String>,
 }
 
-/// Runs every rule and lists all that is broken at once.
+/// Checks every rule and reports all violations together.
 pub(crate) fn run() -> Result<()> {
     let json = output(&mut cmd("cargo", ["metadata", "--format-version", "1", "--locked"]))?;
     let metadata: Metadata = serde_json::from_str(&json).context("cargo metadata")?;
@@ -162,7 +161,7 @@ struct DenyLicenses {
     allow: Vec<String>,
     #[serde(default)]
     exceptions: Vec<DenyException>,
-    /// Packages that name a file instead of a licence, read by a person.
+    /// Packages that specify a licence file instead of a licence name, reviewed manually.
     #[serde(default)]
     clarify: Vec<DenyClarification>,
 }
@@ -181,7 +180,7 @@ struct DenyException {
     allow: Vec<String>,
 }
 
-/// The licences of deny.toml, checked here too since cargo-deny itself takes longer to build than skep.
+/// Checks licences against deny.toml. Reimplemented here because cargo-deny takes longer to build than skep.
 fn licences(all: &[Package], ours: &[&Package]) -> Result<Vec<String>> {
     let deny: DenyFile = toml::from_str(&fs::read_to_string(root().join("deny.toml"))?).context("deny.toml")?;
     let mut problems = Vec::new();
@@ -232,7 +231,7 @@ fn sources(package: &Package) -> Result<Vec<String>> {
     Ok(problems)
 }
 
-/// Lists dependencies that no source names: every build would compile them.
+/// Lists dependencies that no source file uses, which would slow down every build.
 fn unused_dependencies(package: &Package) -> Result<Vec<String>> {
     let folder = package.manifest_path.parent().context("a manifest has a folder")?;
     if !folder.starts_with(root().join("crates")) {

@@ -1,5 +1,5 @@
-//! Runs the stages of a command, and reports the result and the time of each. A stage with idle processors can run
-//! more side by side; one without needs less work.
+//! Runs the stages of a command and reports the result, duration and CPU idle time of each. A stage with idle CPUs can
+//! be parallelized further; one without must do less work.
 
 use anyhow::{Context, Result, ensure};
 use std::time::Instant;
@@ -20,7 +20,7 @@ struct Stage {
     name: &'static str,
     result: Result<()>,
     seconds: f64,
-    /// The processors' average time without work.
+    /// Idle time during the stage, averaged over all CPUs.
     idle_seconds: f64,
 }
 
@@ -39,8 +39,8 @@ impl Stage {
 pub(crate) struct Times(Vec<Stage>);
 
 impl Times {
-    /// Runs a stage and says whether it passed. Its error is kept for [`Self::finish`], so that one run shows all
-    /// that is wrong.
+    /// Runs a stage and returns whether it passed. Its error is kept for [`Self::finish`], so that one run shows all
+    /// failures.
     pub(crate) fn measure(&mut self, name: &'static str, stage: impl FnOnce() -> Result<()>) -> Result<bool> {
         let (begin, idle) = (Instant::now(), idle_seconds()?);
         let result = stage();
@@ -72,7 +72,7 @@ impl Times {
     }
 }
 
-/// Reads the idle time since boot, per processor (proc_uptime(5)).
+/// Reads the idle time since boot, per CPU (proc_uptime(5)).
 fn idle_seconds() -> Result<f64> {
     let uptime = std::fs::read_to_string("/proc/uptime")?;
     let idle: f64 = uptime.split_whitespace().nth(1).context("/proc/uptime has no idle time")?.parse()?;

@@ -1,5 +1,5 @@
-//! Clients out of Debian's packages, unpacked into the target folder and not installed: no
-//! second daemon starts, and what the machine has stays as it is.
+//! Unpacks clients from Debian packages into the target directory without installing them, so no second daemon starts
+//! and the host is unchanged.
 
 use crate::sh::{cmd, output, run, say, target};
 use anyhow::{Context, Result};
@@ -8,14 +8,14 @@ use std::path::{Path, PathBuf};
 
 /// Debian 12.
 const RELEASE: &str = "bookworm";
-/// A newer release of Debian's. Its Go programs ask for no newer C library than Debian 12 has.
+/// A newer Debian release, whose Go binaries still run with Debian 12's C library.
 const NEWER_RELEASE: &str = "forky";
-/// Signs every release.
+/// The keyring that verifies all Debian releases.
 const KEYRING: &str = "/usr/share/keyrings/debian-archive-keyring.gpg";
-/// The newest docker with its plugins.
+/// The packages of the newest Docker CLI and its plugins.
 const NEWER_CLIENTS: [&str; 3] = ["docker-cli", "docker-buildx", "docker-compose"];
 
-/// A stock docker command line: that of the release this machine runs.
+/// Returns the stock Docker CLI of the Debian release that this host runs.
 pub(crate) fn docker_cli() -> Result<PathBuf> {
     let folder = target().join("tools/docker.io");
     let program = folder.join("usr/bin/docker");
@@ -27,7 +27,7 @@ pub(crate) fn docker_cli() -> Result<PathBuf> {
     Ok(program)
 }
 
-/// The docker command line of a newer release; its plugins buildx and compose are in the same tree.
+/// Returns the Docker CLI of a newer Debian release. Its buildx and compose plugins are in the same tree.
 pub(crate) fn newer_docker_cli() -> Result<PathBuf> {
     let folder = target().join("tools/docker-newer");
     let program = folder.join("usr/bin/docker");
@@ -67,14 +67,14 @@ fn from_conda_forge(package: &str, directory: &str, program: &str) -> Result<Opt
     Ok(Some(program))
 }
 
-/// The root file system of a Debian on which nothing was installed yet, for servers in tests.
+/// Returns the root filesystem of a fresh Debian installation, used as a server in tests.
 pub(crate) fn fresh_debian() -> Result<PathBuf> {
     let folder = target().join("tools/debian");
     if !folder.exists() {
         say("making a fresh Debian to install the release on");
         let partial = tempfile::tempdir_in(target())?;
         let root = partial.path().join("root");
-        // In a mount namespace, so that no `/proc` stays mounted there when it is interrupted.
+        // Use a mount namespace, so that `/proc` does not stay mounted there after an interruption.
         let args = ["--mount", "debootstrap", "--variant=minbase", "--include=systemd,curl,man-db,procps", RELEASE];
         output(cmd("unshare", args).arg(&root).arg(mirror()?))?;
         fs::create_dir_all(target().join("tools"))?;
@@ -83,16 +83,16 @@ pub(crate) fn fresh_debian() -> Result<PathBuf> {
     Ok(folder)
 }
 
-/// The mirror of Debian's that this machine uses.
+/// Returns the Debian mirror that this host uses.
 pub(crate) fn mirror() -> Result<String> {
-    // Only known once the machine's own lists are here.
+    // apt knows the mirror only after it has downloaded the package lists.
     run(&mut cmd("apt-get", ["update", "-qq"]))?;
     let wanted = ["indextargets", "--format", "$(REPO_URI)", "Created-By: Packages", "Origin: Debian", "Label: Debian"];
     let mirrors = output(&mut cmd("apt-get", wanted))?;
     mirrors.lines().next().map(str::to_owned).context("apt knows no mirror of Debian's")
 }
 
-/// Options by which apt sees nothing but another release, from the mirror that this machine uses.
+/// Returns apt options that select only the given release, from this host's mirror.
 fn other_release(release: &str, folder: &Path) -> Result<Vec<String>> {
     let mirror = mirror()?;
     let sources = folder.join("sources.list");
@@ -112,7 +112,7 @@ fn other_release(release: &str, folder: &Path) -> Result<Vec<String>> {
     Ok(options.into_iter().flat_map(|option| ["-o".to_owned(), option]).collect())
 }
 
-/// Downloads packages and puts their files below `folder`, which appears whole or not at all.
+/// Downloads packages and unpacks them into `folder`, which is created atomically.
 fn unpack(packages: &[&str], options: &[String], folder: &Path) -> Result<()> {
     let download = tempfile::tempdir()?;
     let apt = ["-o", "APT::Sandbox::User=root", "download", "-qq"];

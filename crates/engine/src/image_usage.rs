@@ -1,4 +1,4 @@
-//! Changes to images that containers may stand against, and their events.
+//! Image changes that must take containers into account, and their events.
 
 use crate::container::Registry;
 use crate::events::Events;
@@ -26,7 +26,7 @@ impl Images {
         &self.store
     }
 
-    /// Gives an image one more name. Blocks briefly.
+    /// Tags an image and emits an event. Blocks briefly.
     pub(crate) fn tag(&self, name: &str, target: &str) -> Result<()> {
         self.store.tag(name, target)?;
         self.events.emit_image("tag", &self.store.resolve(target)?.id, target);
@@ -37,7 +37,7 @@ impl Images {
         self.remove_with(|images, in_use| images.remove(name, force, in_use))
     }
 
-    /// Removes images with what containers use known.
+    /// Runs `remove` with a lookup of the containers that use each image, then emits events for the result.
     pub(crate) fn remove_with(
         &self,
         remove: impl FnOnce(&ImageStore, InUse<'_>) -> Result<Vec<Removed>>,
@@ -48,7 +48,7 @@ impl Images {
         };
         let in_use = |image_id: &str| {
             all.iter()
-                // Nobody can tell which one a container has whose record is lost.
+                // A container whose record is lost may be using any image.
                 .filter(|info| info.image_id == image_id || info.image_id.is_empty() || mounts(info, image_id))
                 .map(|info| (info.id.0.clone(), info.state.status.is_running()))
                 .collect()
@@ -64,7 +64,7 @@ impl Images {
                         self.events.emit_image("untag", &image.id, &image.id);
                     }
                 }
-                // Layers are told of in the same way, and are no images.
+                // Deleted layers are reported the same way but get no event.
                 Removed::Deleted(id) if before.iter().any(|image| image.id == *id) => {
                     self.events.emit_image("delete", id, id)
                 }
@@ -75,7 +75,7 @@ impl Images {
     }
 }
 
-/// Makes the `needed` images count as those of a running container.
+/// Wraps `in_use` so that the `needed` images appear to be used by a running container.
 pub(crate) fn sparing<'a>(needed: &'a BTreeSet<String>, in_use: InUse<'a>) -> impl Fn(&str) -> Vec<(String, bool)> {
     move |id| if needed.contains(id) { vec![(String::new(), true)] } else { in_use(id) }
 }

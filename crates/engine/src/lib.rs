@@ -1,20 +1,19 @@
-//! The single-node engine: images, containers, builds, volumes and local networks of
-//! this machine, with or without a swarm.
+//! The single-node engine: this host's images, containers, builds, volumes and local networks, with or without a swarm.
 //!
-//! Owns everything below the data root and the exec root. Spawns one shim process per
-//! running container or exec ([`skep_model::shim`]), and per container one task that
-//! waits for its shim. Knows no HTTP and no swarm; reaches the network only through
-//! [`Netd`].
+//! It owns everything below the data root and the exec root. It spawns one shim process per running container or exec
+//! ([`skep_model::shim`]), and one task per container that waits for its shim. It knows nothing of HTTP or the swarm
+//! and configures the network only through [`Netd`].
 //!
 //! # Layers
 //! From the top down; no module uses one above it.
 //!
-//! 1. `engine`: the public [`Engine`]. Wires the parts, orders the recovery at a start, and runs each verb to its end.
-//! 2. [`build`] and `plugin_manager` run containers; `image_usage` keeps the images of containers from removal.
-//! 3. [`container`]: the registry and the life cycle, and beside them execs, archives, logs and stdio.
-//! 4. [`image`] and [`rootfs`], [`network`], [`volume`]. They learn of containers only from their arguments
-//!    (`InUse`, `FindContainer`, `VolumeUsers`).
-//! 5. [`plugin`]: the protocol, and the records of installed plugins, which is all that volumes need of them.
+//! 1. `engine`: the public [`Engine`]. Wires the parts, runs recovery at startup, and runs each operation to
+//!    completion.
+//! 2. [`build`] and `plugin_manager` run containers; `image_usage` protects containers' images from removal.
+//! 3. [`container`]: the registry and the life cycle, plus execs, archives, logs and stdio.
+//! 4. [`image`] and [`rootfs`], [`network`], [`volume`]. They learn of containers only from their arguments (`InUse`,
+//!    `FindContainer`, `VolumeUsers`).
+//! 5. [`plugin`]: the protocol and the records of installed plugins, which is all that volumes need.
 //! 6. `shared` ([`config`], `paths`, [`events`], `tasks`), `id`, `patient`, `state_file`, `folders` and [`sys`].
 
 pub mod build;

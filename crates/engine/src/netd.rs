@@ -1,15 +1,15 @@
-//! The engine's only way to the network.
+//! The interface through which the engine configures the network.
 
 use async_trait::async_trait;
 use skep_model::Result;
 use skep_model::id::{ContainerId, EndpointId, NetworkId};
 use skep_model::netstate::{ConnectRequest, DesiredNetwork, EndpointNames, LocalNetState};
 
-/// Makes desired networks and endpoints real. netd's client implements it; tests use a
-/// recording one. Every call is idempotent and answers once the kernel agrees.
+/// Applies desired networks and endpoints to the kernel. Implemented by netd's client and by a recording mock in tests.
+/// Every call is idempotent and returns once the change is in effect.
 #[async_trait]
 pub trait Netd: Send + Sync + 'static {
-    /// Replaces all local networks and endpoints: what the engine knows after a start.
+    /// Replaces all local networks and endpoints with the engine's state after startup.
     async fn sync(&self, state: LocalNetState) -> Result<()>;
 
     /// Creates or changes a network.
@@ -18,20 +18,20 @@ pub trait Netd: Send + Sync + 'static {
     /// Removes a network, its bridge and rules.
     async fn remove_network(&self, id: &NetworkId) -> Result<()>;
 
-    /// Adds all legs of a container, or none. A port in use is `Conflict`.
+    /// Atomically adds all endpoints of a container. A port in use fails with `Conflict`.
     async fn connect(&self, request: ConnectRequest) -> Result<()>;
 
-    /// Removes every leg of a container.
+    /// Removes all endpoints of a container.
     async fn disconnect(&self, container: &ContainerId) -> Result<()>;
 
-    /// Has legs answer to other names.
+    /// Changes the DNS names of endpoints.
     async fn rename(&self, names: EndpointNames) -> Result<()>;
 
-    /// Removes one leg.
+    /// Removes one endpoint.
     async fn disconnect_endpoint(&self, endpoint: &EndpointId) -> Result<()>;
 }
 
-/// Agrees to everything and does nothing: for tests of an engine that needs no network.
+/// A [`Netd`] that accepts everything and does nothing, for tests that need no network.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct NoNetwork;
 

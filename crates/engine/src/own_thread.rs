@@ -1,5 +1,5 @@
-//! Work that waits for somebody outside: a client that sends or takes an archive, a registry, another
-//! machine's file system.
+//! Dedicated threads for blocking work that depends on an outside party, such as a client, a registry or a network file
+//! system.
 
 use rustix::process::{getpid, getpriority_process, setpriority_process};
 use skep_model::{Error, Result};
@@ -8,11 +8,11 @@ use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
-/// Starts `work` on a thread of its own, in the present runtime. The runtime's own threads for blocking
-/// work are few, and for what ends by itself: if all of them waited for others, no container would start.
+/// Runs `work` on a dedicated thread within the current runtime. Tokio's blocking pool is small and reserved for work
+/// that finishes by itself: if all its threads waited on outside parties, no container could start.
 ///
 /// # Errors
-/// When the kernel gives no thread.
+/// The thread cannot be spawned.
 pub fn start<T: Send + 'static>(
     name: &str,
     work: impl FnOnce() -> T + Send + 'static,
@@ -21,19 +21,19 @@ pub fn start<T: Send + 'static>(
     let runtime = Handle::current();
     let run = move || {
         let _context = runtime.enter();
-        // That of the thread that answers the client is not for work on its files.
+        // Reset to the process's priority; the API thread's priority is not meant for file work.
         let _ = getpriority_process(Some(getpid())).and_then(|given| setpriority_process(None, given));
-        // Whoever does not listen any more has gone away.
+        // The caller may have stopped waiting.
         let _ = done.send(work());
     };
     std::thread::Builder::new().name(name.to_owned()).spawn(Box::new(run) as Box<dyn FnOnce() + Send>)?;
     Ok(result)
 }
 
-/// Does `work` on a thread of its own, and leaves it to itself after `limit`.
+/// Runs `work` on a dedicated thread, abandoning the thread after `limit`.
 ///
 /// # Errors
-/// When it takes longer.
+/// The work times out.
 pub(crate) async fn within<T: Send + 'static>(
     limit: Duration,
     name: &str,

@@ -1,11 +1,11 @@
-//! Locations of containers and plugins below the data root, the exec root and the parent control group.
+//! Paths of containers and plugins below the data root, the exec root and the parent cgroup.
 
 use crate::config::EngineConfig;
 use skep_model::container::ContainerInfo;
 use skep_model::id::ContainerId;
 use std::path::PathBuf;
 
-/// Characters of an id in the name of its run directory: socket paths are short.
+/// Number of ID characters in a run directory's name, kept small because socket paths are limited.
 const RUN_DIR_ID_LENGTH: usize = 16;
 
 #[derive(Debug)]
@@ -57,7 +57,7 @@ impl Paths {
         clean(&format!("/{parent}/{}", info.id))
     }
 
-    /// The file the shim logs to; other parts know it only if the driver is json-file.
+    /// Returns the path of the shim's log file. It is exposed to clients only for the json-file driver.
     pub(crate) fn log_path(&self, info: &ContainerInfo) -> PathBuf {
         self.container_dir(&info.id).join(format!("{}-json.log", info.id))
     }
@@ -71,7 +71,7 @@ impl Paths {
     }
 }
 
-/// Without `.`, `..` and doubled slashes; what it names is not looked at.
+/// Normalizes a path lexically to an absolute one without `.`, `..` or repeated slashes.
 pub(crate) fn clean(path: &str) -> String {
     let mut parts: Vec<&str> = Vec::new();
     for part in path.split('/') {

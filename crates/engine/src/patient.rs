@@ -1,4 +1,4 @@
-//! Lets a thread read and write a stream whose other end may fall silent.
+//! Blocking reads and writes on an async stream, with an idle timeout.
 
 use std::io::{self, Read, Write};
 use std::time::Duration;
@@ -6,10 +6,10 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
 
-/// Time in which the other end must take or send a byte.
+/// How long the peer may go without sending or accepting a byte.
 pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(60);
 
-/// A stream for blocking code. Each call fails after `silence_max`, or once `cancel` fires.
+/// Adapts an async stream for blocking code. Each call fails after `silence_max`, or when `cancel` fires.
 pub(crate) struct Patient<S> {
     stream: S,
     runtime: Handle,

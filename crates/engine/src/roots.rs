@@ -1,6 +1,6 @@
-//! Closes the data root and the exec root to all but root. Images hold set-user-id programs
-//! with faults known since, and volumes and records hold what their owners keep from others.
-//! Containers need no way through these folders: what is mounted is reached by its mount.
+//! Restricts the data root and the exec root to the root user. Images contain setuid binaries with known
+//! vulnerabilities, and volumes and records contain private data. Containers do not need to traverse these directories,
+//! because they reach their files through mounts.
 
 use skep_model::{Error, Result};
 use std::fs::{DirBuilder, Permissions};
@@ -12,13 +12,13 @@ const FOLDER_MODE: u32 = 0o700;
 const FILE_MODE: u32 = 0o600;
 const OF_DATA_ROOT: [&str; 7] = ["build", "containers", "image", "network", "overlay", "plugins", "volumes"];
 const OF_EXEC_ROOT: [&str; 5] = ["c", "p", "runtime", "seccomp", "volumes"];
-/// Below the exec root, made by programs that are not ours, for whom they like.
+/// The exec root subdirectory of third-party plugin sockets, whose permissions are left alone.
 const OF_OTHERS: &str = "plugins";
 
-/// Makes the folders, and closes those that an older version or a umask left open.
+/// Creates the engine's directories and tightens permissions left open by an older version or a umask.
 ///
 /// # Errors
-/// A folder that cannot be made. One that stays open is told to the log.
+/// A directory cannot be created. Failing to restrict one is only logged.
 pub(crate) fn prepare(data_root: &Path, exec_root: &Path) -> Result<()> {
     for (root, names) in [(data_root, &OF_DATA_ROOT[..]), (exec_root, &OF_EXEC_ROOT)] {
         for name in names {
@@ -26,18 +26,18 @@ pub(crate) fn prepare(data_root: &Path, exec_root: &Path) -> Result<()> {
         }
     }
     close(data_root, |_, is_folder| Some(if is_folder { FOLDER_MODE } else { FILE_MODE }));
-    // Clients come here for the API's socket.
+    // Files in the exec root stay accessible, because clients connect to the API socket there.
     close(exec_root, |name, is_folder| (is_folder && name != OF_OTHERS).then_some(FOLDER_MODE));
     Ok(())
 }
 
-/// Makes a folder that only root enters. One that is there is fine.
+/// Creates a directory with mode 0700. Succeeds if it already exists.
 pub(crate) fn make(folder: &Path) -> Result<()> {
     let made = DirBuilder::new().recursive(true).mode(FOLDER_MODE).create(folder);
     made.map_err(|error| Error::internal(format!("make {}: {error}", folder.display())))
 }
 
-/// Takes the rights of all but root off what lies in `root`, as far as `mode_of` has a mode for it.
+/// Restricts the entries of `root` that others can access to the mode returned by `mode_of`, if any.
 fn close(root: &Path, mode_of: impl Fn(&str, bool) -> Option<u32>) {
     for entry in std::fs::read_dir(root).into_iter().flatten().flatten() {
         let closed = entry.metadata().and_then(|metadata| {

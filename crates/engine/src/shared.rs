@@ -1,4 +1,4 @@
-//! The foundation of every part of the engine.
+//! State shared by all components of the engine.
 
 use crate::config::EngineConfig;
 use crate::events::Events;
@@ -7,7 +7,7 @@ use crate::sys::kernel::Kernel;
 use crate::tasks::Tasks;
 use std::sync::Arc;
 
-/// Handed to constructors, which keep only the members that they need.
+/// The shared dependencies passed to constructors, which keep only the ones they need.
 pub(crate) struct Shared {
     pub(crate) config: Arc<EngineConfig>,
     pub(crate) kernel: Arc<Kernel>,

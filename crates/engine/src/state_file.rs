@@ -1,7 +1,7 @@
-//! JSON files that hold the engine's own state: read with distrust, replaced whole.
+//! The engine's JSON state files, which are validated on read and replaced atomically.
 //!
-//! A file that cannot be understood may be all that is left of somebody's work, or written by a
-//! newer version. It is named in the log and put aside before anything takes its place.
+//! An unparsable file may be the last trace of a user's data, or come from a newer version. It is logged and renamed
+//! aside before anything replaces it.
 
 use serde::de::{DeserializeOwned, Deserializer as _, MapAccess, SeqAccess, Visitor};
 use serde_json::{Map, Value};
@@ -12,14 +12,14 @@ use std::io::{self, ErrorKind, Read};
 use std::os::unix::fs::{FileExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
-/// Only root reads what users set: variables and options hold passwords.
+/// The mode of state files. Only root may read them, because variables and options can hold passwords.
 const MODE: u32 = 0o600;
-/// The suffix of files that were put aside.
+/// The suffix of damaged files that were renamed aside.
 const ASIDE: &str = "damaged";
-/// Files put aside in one place; more are a sign that something else is wrong.
+/// Maximum number of renamed-aside copies of one file. More indicate another problem.
 const ASIDE_MAX: u32 = 1000;
 
-/// A file that is there and cannot be read or understood.
+/// The error for a file that exists but cannot be read or parsed.
 #[derive(Debug, thiserror::Error)]
 #[error("{} cannot be read: {why}", path.display())]
 pub(crate) struct Unreadable {
@@ -35,10 +35,10 @@ impl Unreadable {
     }
 }
 
-/// Reads a file; `None` if there is none. One that others could read is closed to them.
+/// Reads and parses a JSON file, or returns `None` if it does not exist. Also restricts its mode if others can read it.
 ///
 /// # Errors
-/// An I/O error, damage, or an unknown value.
+/// An I/O error, a damaged file, or an unknown value.
 pub(crate) fn read<T: DeserializeOwned>(path: &Path) -> Result<Option<T>, Unreadable> {
     let Some(bytes) = read_bytes(path)? else { return Ok(None) };
     match serde_json::from_slice(&bytes) {
@@ -48,7 +48,7 @@ pub(crate) fn read<T: DeserializeOwned>(path: &Path) -> Result<Option<T>, Unread
     }
 }
 
-/// As [`read`], without looking at what it says.
+/// Reads a state file like [`read`], without parsing it.
 pub(crate) fn read_bytes(path: &Path) -> Result<Option<Vec<u8>>, Unreadable> {
     let mut bytes = Vec::new();
     let mut read = || -> io::Result<()> {
@@ -66,7 +66,7 @@ pub(crate) fn read_bytes(path: &Path) -> Result<Option<Vec<u8>>, Unreadable> {
     }
 }
 
-/// The fields of a damaged object that are whole, up to the first that is not.
+/// Recovers the fields of a damaged JSON object, up to the first broken one.
 pub(crate) fn fields(bytes: &[u8]) -> Map<String, Value> {
     struct Fields<'a>(&'a mut Map<String, Value>);
     impl<'de> Visitor<'de> for Fields<'_> {
@@ -84,12 +84,12 @@ pub(crate) fn fields(bytes: &[u8]) -> Map<String, Value> {
         }
     }
     let mut found = Map::new();
-    // Its error is why we are here.
+    // The file is known to be damaged, so ignore the error.
     let _ = serde_json::Deserializer::from_slice(bytes).deserialize_map(Fields(&mut found));
     found
 }
 
-/// The items of a damaged list that are whole and can be understood, up to the first broken one.
+/// Recovers the parsable items of a damaged JSON array, up to the first broken one.
 pub(crate) fn items<T: DeserializeOwned>(bytes: &[u8]) -> Vec<T> {
     struct Items<'a>(&'a mut Vec<Value>);
     impl<'de> Visitor<'de> for Items<'_> {
@@ -111,15 +111,15 @@ pub(crate) fn items<T: DeserializeOwned>(bytes: &[u8]) -> Vec<T> {
     found.into_iter().filter_map(|item| serde_json::from_value(item).ok()).collect()
 }
 
-/// Takes a field out of what [`fields`] found; the default if it is missing or not understood.
+/// Removes a field from the result of [`fields`]. Returns the default if it is missing or invalid.
 pub(crate) fn take<T: DeserializeOwned + Default>(fields: &mut Map<String, Value>, name: &str) -> T {
     fields.remove(name).and_then(|value| serde_json::from_value(value).ok()).unwrap_or_default()
 }
 
-/// Renames a file, so that its place is free and its content stays. Returns the new name.
+/// Renames a damaged file aside, preserving its content, and returns the new path.
 ///
 /// # Errors
-/// When the disk refuses.
+/// The rename fails.
 pub(crate) fn put_aside(path: &Path) -> io::Result<PathBuf> {
     for number in 1..ASIDE_MAX {
         let aside = aside(path, number);
@@ -138,7 +138,7 @@ pub(crate) fn put_aside(path: &Path) -> io::Result<PathBuf> {
     Err(io::Error::other(format!("{ASIDE_MAX} damaged files were put aside beside it already")))
 }
 
-/// Whether a file of this name was put aside and nobody has taken it away since.
+/// Returns the path of this file's renamed-aside copy, if one still exists.
 pub(crate) fn was_put_aside(path: &Path) -> Option<PathBuf> {
     Some(aside(path, 1)).filter(|aside| aside.exists())
 }
@@ -152,8 +152,8 @@ fn aside(path: &Path, number: u32) -> PathBuf {
     name.into()
 }
 
-/// Replaces a JSON file atomically. On a full disk a text that is no longer than the present one is
-/// written over it: recording a removal must not need free space.
+/// Replaces a JSON file atomically. On a full disk, overwrites it in place if the new text is no longer, because
+/// recording a removal must not need free space.
 pub(crate) fn replace_json(path: &Path, bytes: &[u8], durability: Durability) -> io::Result<()> {
     match AtomicFile::new(path).durability(durability).write(bytes) {
         Err(error) if matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) => {
@@ -163,7 +163,7 @@ pub(crate) fn replace_json(path: &Path, bytes: &[u8], durability: Durability) ->
     }
 }
 
-/// As [`replace_json`], with the path in the error.
+/// Replaces a JSON file like [`replace_json`], adding the path to any error.
 pub(crate) fn write(path: &Path, bytes: &[u8], durability: Durability) -> skep_model::Result<()> {
     replace_json(path, bytes, durability).map_err(|error| skep_model::Error::from(error).context(path.display()))
 }
@@ -173,7 +173,7 @@ pub(crate) fn temporary_names(name: &str) -> [String; 2] {
     [format!(".{name}.tmp"), format!("{name}.tmp")]
 }
 
-/// Returns whether it fits.
+/// Overwrites a file in place, padding with spaces. Returns `false` if the file is missing or too short.
 fn overwrite(path: &Path, bytes: &[u8]) -> io::Result<bool> {
     let file = match OpenOptions::new().write(true).open(path) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(false),

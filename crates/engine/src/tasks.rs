@@ -7,10 +7,10 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-/// Runs all work on the runtime that opened the engine, so that it never holds up the threads that serve clients.
+/// Runs all work on the runtime that opened the engine, so that it never blocks the threads that serve clients.
 pub(crate) struct Tasks {
     runtime: Handle,
-    /// Verbs under way; a shutdown waits for them.
+    /// The operations in progress, which a shutdown waits for.
     verbs: TaskTracker,
     closing: CancellationToken,
 }
@@ -24,8 +24,7 @@ impl Tasks {
         &self.runtime
     }
 
-    /// Runs a verb to its end even if its caller goes away: a half-started container
-    /// is worse than one nobody waits for.
+    /// Runs an operation to completion even if its caller is cancelled, so that no container is left half-started.
     pub(crate) async fn run<T: Send + 'static>(
         &self,
         verb: impl Future<Output = Result<T>> + Send + 'static,
@@ -39,7 +38,7 @@ impl Tasks {
         }
     }
 
-    /// Spawns a task that lives until it ends or the engine closes.
+    /// Spawns a background task that is dropped when the engine shuts down.
     pub(crate) fn watch(&self, task: impl Future<Output = ()> + Send + 'static) {
         let closing = self.closing.clone();
         let task = async move {
@@ -51,7 +50,7 @@ impl Tasks {
         self.runtime.spawn(task.boxed());
     }
 
-    /// Spawns follow-up work that a shutdown waits for, and accepts it during one.
+    /// Spawns follow-up work that a shutdown waits for. It is accepted even during shutdown.
     pub(crate) fn finish(&self, work: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {
         self.verbs.spawn(work)
     }
@@ -60,7 +59,7 @@ impl Tasks {
         self.closing.is_cancelled()
     }
 
-    /// Refuses new verbs, drops the watchers and waits for the verbs under way.
+    /// Rejects new operations, drops background tasks and waits for the operations in progress.
     pub(crate) async fn shutdown(&self) {
         self.closing.cancel();
         self.verbs.close();

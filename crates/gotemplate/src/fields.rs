@@ -1,9 +1,10 @@
-//! Which fields of its data a template names.
+//! Finds the data fields that a template refers to.
 
 use crate::parse::{Node, Pipe, Term, TermKind, Tree};
 use std::collections::BTreeSet;
 
-/// The first name of every field that could be one of the data's own; `.` where the template takes all of it.
+/// Returns the first name of every field path that may refer to the data, and `.` if the template uses the data as a
+/// whole.
 pub(crate) fn named(tree: &Tree) -> BTreeSet<&str> {
     let mut found = BTreeSet::new();
     for nodes in std::iter::once(&tree.main).chain(tree.named.values()) {

@@ -1,18 +1,18 @@
 //! Floating-point numbers as Go's `strconv` prints them.
 
-/// A number as JSON has it.
+/// Formats a number as Go's JSON encoder does.
 pub(crate) fn json_number(number: f64) -> String {
     shortest(number, 21)
 }
 
-/// The fewest digits that mean the number; an exponent below 0.0001 and from ten to the power of `limit`.
+/// Formats a number with the fewest digits that round-trip. Uses an exponent below 0.0001 and from 10^`limit` on.
 pub(crate) fn shortest(number: f64, limit: i32) -> String {
     let scientific = format!("{number:e}");
     let power: i32 = scientific.split_once('e').and_then(|(_, power)| power.parse().ok()).unwrap_or(0);
     if (-4..limit).contains(&power) { number.to_string() } else { exponent(&scientific) }
 }
 
-/// `%.3g`
+/// Formats a number with `digits` significant digits, like `%.3g`.
 pub(crate) fn significant(number: f64, digits: usize) -> String {
     let scientific = format!("{number:.*e}", digits - 1);
     let (mantissa, power) = scientific.split_once('e').unwrap_or((&scientific, "0"));
@@ -28,7 +28,7 @@ pub(crate) fn significant(number: f64, digits: usize) -> String {
     }
 }
 
-/// `1e21` as Go writes it: `1e+21`.
+/// Converts an exponent to Go's notation: `1e21` becomes `1e+21`.
 pub(crate) fn exponent(text: &str) -> String {
     let Some((mantissa, power)) = text.split_once('e') else { return text.to_owned() };
     let (sign, digits) = power.strip_prefix('-').map_or(('+', power), |digits| ('-', digits));

@@ -1,4 +1,4 @@
-//! The functions that every template of Go has, and those that docker adds.
+//! Go's built-in template functions and those that Docker adds.
 
 use crate::print::{format, plain};
 use crate::value::{Function, Value};
@@ -7,14 +7,14 @@ use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Blanks and texts that functions may make: a template must not fill the memory.
+/// Maximum size of the padding or text that a function may produce, so that a template cannot exhaust memory.
 const TEXT_BYTES_MAX: usize = 16 << 20;
 /// The characters that are percent-encoded in a URL's query values.
 const QUERY: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~');
 
 type Answer = Result<Value, String>;
 
-/// Functions by the name a template calls them by.
+/// The functions available to a template, by name.
 #[derive(Clone)]
 pub struct Functions(BTreeMap<&'static str, Function>);
 
@@ -49,7 +49,7 @@ impl Functions {
 
 type Plain = fn(&[Value]) -> Answer;
 
-/// `and` and `or` are here for their names: they are evaluated where they stand.
+/// Go's built-in functions. `and` and `or` are placeholders; the evaluator short-circuits them itself.
 const GO: [(&str, Plain); 18] = [
     ("and", |_| Ok(Value::Nil)),
     ("or", |_| Ok(Value::Nil)),
@@ -116,7 +116,7 @@ fn text<'a>(name: &str, arguments: &'a [Value]) -> Result<&'a str, String> {
     }
 }
 
-/// As Go's `Sprint`: blanks only between what is no text.
+/// Concatenates values like Go's `Sprint`, with spaces only between operands that are not strings.
 fn words(arguments: &[Value]) -> String {
     let mut out = String::new();
     let mut after_text = true;
@@ -208,7 +208,7 @@ fn slice(arguments: &[Value]) -> Answer {
     })
 }
 
-/// The order of two values of one kind.
+/// Compares two values of the same type.
 fn order(a: &Value, b: &Value) -> Result<Option<Ordering>, String> {
     match (a.plain(), b.plain()) {
         (Value::Int(a), Value::Int(b)) => Ok(Some(a.cmp(b))),
@@ -219,7 +219,7 @@ fn order(a: &Value, b: &Value) -> Result<Option<Ordering>, String> {
     }
 }
 
-/// Whether the first equals one of the others.
+/// Implements `eq`: whether the first argument equals any of the others.
 fn equal(arguments: &[Value]) -> Answer {
     let [first, others @ ..] = arguments else { return Err(count("eq", "at least 1", arguments)) };
     if others.is_empty() {
@@ -263,7 +263,7 @@ fn html(text: &str) -> String {
     out
 }
 
-/// A text for a string of JavaScript.
+/// Escapes text for a JavaScript string.
 fn script(text: &str) -> String {
     let escaped = |c: char| match c {
         '\\' | '\'' | '"' => format!("\\{c}"),
@@ -294,7 +294,7 @@ fn split(text: &str, separator: &str) -> Value {
     }
 }
 
-/// Each word with a capital.
+/// Capitalizes the first letter of each word.
 fn title(text: &str) -> String {
     let mut previous = ' ';
     let mut out = String::new();
@@ -323,13 +323,13 @@ fn pad(arguments: &[Value]) -> Answer {
     }
 }
 
-/// At most this many bytes, and whole letters.
+/// Truncates text to at most `length` bytes, at a character boundary.
 fn truncated(text: &str, length: i128) -> String {
     let length = usize::try_from(length).unwrap_or(0).min(text.len());
     text[..text.floor_char_boundary(length)].to_owned()
 }
 
-/// The functions for a table's first line, where each field holds its column's title.
+/// Returns the functions for a table's header row, in which each field holds its column title.
 pub(crate) fn of_headers() -> Functions {
     let mut functions = Functions::of_docker();
     let same = |arguments: &[Value]| Ok(arguments.first().cloned().unwrap_or(Value::Nil));

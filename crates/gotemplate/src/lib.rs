@@ -1,6 +1,6 @@
-//! Go's `text/template`, as far as people type it: the language, its functions, and how Go prints values.
-//! Pure: text and a [`Value`] in, text out. A template is foreign text, so it ends: by [`Limits`], and by
-//! bounds on how deep it goes.
+//! The commonly used parts of Go's `text/template`: the language, its functions, and Go's value formatting. Pure: takes
+//! text and a [`Value`] and returns text. Templates are untrusted, so execution is bounded by [`Limits`] and by maximum
+//! nesting depths.
 
 mod fields;
 mod float;
@@ -23,9 +23,9 @@ use std::collections::BTreeSet;
 /// Resource limits for running a template.
 #[derive(Debug, Clone, Copy)]
 pub struct Limits {
-    /// Bytes of the result, and of each text on the way to it.
+    /// Maximum size of the result and of each intermediate string, in bytes.
     pub output_bytes: usize,
-    /// Nodes, commands and rounds of loops.
+    /// Maximum number of nodes, commands and loop iterations evaluated.
     pub steps: usize,
 }
 
@@ -35,7 +35,7 @@ impl Default for Limits {
     }
 }
 
-/// Why a template has no result, in Go's words.
+/// A template parse or execution error, with Go's message.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error("template: :{line}: {why}")]
@@ -55,7 +55,7 @@ impl Template {
     /// Parses a template that may call these functions.
     ///
     /// # Errors
-    /// The first fault of the text.
+    /// The template has a syntax error; the first is reported.
     pub fn parse(text: &str, functions: Functions) -> Result<Self, Error> {
         let fault = |(at, why): (usize, String)| Error::Parse { line: place(text, at).0, why };
         let tokens = scan::tokens(text).map_err(fault)?;
@@ -63,20 +63,20 @@ impl Template {
         Ok(Self { text: text.to_owned(), tree, functions })
     }
 
-    /// The fields of its data that the template names, and `.` if it takes all of the data somewhere.
+    /// Returns the top-level data fields that the template refers to, and `.` if it uses the data as a whole.
     pub fn fields(&self) -> BTreeSet<&str> {
         fields::named(&self.tree)
     }
 
-    /// Fills the template in.
+    /// Renders the template.
     ///
     /// # Errors
-    /// The template names what is not there, or calls a function with what it does not take.
+    /// The template refers to something missing, or calls a function with invalid arguments.
     pub fn render(&self, data: &Value) -> Result<String, Error> {
         self.render_within(data, Limits::default())
     }
 
-    /// The same, where a key that a map does not have is an error, and not `<no value>`.
+    /// Renders the template, treating a missing map key as an error instead of `<no value>`.
     ///
     /// # Errors
     /// As [`Self::render`].
@@ -85,16 +85,16 @@ impl Template {
         run.fill(data).map_err(|fault| self.located(&fault))
     }
 
-    /// The same, with limits of one's own.
+    /// Renders the template with custom limits.
     ///
     /// # Errors
-    /// As [`Self::render`], and a limit that is reached.
+    /// As [`Self::render`], or a limit is exceeded.
     pub fn render_within(&self, data: &Value, limits: Limits) -> Result<String, Error> {
         let run = run::Run::new(&self.text, &self.tree, &self.functions, limits, false);
         run.fill(data).map_err(|fault| self.located(&fault))
     }
 
-    /// Fills the template in for a table's first line: each field of the data holds its column's title.
+    /// Renders the template as a table's header row. Each field of `titles` holds its column title.
     ///
     /// # Errors
     /// As [`Self::render`].
@@ -105,7 +105,7 @@ impl Template {
     }
 
     fn located(&self, fault: &run::Fault) -> Error {
-        /// Go cuts the term in its messages here.
+        /// The length to which Go truncates a term in error messages.
         const TERM_LETTERS_MAX: usize = 20;
         let (line, column) = place(&self.text, fault.at);
         let term = self.text.get(fault.begin..fault.end).unwrap_or_default().trim();
@@ -117,7 +117,7 @@ impl Template {
     }
 }
 
-/// Line from one, and bytes within it.
+/// Converts a byte offset to a line number (from 1) and a byte column.
 fn place(text: &str, at: usize) -> (usize, usize) {
     let before = &text.as_bytes()[..at.min(text.len())];
     let line = before.iter().filter(|byte| **byte == b'\n').count() + 1;

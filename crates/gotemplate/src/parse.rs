@@ -1,13 +1,13 @@
-//! Tokens to a tree.
+//! Parses template tokens into a syntax tree.
 
 use crate::Value;
 use crate::scan::{Fault, Kind, Token, number_value};
 use std::collections::BTreeMap;
 
-/// Blocks and parentheses within one another. Parser and evaluator descend into them, and the stack has an end.
+/// Maximum nesting of blocks and parentheses, which bounds the recursion of the parser and evaluator.
 const NESTING_MAX: usize = 64;
 
-/// A template and those it defines.
+/// A parsed template and the named templates it defines.
 pub(crate) struct Tree {
     pub(crate) main: Vec<Node>,
     pub(crate) named: BTreeMap<String, Vec<Node>>,
@@ -19,7 +19,7 @@ pub(crate) enum Node {
     If(Branch),
     With(Branch),
     Range(Branch),
-    /// With the places of its name, its beginning and its end.
+    /// A template call. `span` holds the offsets of its name, its start and its end.
     Template {
         span: (usize, usize, usize),
         name: String,
@@ -37,18 +37,18 @@ pub(crate) struct Branch {
 
 #[derive(Default)]
 pub(crate) struct Pipe {
-    /// Variables that it sets, with their `$`.
+    /// The variables that the pipeline sets, including their `$`.
     pub(crate) variables: Vec<String>,
-    /// `=` and not `:=`
+    /// Whether the variables are assigned (`=`) rather than declared (`:=`).
     pub(crate) assigns: bool,
     pub(crate) commands: Vec<Vec<Term>>,
 }
 
-/// An operand, with its place in the text for messages.
+/// An operand, with its position in the source for error messages.
 pub(crate) struct Term {
     pub(crate) begin: usize,
     pub(crate) end: usize,
-    /// Where Go says it is: at its second field, if it has one.
+    /// The position that Go reports: that of the second field, if there is one.
     pub(crate) at: usize,
     pub(crate) kind: TermKind,
 }
@@ -56,14 +56,14 @@ pub(crate) struct Term {
 pub(crate) enum TermKind {
     Dot,
     Constant(Value),
-    /// `nil`, which only functions may take.
+    /// `nil`, which is valid only as a function argument.
     Nil,
-    /// `.A.B`
+    /// A field path such as `.A.B`.
     Fields(Vec<String>),
-    /// `$x.A.B`
+    /// A variable with a field path, such as `$x.A.B`.
     Variable(String, Vec<String>),
     Function(String),
-    /// `(pipe).A.B`
+    /// A parenthesized pipeline with a field path, such as `(pipe).A.B`.
     Inner(Box<Pipe>, Vec<String>),
 }
 
@@ -87,10 +87,10 @@ pub(crate) struct Parser<'a> {
 
 type Parsed<T> = Result<T, Fault>;
 
-/// Parses tokens of a text of `length` bytes.
+/// Parses the tokens of a template of `length` bytes.
 ///
 /// # Errors
-/// The first fault, and where it is.
+/// The first syntax error, with its position.
 pub(crate) fn parse(tokens: &[Token], length: usize, is_function: &dyn Fn(&str) -> bool) -> Parsed<Tree> {
     let variables = vec!["$".to_owned()];
     let mut parser =
@@ -108,7 +108,7 @@ impl Parser<'_> {
         self.tokens.get(self.next).map(|token| &token.kind)
     }
 
-    /// Where the next token begins.
+    /// Returns the offset of the next token.
     fn at(&self) -> usize {
         self.tokens.get(self.next).map_or(self.length, |token| token.at)
     }
@@ -226,7 +226,7 @@ impl Parser<'_> {
         Ok(Stop::Else(Some(next)))
     }
 
-    /// `if`, `with` or `range`, up to its `{{end}}`.
+    /// Parses an `if`, `with` or `range` block up to its `{{end}}`.
     fn branch(&mut self, keyword: &'static str) -> Parsed<Branch> {
         let variables = self.variables.len();
         let branch = self.deeper(|parser| {
@@ -268,7 +268,7 @@ impl Parser<'_> {
         }
     }
 
-    /// The nodes of a named template, which sees no variables but its own `$`.
+    /// Parses the body of a named template, which sees no variables except its own `$`.
     fn body(&mut self, name: &str) -> Parsed<()> {
         let variables = std::mem::replace(&mut self.variables, vec!["$".to_owned()]);
         let loops = std::mem::take(&mut self.loops);
@@ -314,12 +314,12 @@ impl Parser<'_> {
             }
             _ => Some(self.pipe("template clause", &Kind::Close)?),
         };
-        // The closing braces are taken.
+        // The closing braces were already consumed.
         let end = self.tokens[self.next - 1].at + 2;
         Ok(Node::Template { span: (at, begin, end), name, data })
     }
 
-    /// Commands between `|`, up to a closing `}}` or `)`, which is taken.
+    /// Parses commands separated by `|`, consuming the closing `}}` or `)`.
     fn pipe(&mut self, place: &str, close: &Kind) -> Parsed<Pipe> {
         let mut pipe = Pipe::default();
         self.skip_space();
@@ -347,7 +347,7 @@ impl Parser<'_> {
         }
     }
 
-    /// `$x :=`, `$x =`, and in loops `$i, $x :=`.
+    /// Parses `$x :=`, `$x =`, or in a `range`, `$i, $x :=`.
     fn declarations(&mut self, place: &str, pipe: &mut Pipe) -> Parsed<()> {
         let begin = self.next;
         let mut names = Vec::new();
@@ -435,7 +435,7 @@ impl Parser<'_> {
         Ok(Some(term))
     }
 
-    /// Fields that follow a term without a blank.
+    /// Parses the fields that directly follow a term.
     fn fields_after(&mut self, term: TermKind) -> Parsed<TermKind> {
         let mut more = Vec::new();
         while let Some(Kind::Field(name)) = self.peek() {

@@ -1,13 +1,13 @@
-//! How Go's `fmt` prints values: `%v` and all other verbs.
+//! Formats values like Go's `fmt` package, with `%v` and all other verbs.
 
 use crate::float::{exponent, shortest, significant};
 use crate::value::{Struct, Value};
 use std::fmt::Write as _;
 
-/// Widths and precisions end here, as in Go.
+/// Maximum width or precision, as in Go.
 const WIDTH_MAX: usize = 1_000_000;
 
-/// Limit on a text that grows by padding: more than any template may print.
+/// Maximum size of a padded string, which is more than any template may print.
 const TEXT_BYTES_MAX: usize = 64 << 20;
 
 /// The flags, width and precision between `%` and the verb.
@@ -22,7 +22,7 @@ pub(crate) struct Flags {
     pub(crate) precision: Option<usize>,
 }
 
-/// `%v`
+/// Formats a value with `%v`.
 pub(crate) fn plain(value: &Value) -> String {
     let mut out = String::new();
     write(&mut out, value, 'v', Flags::default());
@@ -88,7 +88,7 @@ fn fields(out: &mut String, body: &Struct, verb: char, flags: Flags) {
     out.push('}');
 }
 
-/// `%!d(string=web)`: the verb does not fit the value.
+/// Writes Go's message for a verb that does not fit the value, such as `%!d(string=web)`.
 fn unfit(out: &mut String, value: &Value, verb: char) {
     let _ = write!(out, "%!{verb}({}={})", value.type_name(), plain(value));
 }
@@ -187,7 +187,7 @@ fn real(out: &mut String, number: f64, verb: char, flags: Flags) {
     pad(out, &format!("{sign}{}{digits}", "0".repeat(zeros)), Flags { zero: false, ..flags });
 }
 
-/// A text in double quotes, as Go's source has it.
+/// Quotes text as a Go string literal.
 pub(crate) fn quote(text: &str) -> String {
     let inner: String = text.chars().map(|c| if c == '"' { "\\\"".to_owned() } else { escape(c) }).collect();
     format!("\"{inner}\"")
@@ -211,11 +211,11 @@ fn escape(c: char) -> String {
     }
 }
 
-/// `printf`: fills a format.
+/// Formats arguments like Go's `Sprintf`.
 pub(crate) fn format(format: &str, arguments: &[Value]) -> String {
     let mut out = String::new();
     let mut letters = format.chars().peekable();
-    // The next argument, and whether the format chose one by its number.
+    // The index of the next argument, and whether the format used an explicit index.
     let (mut next, mut chosen) = (0, false);
     while let Some(letter) = letters.next() {
         if out.len() > TEXT_BYTES_MAX {
@@ -271,7 +271,7 @@ pub(crate) fn format(format: &str, arguments: &[Value]) -> String {
 
 type Letters<'a> = std::iter::Peekable<std::str::Chars<'a>>;
 
-/// `[2]`: the argument by its number.
+/// Parses an explicit argument index such as `[2]`.
 fn index(letters: &mut Letters<'_>, next: &mut usize, chosen: &mut bool) {
     if letters.next_if_eq(&'[').is_none() {
         return;
@@ -282,7 +282,7 @@ fn index(letters: &mut Letters<'_>, next: &mut usize, chosen: &mut bool) {
     *next = digits.parse::<usize>().ok().and_then(|number| number.checked_sub(1)).unwrap_or(usize::MAX);
 }
 
-/// A width or precision: digits, or `*` for an argument, which may be negative to align left.
+/// Parses a width or precision: digits, or `*` to take it from an argument. A negative one aligns left.
 fn number(letters: &mut Letters<'_>, arguments: &[Value], next: &mut usize, minus: &mut bool) -> Option<usize> {
     if letters.next_if_eq(&'*').is_some() {
         let given = match arguments.get(*next).map(Value::plain) {

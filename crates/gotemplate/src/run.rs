@@ -1,4 +1,4 @@
-//! Fills a parsed template in.
+//! Evaluates a parsed template.
 
 use crate::parse::{Branch, Node, Pipe, Term, TermKind, Tree};
 use crate::value::{Function, Value};
@@ -6,13 +6,13 @@ use crate::{Functions, Limits, print};
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-/// Templates within templates, with the blocks in them: deeper than any that is meant, and within the stack.
+/// Maximum depth of nested templates and blocks. Deeper than any real template, and safe for the stack.
 const DEPTH_MAX: usize = 150;
 
-/// Why a template cannot be filled in, and the place in its text.
+/// An execution error, with its position in the template.
 pub(crate) struct Fault {
     pub(crate) at: usize,
-    /// The operand or command in the text.
+    /// The start of the failing operand or command in the source.
     pub(crate) begin: usize,
     pub(crate) end: usize,
     pub(crate) why: String,
@@ -20,7 +20,7 @@ pub(crate) struct Fault {
 
 type Done<T = ()> = Result<T, Fault>;
 
-/// `break` (true) or `continue` on its way to the loop.
+/// Loop control flow: `Break(true)` is `break` and `Break(false)` is `continue`.
 type Flow = ControlFlow<bool>;
 
 pub(crate) struct Run<'a> {
@@ -86,7 +86,7 @@ impl<'a> Run<'a> {
         Ok(Flow::Continue(()))
     }
 
-    /// Counts what is done, so that loops within loops end.
+    /// Counts one evaluation step and enforces the step limit, so that nested loops terminate.
     fn step(&mut self, begin: usize, end: usize) -> Done {
         self.steps += 1;
         match self.steps > self.limits.steps {
@@ -207,7 +207,7 @@ impl<'a> Run<'a> {
         Ok(value)
     }
 
-    /// One command of a pipe; `last` is the result of the one before it, and the last argument.
+    /// Evaluates one command of a pipeline. `last` is the previous command's result, passed as the final argument.
     fn command(&mut self, terms: &[Term], dot: &Value, last: Option<Value>) -> Done<Value> {
         let [first, rest @ ..] = terms else { return Ok(Value::Nil) };
         self.step(first.begin, first.end)?;
@@ -226,7 +226,7 @@ impl<'a> Run<'a> {
         terms.iter().map(|term| self.value(term, dot, &[])).collect()
     }
 
-    /// The value of a term; arguments go to the method that its last field is.
+    /// Evaluates a term. `arguments` are passed to its last field if that is a method.
     fn value(&mut self, term: &Term, dot: &Value, arguments: &[Value]) -> Done<Value> {
         let (start, fields) = match &term.kind {
             TermKind::Dot => (dot.clone(), &[][..]),
@@ -305,7 +305,7 @@ impl<'a> Run<'a> {
         }
     }
 
-    /// `and` and `or` evaluate no more than they need.
+    /// Evaluates `and` or `or` with short-circuiting.
     fn logic(&mut self, term: &Term, all: bool, rest: &[Term], dot: &Value, last: Option<Value>) -> Done<Value> {
         let mut value = None;
         for operand in rest {

@@ -1,6 +1,6 @@
-//! Text to tokens, by the rules of Go's `text/template`.
+//! Tokenizes a template by the rules of Go's `text/template`.
 
-/// A token and where it begins.
+/// A token and its byte offset.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Token {
     pub(crate) at: usize,
@@ -9,7 +9,7 @@ pub(crate) struct Token {
 
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum Kind {
-    /// Text outside of actions, trimmed where a neighbour asks for it.
+    /// Text outside of actions, trimmed if an adjacent action has a trim marker.
     Text(String),
     Open,
     Close,
@@ -21,29 +21,29 @@ pub(crate) enum Kind {
     LeftParen,
     RightParen,
     Dot,
-    /// `.Name`
+    /// A field such as `.Name`.
     Field(String),
-    /// `$x`, or `$` alone.
+    /// A variable such as `$x`, or `$` alone.
     Variable(String),
-    /// A function, a keyword, `true`, `nil`.
+    /// An identifier: a function name, a keyword, `true` or `nil`.
     Word(String),
     Number(String),
     Character(char),
     Quoted(String),
-    /// A character that means nothing here.
+    /// A character with no meaning in an action.
     Other(char),
 }
 
-/// Why a text cannot be scanned, and where.
+/// A syntax error: its byte offset and message.
 pub(crate) type Fault = (usize, String);
 
-/// White space that trim markers take away.
+/// The whitespace characters that trim markers remove.
 const BLANKS: [char; 4] = [' ', '\t', '\r', '\n'];
 
 /// Splits a template into tokens.
 ///
 /// # Errors
-/// An action, a quote or a comment that does not end, or a character that has no meaning.
+/// An action, string or comment is unterminated, or a character is invalid.
 pub(crate) fn tokens(text: &str) -> Result<Vec<Token>, Fault> {
     let mut tokens = Vec::new();
     let mut at = 0;
@@ -75,13 +75,13 @@ pub(crate) fn tokens(text: &str) -> Result<Vec<Token>, Fault> {
     }
 }
 
-/// Where the text goes on after a comment, and whether it is trimmed.
+/// Skips a comment. Returns the offset after it and whether the following text is trimmed.
 fn comment(text: &str, at: usize) -> Result<(usize, bool), Fault> {
     let end = text[at..].find("*/").ok_or_else(|| (at, "unclosed comment".to_owned()))? + at + 2;
     end_of_action(text, end).ok_or_else(|| (at, "comment ends before closing delimiter".into()))
 }
 
-/// `}}` or ` -}}` here: where the text goes on, and whether it is trimmed.
+/// If `}}` or ` -}}` is at this offset, returns the offset after it and whether the following text is trimmed.
 fn end_of_action(text: &str, at: usize) -> Option<(usize, bool)> {
     let rest = &text[at..];
     if rest.starts_with("}}") {
@@ -171,7 +171,7 @@ impl Action<'_> {
         rest[..end].to_owned()
     }
 
-    /// A name must end where another token can begin: `.a+b` is no field.
+    /// Checks that a name is followed by a valid delimiter. For example, `.a+b` is not a field.
     fn ended(&self, begin: usize, word: String) -> Result<String, Fault> {
         let rest = &self.text[self.at..];
         let bad = rest.chars().next().filter(|c| !BLANKS.contains(c) && !".,|:()".contains(*c));
@@ -233,7 +233,7 @@ impl Action<'_> {
     }
 }
 
-/// `U+007B '{'`
+/// Describes a character for error messages, as in `U+007B '{'`.
 fn described(c: char) -> String {
     format!("U+{:04X} '{c}'", u32::from(c))
 }
@@ -266,7 +266,7 @@ fn escape(letters: &mut std::str::CharIndices<'_>, quote: char, bytes: &mut Vec<
     Some(())
 }
 
-/// A number as Go's source has it: whole, with a fraction, in other bases.
+/// Parses a Go number literal: an integer in any base, or a float.
 pub(crate) fn number_value(text: &str) -> Option<crate::Value> {
     let clean = text.replace('_', "");
     let (negative, digits) = match clean.as_bytes().first()? {

@@ -1,5 +1,5 @@
-//! Go's types for JSON: without them a template could not tell a struct from a map, or an empty
-//! list from nothing.
+//! Go type declarations for JSON data. Without them a template could not distinguish a struct from a map, or an empty
+//! list from nil.
 
 use crate::time::{duration, time};
 use crate::value::{Field, Map, Shown, Struct, Value};
@@ -8,12 +8,12 @@ use serde_json::Value as Json;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Structs by name.
+/// Go struct declarations by name, used to give JSON values their types.
 pub struct Shapes(BTreeMap<Arc<str>, Vec<Declared>>);
 
-/// The name of the mark `=`, as it is read.
+/// The field name that the `=` marker has after parsing.
 const PRINTED_AS: &str = "";
-/// The mark of a struct that leaves out of JSON what is zero, and what it does not declare.
+/// The marker of a struct whose JSON omits zero values and undeclared fields.
 const SPARSE: &str = "!";
 
 /// A field of a struct, as declared.
@@ -40,10 +40,11 @@ enum Kind {
 }
 
 impl Shapes {
-    /// Reads declarations: `Name Field Field:type Field=NameInJson:type`, one struct a line. A line that
-    /// begins with a blank continues the struct; `#` begins a comment; `+` before the name of a struct embeds it.
-    /// Without a type a field is a text. A struct with the field `=` before another is printed as that one's value; one that
-    /// begins with `!` has in JSON only what it declares and what is not zero.
+    /// Parses struct declarations, one per line: `Name Field Field:type Field=NameInJson:type`.
+    ///
+    /// A line starting with a space continues the struct, `#` starts a comment, and `+` before a struct's name embeds
+    /// it. A field without a type is a string. A struct with the marker `=` before a field prints as that field's
+    /// value. A struct starting with `!` has only its declared, non-zero fields in JSON.
     pub fn read(text: &str) -> Self {
         let mut structs: BTreeMap<Arc<str>, Vec<Declared>> = BTreeMap::new();
         let mut current: Arc<str> = "".into();
@@ -57,8 +58,8 @@ impl Shapes {
         Self(structs)
     }
 
-    /// Gives JSON the struct's type. What the struct does not declare keeps its place at the end; an unknown
-    /// name leaves everything untyped.
+    /// Converts JSON to a value of the named struct type. Undeclared fields are appended at the end; an unknown type
+    /// name leaves the value untyped.
     pub fn fill(&self, name: &str, json: &Json) -> Value {
         match json {
             Json::Object(given) if self.0.contains_key(name) => self.filled_struct(name, given),
@@ -66,7 +67,7 @@ impl Shapes {
         }
     }
 
-    /// Every struct that a field names, and that is not declared.
+    /// Returns the struct names that fields refer to but that are not declared.
     pub fn undeclared(&self) -> Vec<String> {
         fn named(kind: &Kind) -> Option<&Arc<str>> {
             match kind {
@@ -121,7 +122,7 @@ impl Shapes {
         }
     }
 
-    /// The value of a type, its zero where JSON has nothing.
+    /// Converts JSON to a value of the given type, or to its zero value if the JSON is missing or null.
     fn value(&self, kind: &Kind, json: Option<&Json>) -> Value {
         let json = json.filter(|json| !json.is_null());
         match (kind, json) {
@@ -159,7 +160,7 @@ impl Shapes {
         self.0.get(name).and_then(|fields| fields.first()).is_some_and(|first| &*first.name == SPARSE)
     }
 
-    /// Gives a struct that prints itself its text.
+    /// Attaches the printed form to a struct declared with the `=` marker.
     fn shown(&self, name: &str, value: Value) -> Value {
         let declared = self.0.get(name).map(Vec::as_slice).unwrap_or_default();
         match (declared, &value) {
@@ -178,7 +179,7 @@ impl Shapes {
     }
 }
 
-/// The name Go has for a type, as far as its pointers need one.
+/// Returns Go's name for a type, as far as nil pointers need one.
 fn type_name(kind: &Kind) -> &str {
     match kind {
         Kind::Struct(name) => name,
@@ -195,7 +196,7 @@ fn declared(word: &str) -> Declared {
     let (names, kind) = word.split_once(':').unwrap_or((word, untyped));
     let (name, json) = names.split_once('=').unwrap_or_else(|| (names, names.trim_start_matches('+')));
     let (embedded, name) = match name.strip_prefix('+') {
-        // The field of an embedded `swarm.Meta` is `Meta`.
+        // An embedded `swarm.Meta` has the field name `Meta`.
         Some(of) => (true, of.rsplit('.').next().unwrap_or(of)),
         None => (false, name),
     };

@@ -4,7 +4,7 @@ use crate::value::{Shown, Value};
 use chrono::{DateTime, Datelike as _, FixedOffset, Local, SecondsFormat, Timelike as _};
 use std::sync::Arc;
 
-/// A time from RFC 3339, which prints itself as Go does; another text stays one.
+/// Converts RFC 3339 text to a time value that prints as in Go. Other text stays a string.
 pub(crate) fn time(text: &str) -> Value {
     DateTime::parse_from_rfc3339(text)
         .map_or_else(|_| Value::text(text), |at| shown(go_time(&at), Value::text(text), "time.Time"))
@@ -14,7 +14,7 @@ fn shown(text: String, plain: Value, kind: &'static str) -> Value {
     Value::Shown(Arc::new(Shown { text, plain, kind }))
 }
 
-/// The methods of times and durations that templates call.
+/// Looks up a method of a time or duration value.
 pub(crate) fn method(of: &Arc<Shown>, name: &str) -> Option<Value> {
     let of = Arc::clone(of);
     if name == "String" {
@@ -55,7 +55,7 @@ fn time_method(at: DateTime<FixedOffset>, name: &str) -> Option<Value> {
     })
 }
 
-/// Fills Go's layout, which is a sample of one point in time.
+/// Formats a time with a Go layout, which is written as an example of the reference time.
 fn formatted(at: &DateTime<FixedOffset>, layout: &str) -> String {
     const PARTS: [(&str, &str); 23] = [
         ("January", "%B"),
@@ -101,7 +101,7 @@ fn formatted(at: &DateTime<FixedOffset>, layout: &str) -> String {
     out
 }
 
-/// A time as Go prints it: `2026-12-22 09:32:11.5 +0000 UTC`.
+/// Formats a time as Go does: `2026-12-22 09:32:11.5 +0000 UTC`.
 pub fn go_time(at: &DateTime<FixedOffset>) -> String {
     let nanoseconds = format!("{:09}", at.nanosecond());
     let fraction = match nanoseconds.trim_end_matches('0') {
@@ -112,7 +112,7 @@ pub fn go_time(at: &DateTime<FixedOffset>) -> String {
     format!("{}{fraction} {} {zone}", at.format("%Y-%m-%d %H:%M:%S"), at.format("%z"))
 }
 
-/// A duration in nanoseconds, which prints itself as `1m30s`.
+/// Creates a duration value from nanoseconds, which prints as `1m30s`.
 pub fn duration(nanoseconds: i64) -> Value {
     shown(skep_units::duration::text(nanoseconds), Value::Int(nanoseconds.into()), "time.Duration")
 }

@@ -1,4 +1,4 @@
-//! Values as templates see them: JSON, and what Go's types add to it.
+//! The values that templates operate on: JSON plus Go's type information.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,9 +9,9 @@ pub type Function = Arc<dyn Fn(&[Value]) -> Result<Value, String> + Send + Sync>
 /// A value with as much of its Go type as the output depends on. Clones are cheap.
 #[derive(Clone)]
 pub enum Value {
-    /// Nothing in an interface: `<no value>` where it stands alone.
+    /// A nil interface, printed on its own as `<no value>`.
     Nil,
-    /// A pointer to nothing of this type: `<nil>`, and it has no fields.
+    /// A nil pointer of the named type. It prints as `<nil>` and has no fields.
     NilPointer(Arc<str>),
     Bool(bool),
     Int(i128),
@@ -19,26 +19,26 @@ pub enum Value {
     Text(Arc<str>),
     Bytes(Arc<[u8]>),
     List(Arc<[Value]>),
-    /// A list that was never made: empty, and `null` in JSON.
+    /// A nil slice: empty, and `null` in JSON.
     NilList,
     Map(Arc<Map>),
     Struct(Arc<Struct>),
-    /// A value with a text of its own, such as a time or a duration.
+    /// A value with a custom printed form, such as a time or a duration.
     Shown(Arc<Shown>),
-    /// A method: called where it is named.
+    /// A method, which is called when a template refers to it.
     Method(Function),
 }
 
-/// A map with texts for keys, in their order.
+/// A map with string keys, in sorted order.
 pub struct Map {
     pub entries: BTreeMap<String, Value>,
-    /// It was never made: empty, and `null` in JSON.
+    /// Whether this is a nil map: empty, and `null` in JSON.
     pub is_nil: bool,
-    /// The zero value of the map's type: what `index` gives for a key that is not there.
+    /// The zero value of the element type, which `index` returns for a missing key.
     pub zero: Value,
 }
 
-/// A struct: fields in the order of their declaration.
+/// A Go struct value, with its fields in declaration order.
 pub struct Struct {
     pub name: Arc<str>,
     pub fields: Vec<Field>,
@@ -47,37 +47,37 @@ pub struct Struct {
 /// A field of a struct.
 pub struct Field {
     pub name: Arc<str>,
-    /// Its name in JSON.
+    /// The field's name in JSON.
     pub json: Arc<str>,
     pub value: Value,
-    /// JSON had it: `json` gives only such fields.
+    /// Whether the field was present in the JSON. The `json` function prints only such fields.
     pub sent: bool,
-    /// Its own fields can be named as if they were the struct's.
+    /// Whether this is an embedded struct, whose fields are promoted to the outer struct.
     pub embedded: bool,
 }
 
-/// A value with a printed form of its own: see [`Value::Shown`].
+/// A value with a custom printed form, like a Go `Stringer`; see [`Value::Shown`].
 pub struct Shown {
     /// The printed form.
     pub text: String,
     /// The value for comparisons, arithmetic and JSON.
     pub plain: Value,
-    /// The name of its type.
+    /// The Go type's name.
     pub kind: &'static str,
 }
 
 impl Value {
-    /// A text.
+    /// Creates a string value.
     pub fn text(text: impl AsRef<str>) -> Self {
         Self::Text(text.as_ref().into())
     }
 
-    /// A map whose missing keys are nothing, as those of any JSON object.
+    /// Creates a map whose missing keys are nil, like an untyped JSON object.
     pub fn map(entries: impl IntoIterator<Item = (String, Self)>) -> Self {
         Self::Map(Arc::new(Map { entries: entries.into_iter().collect(), is_nil: false, zero: Self::Nil }))
     }
 
-    /// Rows of lists: each field has a name only.
+    /// Creates a struct for a row of a listing, with fields that have the same name in templates and JSON.
     pub fn row(name: &str, fields: impl IntoIterator<Item = (String, Self)>) -> Self {
         let field = |(name, value): (String, Self)| {
             let name: Arc<str> = name.into();
@@ -87,7 +87,7 @@ impl Value {
         Self::Struct(Arc::new(Struct { name: name.into(), fields: fields.into_iter().map(field).collect() }))
     }
 
-    /// The value behind a [`Value::Shown`].
+    /// Returns the underlying value of a [`Value::Shown`], or `self` otherwise.
     pub(crate) fn plain(&self) -> &Self {
         match self {
             Self::Shown(shown) => shown.plain.plain(),
@@ -95,7 +95,7 @@ impl Value {
         }
     }
 
-    /// The items of a list.
+    /// Returns the items if this is a list.
     pub(crate) fn items(&self) -> Option<&[Self]> {
         match self {
             Self::List(list) => Some(list),
@@ -104,7 +104,7 @@ impl Value {
         }
     }
 
-    /// Whether `if` takes it for true: neither zero nor empty.
+    /// Whether `if` treats the value as true: neither zero nor empty.
     pub(crate) fn is_true(&self) -> bool {
         match self {
             Self::Nil | Self::NilPointer(_) | Self::NilList => false,
@@ -120,7 +120,7 @@ impl Value {
         }
     }
 
-    /// The name Go has for the type.
+    /// Returns Go's name for the value's type.
     pub(crate) fn type_name(&self) -> String {
         match self {
             Self::Nil => "<nil>".into(),
@@ -145,7 +145,7 @@ impl Value {
         }
     }
 
-    /// The value as JSON, with a struct's fields in their order.
+    /// Serializes the value as JSON, keeping struct fields in declaration order.
     pub fn to_json(&self) -> String {
         let mut out = String::new();
         write_json(self, &mut out);
@@ -200,7 +200,7 @@ fn write_json(value: &Value, out: &mut String) {
     }
 }
 
-/// Writes the fields without the braces, so that embedded structs lie flat.
+/// Writes a struct's fields without braces, so that embedded structs are flattened.
 fn write_struct(body: &Struct, out: &mut String) {
     for field in &body.fields {
         match &field.value {
@@ -227,7 +227,7 @@ fn write_fields<'a>(fields: impl IntoIterator<Item = (&'a str, &'a Value)>, out:
     }
 }
 
-/// A comma, unless an object has just begun.
+/// Writes a comma, unless an object has just been opened.
 fn separate(out: &mut String) {
     if !out.is_empty() && !out.ends_with('{') {
         out.push(',');
@@ -238,7 +238,7 @@ fn quoted(text: &str) -> String {
     serde_json::Value::from(text).to_string()
 }
 
-/// Any JSON, as Go decodes it without a type.
+/// Converts JSON the way Go decodes it into `interface{}`.
 impl From<&serde_json::Value> for Value {
     fn from(value: &serde_json::Value) -> Self {
         match value {
@@ -247,7 +247,7 @@ impl From<&serde_json::Value> for Value {
             serde_json::Value::Number(number) => match (number.as_i64(), number.as_u64()) {
                 (Some(whole), _) => Self::Int(whole.into()),
                 (_, Some(whole)) => Self::Int(whole.into()),
-                // Printed with the digits that it came with.
+                // Keep the original digits for printing.
                 _ => Self::Shown(Arc::new(Shown {
                     text: number.to_string(),
                     plain: Self::Float(number.as_f64().unwrap_or_default()),

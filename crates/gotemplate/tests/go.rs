@@ -1,5 +1,5 @@
-//! Templates with what Go's own `text/template` (1.26) makes of them, in `recorded.jsonl`: a template, then the
-//! result, or null and the message.
+//! Compares results with those of Go's `text/template` (1.26), recorded in `recorded.jsonl`: a template, then the
+//! result, or null and the error message.
 
 #![allow(clippy::unwrap_used, reason = "a test's unwrap is its assertion")]
 
@@ -62,7 +62,7 @@ fn every_template_ends() {
 }
 
 proptest::proptest! {
-    /// Templates come from command lines and files: whatever they hold, an answer.
+    /// Templates come from command lines and files, so any input must yield a result or an error.
     #[test]
     fn any_template_is_answered(
         text in "\\PC{0,60}",

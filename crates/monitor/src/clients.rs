@@ -1,4 +1,4 @@
-//! One connection to `shim.sock`: a request, then an answer or a stream.
+//! One connection to `shim.sock`: a request, followed by a reply or a stream.
 
 use crate::inherited::Inherited;
 use crate::stdio::OutputStream;
@@ -9,26 +9,25 @@ use std::io::{ErrorKind, Read, Write};
 use std::os::unix::net::UnixStream;
 use std::time::Instant;
 
-/// A request is one short line.
+/// Maximum length of a request, which is one short line.
 const REQUEST_LENGTH_MAX: usize = 64 * 1024;
-/// Output waiting for one client. Beyond it the process has to wait for that client,
-/// as long as the client goes on taking something.
+/// Maximum output buffered for one client. Beyond it the process is made to wait, as long as the client keeps reading.
 pub(crate) const OUTPUT_BUFFER_MAX: usize = 1024 * 1024;
 const FRAME_HEADER_LENGTH: usize = 8;
 
 /// The purpose of a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Role {
-    /// It has not said yet.
+    /// The client has not sent its request yet.
     Requesting,
     Stream {
         stdin: bool,
         stdout: bool,
         stderr: bool,
     },
-    /// It wants the exit record.
+    /// The client is waiting for the exit record.
     Waiting,
-    /// It has its answer.
+    /// The reply has been queued.
     Answered,
 }
 
@@ -39,18 +38,18 @@ pub(crate) struct Client {
     pub(crate) role: Role,
     request: Vec<u8>,
     output: VecDeque<u8>,
-    /// When it last took something, or had nothing to take.
+    /// When the client last read output or had none pending.
     #[serde(skip, default = "Instant::now")]
     pub(crate) last_progress: Instant,
-    /// Close once the output is delivered.
+    /// Whether to close the connection once the output is delivered.
     pub(crate) closing: bool,
-    /// It has sent its last byte.
+    /// Whether the client has closed its input.
     pub(crate) input_ended: bool,
     pub(crate) broken: bool,
 }
 
 impl Client {
-    /// A fresh connection.
+    /// Wraps a newly accepted connection and makes it nonblocking.
     pub(crate) fn new(socket: UnixStream) -> std::io::Result<Self> {
         socket.set_nonblocking(true)?;
         Ok(Self {
@@ -91,31 +90,31 @@ impl Client {
         self.output.len() >= OUTPUT_BUFFER_MAX
     }
 
-    /// Beyond what the pipes of a process hold when it ends.
+    /// Whether the buffered output exceeds the limit by more than an exited process's pipes can hold.
     pub(crate) fn is_overfull(&self) -> bool {
         self.output.len() >= 2 * OUTPUT_BUFFER_MAX
     }
 
-    /// Nothing more will happen on it.
+    /// Whether the connection is finished and can be dropped.
     pub(crate) fn is_done(&self) -> bool {
         self.broken || (self.closing && self.output.is_empty())
     }
 
-    /// Queues a frame.
+    /// Queues an output frame and tries to send it.
     pub(crate) fn push_output(&mut self, stream: OutputStream, bytes: &[u8]) {
         if self.output.is_empty() {
             self.last_progress = Instant::now();
         }
         let mut header = [0; FRAME_HEADER_LENGTH];
         header[0] = stream.number();
-        // A read is far below 4 GiB.
+        // A single read is far below 4 GiB.
         header[4..].copy_from_slice(&u32::try_from(bytes.len()).unwrap_or(u32::MAX).to_be_bytes());
         self.output.extend(header);
         self.output.extend(bytes);
         self.flush();
     }
 
-    /// Queues an answer.
+    /// Queues a reply and tries to send it.
     pub(crate) fn reply(&mut self, reply: &ShimReply) {
         self.push_line(reply);
         self.flush();
@@ -128,7 +127,7 @@ impl Client {
         self.output.extend(line);
     }
 
-    /// Writes what the socket takes.
+    /// Writes as much queued output as the socket accepts.
     pub(crate) fn flush(&mut self) {
         while !self.output.is_empty() && !self.broken {
             match self.socket.write(self.output.as_slices().0) {
@@ -147,7 +146,7 @@ impl Client {
         }
     }
 
-    /// Reads input into `buffer`; 0 is the end, `None` nothing now.
+    /// Reads input into `buffer`. Returns `Some(0)` at EOF and `None` if no data is available.
     pub(crate) fn read(&mut self, buffer: &mut [u8]) -> Option<usize> {
         loop {
             match self.socket.read(buffer) {
@@ -162,8 +161,8 @@ impl Client {
         }
     }
 
-    /// Collects the request line; returns it without its newline once complete. What
-    /// follows it in the same read is input for the process, and returned as well.
+    /// Reads the request line. Once it is complete, returns it without its newline, along with any following bytes,
+    /// which are input for the process.
     pub(crate) fn read_request(&mut self) -> Option<(Vec<u8>, Vec<u8>)> {
         let mut buffer = [0; 4096];
         match self.read(&mut buffer) {

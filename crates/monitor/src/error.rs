@@ -1,4 +1,4 @@
-//! Errors of a shim, and where they go.
+//! Shim errors and how they are reported.
 
 use std::io::Write;
 use std::path::PathBuf;
@@ -12,26 +12,26 @@ pub enum ShimError {
     File { path: PathBuf, source: std::io::Error },
     #[error("{}: {source}", path.display())]
     Json { path: PathBuf, source: serde_json::Error },
-    /// The engine went away before it said go.
+    /// The engine disconnected before telling the shim to start the process.
     #[error("the engine closed the start channel")]
     Abandoned,
 }
 
 impl ShimError {
-    /// For `map_err`: names the step that failed.
+    /// Returns a `map_err` closure that names the failed step.
     pub fn at<E: Into<std::io::Error>>(step: &'static str) -> impl FnOnce(E) -> Self {
         move |source| Self::System { step, source: source.into() }
     }
 }
 
-/// Reports a failure, and returns the exit status of the shim itself. That is 0 even if the process failed: the
-/// engine reads that from the records.
+/// Reports any error and returns the shim's own exit status. That is 0 even if the process failed, which the engine
+/// learns from the records.
 pub fn exit_status(outcome: Result<(), ShimError>) -> u8 {
     u8::from(outcome.inspect_err(|error| complain(&error.to_string())).is_err())
 }
 
 /// Writes to standard error: a file in the run directory, which the engine reads when a start fails.
 pub(crate) fn complain(text: &str) {
-    // There is nobody left to tell if this fails.
+    // A failure here cannot be reported anywhere.
     let _ = writeln!(std::io::stderr(), "skep shim: {text}");
 }

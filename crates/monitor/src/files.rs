@@ -1,5 +1,5 @@
-//! Records in the run directory: written to a temporary name, then renamed, so that a
-//! reader sees all of a record or none.
+//! JSON records in the run directory. They are written to a temporary name and renamed, so readers never see a partial
+//! one.
 
 use crate::error::ShimError;
 use serde::Serialize;
@@ -12,18 +12,18 @@ use std::path::Path;
 /// Reads a JSON file.
 ///
 /// # Errors
-/// It cannot be read, or is no `T`.
+/// The file cannot be read or parsed as `T`.
 pub fn read_json<T: DeserializeOwned>(path: &Path) -> Result<T, ShimError> {
     let file = File::open(path).map_err(|source| ShimError::File { path: path.to_owned(), source })?;
-    // The reader that libcontainer uses: another would have all OCI types compiled twice.
+    // Use the same reader type as libcontainer; another would compile all OCI types twice.
     serde_json::from_reader(BufReader::new(file)).map_err(|source| ShimError::Json { path: path.to_owned(), source })
 }
 
-/// Writes `name` in `dir` at once or not at all. Run directories do not survive a
-/// reboot, so nothing is synced to disk.
+/// Writes the JSON file `name` in `dir` atomically. Run directories do not survive a reboot, so nothing is synced to
+/// disk.
 ///
 /// # Errors
-/// The file system's.
+/// The file cannot be written.
 pub fn write_json<T: Serialize>(dir: &Path, name: &str, value: &T) -> Result<(), ShimError> {
     let path = dir.join(name);
     let bytes = serde_json::to_vec(value).map_err(|source| ShimError::Json { path: path.clone(), source })?;

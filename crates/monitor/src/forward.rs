@@ -1,5 +1,5 @@
-//! Lines on their way to a log service of the machine. A service that does not take them
-//! loses lines, never holds the container up; the log file has them all.
+//! Forwards log lines to syslog or journald as datagrams. A slow service loses lines but never blocks the container;
+//! the log file has them all.
 
 use crate::error::ShimError;
 use crate::inherited::Inherited;
@@ -12,11 +12,11 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::os::unix::net::UnixDatagram;
 use std::path::PathBuf;
 
-/// Severities of syslog: what a process writes to its standard error is an error.
+/// Syslog severities. Lines from stderr are errors.
 const ERROR: u8 = 3;
 const INFORMATION: u8 = 6;
 
-/// A socket that never waits.
+/// Sends log lines to syslog or journald over a nonblocking datagram socket.
 #[derive(Serialize, Deserialize)]
 pub struct Forwarder {
     socket: Socket,
@@ -30,8 +30,10 @@ enum Socket {
 }
 
 impl Forwarder {
+    /// Opens a socket for the configured log service.
+    ///
     /// # Errors
-    /// No socket can be made.
+    /// The socket cannot be created.
     pub fn open(wish: &LogForward) -> Result<Self, ShimError> {
         let at = ShimError::at::<std::io::Error>;
         let socket = match wish {
@@ -56,7 +58,7 @@ impl Forwarder {
     /// Sends one line.
     pub(crate) fn send(&self, stream: OutputStream, line: &[u8], at: Timestamp) {
         let message = encode(&self.wish, stream, line, at);
-        // Lost, as every datagram may be.
+        // Datagram delivery is unreliable anyway, so ignore send errors.
         let _ = match &self.socket {
             Socket::Unix(socket, path) => socket.send_to(&message, path),
             Socket::Udp(socket, address) => socket.send_to(&message, address),
@@ -84,7 +86,7 @@ fn encode(wish: &LogForward, stream: OutputStream, line: &[u8], at: Timestamp) -
     }
 }
 
-/// A value with a newline in it goes with its length.
+/// Appends a field in journald's native format. A value with a newline is length-prefixed.
 fn field(message: &mut Vec<u8>, name: &str, value: &[u8]) {
     message.extend_from_slice(name.as_bytes());
     if value.contains(&b'\n') {

@@ -1,4 +1,4 @@
-//! Descriptors that outlive `execve`.
+//! File descriptors that are inherited across `execve`.
 
 use crate::sys;
 use nix::fcntl::{FcntlArg, FdFlag, fcntl};
@@ -6,8 +6,8 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, de, ser};
 use std::ops::{Deref, DerefMut};
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd, RawFd};
 
-/// A descriptor that is written as its number, and from then on stays open for the next program, which reads it
-/// once and owns it.
+/// A descriptor that serializes as its number and then stays open across `execve`. The next program deserializes it
+/// once and takes ownership.
 pub(crate) struct Inherited<T = OwnedFd>(pub(crate) T);
 
 impl<T: AsFd> Serialize for Inherited<T> {
@@ -56,7 +56,7 @@ mod tests {
         let number = file.as_raw_fd().to_string();
         assert!(take(&number).is_err());
         assert_eq!(serde_json::to_string(&file).unwrap(), number);
-        // As execve forgets it.
+        // Simulate `execve`, which does not close the file.
         std::mem::forget(file);
         let taken = take(&number).unwrap();
         assert_eq!(taken.as_raw_fd().to_string(), number);

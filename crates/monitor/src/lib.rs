@@ -1,9 +1,9 @@
-//! A shim's work while its process runs: output to the log and to clients, requests, and the exit record. See
-//! [`skep_model::shim`] for the contract with the engine.
+//! The monitor: a shim's work while its process runs. It copies output to the log and to clients, serves requests, and
+//! writes the exit record. See [`skep_model::shim`] for the protocol with the engine.
 //!
-//! A library for `skep_shim`, which starts the process, and a program of its own. The shim of a container
-//! executes that program once the container runs, and so gives up the pages of `skep` and of libcontainer.
-//! Single-threaded, one `poll` loop, no async runtime.
+//! This is both a library for `skep_shim`, which starts the process, and a standalone program. A container's shim
+//! executes that program once the container runs, releasing the memory of `skep` and libcontainer. It is
+//! single-threaded, with one `poll` loop and no async runtime.
 
 mod clients;
 mod error;

@@ -1,4 +1,4 @@
-//! The json-file log: one object a line, as every reader of Docker's logs expects.
+//! Writes the json-file log: one JSON object per line, in Docker's format.
 
 use crate::error::ShimError;
 use crate::forward::Forwarder;
@@ -12,10 +12,10 @@ use std::io::Write;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
-/// A line longer than this is logged in pieces, all but the last without a newline.
+/// Maximum length of a log entry's text. Longer lines are split, and only the last part has a newline.
 const LINE_LENGTH_MAX: usize = 16 * 1024;
 
-/// An open log and the beginnings of lines that are not complete yet.
+/// An open log file, with the buffered incomplete line of each stream.
 #[derive(Serialize, Deserialize)]
 pub struct LogFile {
     file: Inherited<File>,
@@ -26,15 +26,15 @@ pub struct LogFile {
     partial_stdout: Vec<u8>,
     partial_stderr: Vec<u8>,
     forwarder: Option<Forwarder>,
-    /// `"attrs":{...},` or nothing: in each entry.
+    /// The `"attrs":{...},` text added to every entry; empty if there are no attributes.
     attributes: String,
 }
 
 impl LogFile {
-    /// Opens for appending; a restarted container goes on in its old log.
+    /// Opens the log for appending, so that a restarted container continues it.
     ///
     /// # Errors
-    /// The file system's.
+    /// The file cannot be opened.
     pub fn open(config: &ShimLog, forwarder: Option<Forwarder>) -> Result<Self, ShimError> {
         let file =
             open_for_append(&config.path).map_err(|source| ShimError::File { path: config.path.clone(), source })?;
@@ -55,7 +55,7 @@ impl LogFile {
         })
     }
 
-    /// Logs what a read returned. A full disk loses log lines, never the container.
+    /// Appends a chunk of output to the log. A full disk loses log lines but never stops the container.
     pub(crate) fn append(&mut self, stream: OutputStream, mut bytes: &[u8], at: Timestamp) {
         let mut partial = std::mem::take(self.partial(stream));
         let mut out = Vec::new();
@@ -75,7 +75,7 @@ impl LogFile {
         self.write(&out);
     }
 
-    /// Logs what is left of unfinished lines.
+    /// Writes out any incomplete last lines.
     pub(crate) fn finish(&mut self, at: Timestamp) {
         for stream in [OutputStream::Stdout, OutputStream::Stderr] {
             let partial = std::mem::take(self.partial(stream));
@@ -88,7 +88,7 @@ impl LogFile {
         }
     }
 
-    /// `{"log":"text\n","stream":"stdout","time":"..."}` and a newline.
+    /// Encodes one entry as `{"log":"text\n","stream":"stdout","time":"..."}` and a newline.
     fn encode_entry(&self, out: &mut Vec<u8>, stream: OutputStream, line: &[u8], at: Timestamp) {
         out.extend_from_slice(b"{\"log\":");
         let text = String::from_utf8_lossy(line);
@@ -116,7 +116,7 @@ impl LogFile {
             return;
         }
         if self.max_size_bytes > 0 && self.size_bytes >= self.max_size_bytes {
-            // A log that cannot be rotated still takes lines.
+            // Keep writing even if the rotation fails.
             let _ = self.rotate();
         }
         if self.file.write_all(entries).is_ok() {
@@ -124,7 +124,7 @@ impl LogFile {
         }
     }
 
-    /// `x.log` becomes `x.log.1`, `x.log.1` becomes `x.log.2`, and so on; the oldest goes.
+    /// Rotates the log: `x.log` becomes `x.log.1`, `x.log.1` becomes `x.log.2`, and so on. The oldest is dropped.
     fn rotate(&mut self) -> std::io::Result<()> {
         if self.max_files == 1 {
             self.file.set_len(0)?;

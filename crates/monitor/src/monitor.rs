@@ -1,4 +1,4 @@
-//! From the running process to the exit record, and the change of program on the way.
+//! Supervises a running process until its exit is recorded, and hands over from the shim to the monitor program.
 
 use crate::error::{ShimError, complain};
 use crate::files::write_json;
@@ -16,29 +16,29 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::ffi::OsStringExt;
 use std::path::PathBuf;
 
-/// All that a shim knows once its process runs.
+/// A shim's complete state once its process is running.
 #[derive(Serialize, Deserialize)]
 pub struct Monitor {
     pub run_dir: PathBuf,
     pub server: Server,
-    /// `None` for an exec.
+    /// The cleanup to do after a container exits; `None` for an exec.
     pub clean_up: Option<CleanUp>,
 }
 
-/// The remains of a container that has ended.
+/// The resources to clean up after a container exits.
 #[derive(Serialize, Deserialize)]
 pub struct CleanUp {
-    /// Path of its control groups, as in the OCI specification.
+    /// The container's cgroup path, as in the OCI spec.
     pub groups: PathBuf,
-    /// libcontainer's folder for it.
+    /// libcontainer's state directory for the container.
     pub state_dir: PathBuf,
-    /// Whether its other processes outlive the first: it has no process namespace of its own.
+    /// Whether leftover processes must be killed, because the container has no PID namespace of its own.
     pub kill_rest: bool,
 }
 
 impl Monitor {
-    /// Goes on in `program`, the monitor's own, with this process's pid, arguments, children and descriptors.
-    /// Returns only where the machine forbids that; [`Monitor::run`] does the same work here.
+    /// Executes the monitor `program`, keeping this process's PID, arguments, children and descriptors. Returns only if
+    /// the host forbids that; [`Monitor::run`] then does the same work in this process.
     pub fn hand_over(&self, program: OwnedFd) {
         let Err(error) = self.execute(program);
         complain(&format!("cannot execute the monitor, and so keeps more memory: {error}"));
@@ -47,15 +47,15 @@ impl Monitor {
     fn execute(&self, program: OwnedFd) -> io::Result<Infallible> {
         nix::unistd::dup2_stdin(skep_os::memory_file(c"state", &serde_json::to_vec(self)?)?)?;
         let args = std::env::args_os().map(|word| CString::new(word.into_vec())).collect::<Result<Vec<_>, _>>()?;
-        // The time zone of syslog lines is all that it takes from the environment.
+        // `TZ`, for syslog timestamps, is the only environment variable that the monitor needs.
         let zone = std::env::var("TZ").ok().map(|zone| CString::new(format!("TZ={zone}"))).transpose()?;
         Ok(nix::unistd::execveat(program, c"", &args, zone.as_slice(), AtFlags::AT_EMPTY_PATH)?)
     }
 
-    /// Takes what [`Monitor::hand_over`] left on standard input.
+    /// Reads the state that [`Monitor::hand_over`] passed on standard input.
     ///
     /// # Errors
-    /// This program was started in another way.
+    /// This program was not started by a shim.
     pub fn inherit() -> Result<Self, ShimError> {
         set_name();
         let read = || -> io::Result<Self> {
@@ -69,10 +69,10 @@ impl Monitor {
         read().map_err(ShimError::at("read the shim's state"))
     }
 
-    /// Serves until the process has ended, cleans up, and records and reports the end.
+    /// Serves clients until the process exits, then cleans up and records and reports the exit.
     ///
     /// # Errors
-    /// The kernel's, or the run directory is gone.
+    /// A system call fails, or the run directory is gone.
     pub fn run(mut self) -> Result<(), ShimError> {
         let (exit_code, at) = self.server.run_to_exit()?;
         let oom_killed = self.clean_up.is_some_and(CleanUp::run);
@@ -83,7 +83,7 @@ impl Monitor {
 }
 
 impl CleanUp {
-    /// Returns whether the container was killed for want of memory.
+    /// Removes the container's cgroups and state. Returns whether it was OOM-killed.
     fn run(self) -> bool {
         let groups = Groups::of_path(&self.groups);
         let oom_killed = groups.oom_kills() > 0;
@@ -96,12 +96,12 @@ impl CleanUp {
     }
 }
 
-/// Names this process for `top` and `pgrep`; the kernel would name it after a descriptor.
+/// Sets this process's name for `top` and `pgrep`. Otherwise the kernel would name it after a descriptor.
 pub fn set_name() {
     let _ = nix::sys::prctl::set_name(c"skep-shim");
 }
 
-/// Reaps every child that has ended: a shim is the parent of whatever its container left behind.
+/// Reaps all exited children. A shim is the parent of any processes that its container left behind.
 pub fn reap_all() {
     while waitpid(None, Some(WaitPidFlag::WNOHANG)).is_ok_and(|status| status.pid().is_some()) {}
 }

@@ -1,5 +1,5 @@
-//! The loop of a shim: process output to log and clients, client input to the process,
-//! requests, and the process's end.
+//! The shim's event loop. Relays process output to the log and to clients and client input to the process, serves
+//! requests, and detects the process's exit.
 
 use crate::clients::{Client, Role};
 use crate::error::ShimError;
@@ -21,17 +21,18 @@ use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
 use std::os::unix::net::UnixListener;
 use std::time::{Duration, Instant};
 
-/// Clients that may be attached at one time.
+/// Maximum number of clients attached at the same time.
 const STREAMS_MAX: usize = 256;
-/// Connections at one time; more are closed at once. So many that the engine's requests always find room.
+/// Maximum number of connections; further ones are closed immediately. Larger than `STREAMS_MAX` so that the engine's
+/// requests always get through.
 const CLIENTS_MAX: usize = 2 * STREAMS_MAX;
-/// Input waiting for the process; clients wait beyond it.
+/// Maximum bytes of input queued for the process. Beyond this limit the shim stops reading from clients.
 const INPUT_QUEUE_MAX: usize = 64 * 1024;
 const READ_LENGTH: usize = 32 * 1024;
-/// A client that takes nothing for so long while its buffer is full is dropped, so that
-/// it cannot hold up the container for ever.
+/// A client whose buffer is full and that reads nothing for this long is dropped, so that it cannot block the container
+/// forever.
 const STALL_MAX: Duration = Duration::from_secs(30);
-/// After the process ended, how long its output may be held open by others.
+/// How long to wait after the process has exited for other processes to close its output.
 const DRAIN_MAX: Duration = Duration::from_millis(250);
 
 /// The state of the process.
@@ -39,7 +40,8 @@ const DRAIN_MAX: Duration = Duration::from_millis(250);
 enum Process {
     NotStarted,
     Running(libc::pid_t),
-    /// Only [`Server::run_to_exit`] reaps, and nothing is handed over after that.
+    /// The process has exited. Never serialized: only [`Server::run_to_exit`] reaps, and no handover happens after
+    /// that.
     #[serde(skip)]
     Ended {
         exit_code: i32,
@@ -48,17 +50,17 @@ enum Process {
     },
 }
 
-/// All state of a shim's loop.
+/// The complete state of a shim's event loop.
 #[derive(Serialize, Deserialize)]
 pub struct Server {
     listener: Inherited<UnixListener>,
-    /// A signalfd(2) for SIGCHLD, which stays blocked and pending over `execve`.
+    /// A signalfd(2) for SIGCHLD. The signal stays blocked and pending across `execve`.
     signals: Inherited,
     clients: Vec<Client>,
     stdout: Option<Inherited>,
     stderr: Option<Inherited>,
     stdin: Option<Inherited>,
-    /// Input for the process; before it starts, too.
+    /// Input queued for the process, including input received before it started.
     input: VecDeque<u8>,
     /// Close stdin once `input` is written.
     input_ended: bool,
@@ -70,11 +72,13 @@ pub struct Server {
 }
 
 impl Server {
-    /// Before the process exists. SIGCHLD is blocked from here on, and so are the signals that init sends to every
-    /// process at shutdown: a shim must outlive its container to keep the last output and the exit code.
+    /// Creates the server, before the process exists.
+    ///
+    /// Blocks SIGCHLD and the signals that init sends to every process at shutdown: a shim must outlive its container
+    /// to record the last output and the exit code.
     ///
     /// # Errors
-    /// The kernel's.
+    /// A system call fails.
     pub fn new(
         listener: UnixListener,
         log: Option<LogFile>,
@@ -109,13 +113,13 @@ impl Server {
     /// Serves clients until `other` is readable or closed.
     ///
     /// # Errors
-    /// The kernel's.
+    /// A system call fails.
     pub fn serve_until_readable(&mut self, other: BorrowedFd<'_>) -> Result<(), ShimError> {
         while !self.step(Some(other))? {}
         Ok(())
     }
 
-    /// The process runs from now on.
+    /// Records that the process has started, and takes over the shim's ends of its standard streams.
     pub fn started(&mut self, pid: Pid, ends: ShimEnds) {
         self.process = Process::Running(pid.as_raw());
         self.stdin = ends.stdin.map(Inherited);
@@ -126,7 +130,7 @@ impl Server {
         }
     }
 
-    /// Serves until the process has ended and its output is complete in the log.
+    /// Serves clients until the process has exited and all its output is in the log. Returns the exit code and time.
     pub(crate) fn run_to_exit(&mut self) -> Result<(i32, Timestamp), ShimError> {
         loop {
             self.step(None)?;
@@ -143,7 +147,7 @@ impl Server {
         }
     }
 
-    /// Answers those who wait, then gives attached clients their last output.
+    /// Sends the exit record to waiting clients, then flushes the remaining output to attached clients.
     pub(crate) fn finish(&mut self, record: ExitRecord) -> Result<(), ShimError> {
         self.stdin = None;
         self.stdout = None;
@@ -162,7 +166,7 @@ impl Server {
         Ok(())
     }
 
-    /// Serves one round; returns whether `extra` is readable or closed.
+    /// Runs one iteration of the event loop. Returns `true` if `extra` is readable or closed.
     fn step(&mut self, extra: Option<BorrowedFd<'_>>) -> Result<bool, ShimError> {
         let ready = self.wait(extra)?;
         if ready.signal {
@@ -182,7 +186,7 @@ impl Server {
                 self.serve_client(index);
             }
             let client = &mut self.clients[index];
-            // It reads no more either: who closes only its own half is told apart by the kernel.
+            // A hang-up means that the client has stopped reading too: the kernel does not report one for a half-close.
             client.broken |= ready.hung_up && client.input_ended;
         }
         if ready.stdout {
@@ -196,8 +200,8 @@ impl Server {
     }
 
     fn wait<'a>(&'a self, extra: Option<BorrowedFd<'a>>) -> Result<Ready, ShimError> {
-        // Once the process has ended, what it left in the pipes is taken at once: nobody waits for its end
-        // because a client does not read.
+        // Once the process has exited, drain the pipes immediately, so that a client that does not read cannot delay
+        // the exit notification.
         let has_ended = matches!(self.process, Process::Ended { .. });
         let blocked = self.clients.iter().any(|client| if has_ended { client.is_overfull() } else { client.is_full() });
         let room_for_input = self.input.len() < INPUT_QUEUE_MAX;
@@ -252,7 +256,7 @@ impl Server {
         })
     }
 
-    /// Only stalled clients and the drain after the end need a clock.
+    /// Returns the `poll` timeout. Only stalled clients and the output drain after exit have deadlines.
     fn timeout(&self) -> PollTimeout {
         let stall = self
             .clients
@@ -265,7 +269,7 @@ impl Server {
             Process::NotStarted | Process::Running(_) | Process::Ended { .. } => None,
         };
         match stall.into_iter().chain(drain).min() {
-            // A millisecond more, so that the deadline has passed when it fires.
+            // Add a millisecond so that the deadline has passed when the timeout fires.
             Some(wait) => PollTimeout::try_from(wait + Duration::from_millis(1)).unwrap_or(PollTimeout::MAX),
             None => PollTimeout::NONE,
         }
@@ -298,7 +302,7 @@ impl Server {
                     None => {}
                     Some(0) => self.client_input_ended(index),
                     Some(count) if stdin => self.take_input(&buffer[..count]),
-                    // It has nothing to say on a stream it did not ask for.
+                    // Discard input from a client that did not attach to stdin.
                     Some(_) => {}
                 }
             }
@@ -368,7 +372,7 @@ impl Server {
         }
     }
 
-    /// The process cannot have been reaped by anyone else, so its pid is still its own.
+    /// Sends a signal to the process. Only the shim can reap the process, so its pid cannot have been reused.
     fn signal(&self, number: i32) -> ShimReply {
         let Process::Running(pid) = self.process else {
             return ShimReply::Error { message: "the process is not running".into() };
@@ -387,7 +391,7 @@ impl Server {
         }
     }
 
-    /// Half-close, or the whole connection went: either way no more input comes from it.
+    /// Handles the end of a client's input, caused by a half-close or a closed connection.
     fn client_input_ended(&mut self, index: usize) {
         let client = &mut self.clients[index];
         client.input_ended = true;
@@ -404,7 +408,7 @@ impl Server {
                 Ok(count) => drop(self.input.drain(..count)),
                 Err(nix::Error::EAGAIN) => return,
                 Err(nix::Error::EINTR) => {}
-                // The process closed its end: what is left is for nobody.
+                // The process closed its stdin: discard the remaining input.
                 Err(_) => {
                     self.input.clear();
                     self.stdin = None;
@@ -426,7 +430,7 @@ impl Server {
         let mut buffer = [0; READ_LENGTH];
         match nix::unistd::read(fd.as_fd(), &mut buffer) {
             Err(nix::Error::EAGAIN | nix::Error::EINTR) => {}
-            // A terminal whose last slave closed answers EIO.
+            // Reading a terminal whose last slave has closed returns EIO.
             Ok(0) | Err(_) => *source = None,
             Ok(count) => {
                 let bytes = &buffer[..count];
@@ -449,8 +453,7 @@ impl Server {
         });
     }
 
-    /// Reaps whatever ended: the process itself, and orphans that came to us as the
-    /// nearest reaper.
+    /// Reaps all exited children: the process itself, and orphans reparented to the shim as their subreaper.
     fn reap(&mut self) {
         loop {
             let ended = match waitpid(None, Some(WaitPidFlag::WNOHANG)) {

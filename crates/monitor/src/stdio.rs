@@ -2,7 +2,8 @@
 
 use std::os::fd::OwnedFd;
 
-/// The shim's ends, non-blocking. With a terminal, `stdin` and `stdout` are its master.
+/// The shim's non-blocking ends of the process's standard streams. With a terminal, `stdin` and `stdout` are both its
+/// master.
 #[derive(Default)]
 pub struct ShimEnds {
     pub stdin: Option<OwnedFd>,
@@ -18,7 +19,7 @@ pub(crate) enum OutputStream {
 }
 
 impl OutputStream {
-    /// Its number in the frames sent to clients.
+    /// Returns the stream's number in the frames sent to clients.
     pub(crate) fn number(self) -> u8 {
         match self {
             Self::Stdout => 1,

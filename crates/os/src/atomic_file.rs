@@ -1,7 +1,8 @@
-//! Replaces a file by rename(2), so that readers and crashes find the old content or the new one.
+//! Replaces a file atomically with rename(2), so that readers see either the old or the new content, even after a
+//! crash.
 //!
-//! The temporary file has a fixed name. With the random names of `tempfile` and its kin, each `kill -9` would
-//! leave another one.
+//! The temporary file has a fixed name. With random names, as `tempfile` uses, each `kill -9` would leave another file
+//! behind.
 
 use std::ffi::OsString;
 use std::fs::{self, File, OpenOptions};
@@ -9,18 +10,18 @@ use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
-/// Guarantee for a power cut after the write.
+/// The guarantee that a write gives if the power fails afterwards.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Durability {
-    /// None: for files that a reboot removes or outdates.
+    /// No guarantee. For files that a reboot removes or makes obsolete.
     Volatile,
-    /// The file is whole, but may be the old one.
+    /// The file is complete, but may still have the old content.
     Whole,
-    /// The file is the new one.
+    /// The file has the new content.
     Durable,
 }
 
-/// A pending replacement: private to its owner and durable, unless told otherwise.
+/// Builder for an atomic file replacement. By default the file is durable and accessible only to its owner.
 #[derive(Debug)]
 #[must_use]
 pub struct AtomicFile<'a> {
@@ -31,30 +32,30 @@ pub struct AtomicFile<'a> {
 }
 
 impl<'a> AtomicFile<'a> {
-    /// Prepares to replace `path`, which has one writer at a time.
+    /// Prepares to replace `path`. Assumes one writer at a time.
     pub fn new(path: &'a Path) -> Self {
         Self { path, suffix: ".tmp".into(), mode: 0o600, durability: Durability::Durable }
     }
 
-    /// Sets the permissions, less the umask.
+    /// Sets the file's permissions, to which the umask is applied.
     pub fn mode(self, mode: u32) -> Self {
         Self { mode, ..self }
     }
 
-    /// Trades the guarantee for fewer waits for the disk.
+    /// Sets the durability guarantee. A weaker one needs fewer disk syncs.
     pub fn durability(self, durability: Durability) -> Self {
         Self { durability, ..self }
     }
 
-    /// Lets several processes write at once; the last one wins.
+    /// Allows several processes to write concurrently; the last one wins.
     pub fn shared(self) -> Self {
         Self { suffix: format!(".{}.tmp", std::process::id()), ..self }
     }
 
-    /// Writes `.NAME.tmp` beside the file and renames it.
+    /// Writes `.NAME.tmp` next to the file and renames it into place.
     ///
     /// # Errors
-    /// The file system's. No temporary file stays.
+    /// A filesystem operation fails. The temporary file is removed.
     pub fn write(self, bytes: &[u8]) -> io::Result<()> {
         let temporary = self.temporary();
         if let Err(error) = self.fill(&temporary, bytes).and_then(|()| fs::rename(&temporary, self.path)) {
@@ -74,7 +75,7 @@ impl<'a> AtomicFile<'a> {
     }
 
     fn fill(&self, temporary: &Path, bytes: &[u8]) -> io::Result<()> {
-        // A leftover would pass on its mode, or lead elsewhere as a link.
+        // Never reuse a leftover file: it would keep its mode, or could be a symlink.
         let create = || OpenOptions::new().write(true).create_new(true).mode(self.mode).open(temporary);
         let mut file = match create() {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {

@@ -1,5 +1,5 @@
-//! Effects that crates at the edge share and no pure crate may have: the wall clock, replacing a file, files in
-//! memory, and opening a subpath.
+//! Operating system helpers shared by the crates that do I/O, and off limits to pure crates: the wall clock, atomic
+//! file replacement, in-memory files, and opening a subpath.
 
 mod atomic_file;
 mod memory_file;

@@ -1,4 +1,4 @@
-//! Files in memory that nobody can change (memfd_create(2)).
+//! Sealed, immutable in-memory files (memfd_create(2)).
 
 use nix::errno::Errno;
 use nix::fcntl::{FcntlArg, SealFlag, fcntl};
@@ -8,21 +8,21 @@ use std::fs::File;
 use std::io::{self, Write};
 
 const SEALABLE: MFdFlags = MFdFlags::MFD_CLOEXEC.union(MFdFlags::MFD_ALLOW_SEALING);
-/// Needed where `vm.memfd_noexec` is 1, and unknown before Linux 6.3.
+/// `MFD_EXEC`: required when `vm.memfd_noexec` is 1, and unsupported before Linux 6.3.
 const EXECUTABLE: MFdFlags = MFdFlags::from_bits_retain(nix::libc::MFD_EXEC);
 
-/// Makes a sealed file of `bytes`; its position is at the end.
+/// Creates a sealed in-memory file containing `bytes`, positioned at its end.
 ///
 /// # Errors
-/// The kernel's.
+/// A system call fails.
 pub fn memory_file(name: &CStr, bytes: &[u8]) -> io::Result<File> {
     fill(memfd_create(name, SEALABLE)?.into(), bytes)
 }
 
-/// Makes a sealed file that can be executed. A container that gets hold of it cannot write to it.
+/// Creates a sealed, executable in-memory file. A container that obtains the file cannot write to it.
 ///
 /// # Errors
-/// The kernel's: `vm.memfd_noexec` of 2 forbids such files.
+/// A system call fails. Setting `vm.memfd_noexec` to 2 forbids such files.
 pub fn memory_program(name: &CStr, bytes: &[u8]) -> io::Result<File> {
     match memfd_create(name, SEALABLE | EXECUTABLE) {
         Err(Errno::EINVAL) => memory_file(name, bytes),

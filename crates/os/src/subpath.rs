@@ -7,14 +7,15 @@ use std::io;
 use std::os::fd::OwnedFd;
 use std::path::Path;
 
-/// The kernel returns EAGAIN when anything was renamed or mounted while it resolved a `..`.
+/// Maximum number of openat2(2) attempts. The kernel returns EAGAIN if anything was renamed or mounted while it
+/// resolved a `..`.
 const ATTEMPTS_MAX: u32 = 64;
 
-/// Returns an `O_PATH` descriptor of `subpath` inside `root`. Symbolic links are followed while they stay inside.
-/// Callers must use the descriptor: the path may lead elsewhere a moment later.
+/// Returns an `O_PATH` descriptor for `subpath` inside `root`. Symlinks are followed as long as they stay inside
+/// `root`. Callers must use the descriptor, because the path may resolve differently a moment later.
 ///
 /// # Errors
-/// The path is missing or leads outside `root`.
+/// The path does not exist or resolves outside `root`.
 pub fn open_subpath(root: &Path, subpath: &Path) -> io::Result<OwnedFd> {
     let flags = OFlag::O_PATH | OFlag::O_CLOEXEC;
     let root = open(root, flags | OFlag::O_DIRECTORY, Mode::empty())?;

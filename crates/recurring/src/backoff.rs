@@ -1,9 +1,9 @@
-//! Exponential back-off as plain arithmetic. Our loops wait in `select!` or return the delay from a pure
-//! function, so a library that owns the retry does not fit.
+//! Exponential back-off as plain arithmetic. Skep's loops wait in `select!` or return the delay from a pure function,
+//! so a library that drives the retry loop does not fit.
 
 use std::time::Duration;
 
-/// Delays that double from a first one up to a limit.
+/// Exponential back-off: the delay doubles with each failure, from a minimum up to a maximum.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Backoff {
     min: Duration,
@@ -12,24 +12,24 @@ pub struct Backoff {
 }
 
 impl Backoff {
-    /// Begins at `min`.
+    /// Creates a back-off whose first delay is `min`.
     pub const fn new(min: Duration, max: Duration) -> Self {
         Self { min, max, failures: 0 }
     }
 
-    /// Returns the delay for a caller that counts the earlier failures itself.
+    /// Returns the delay after `failures` earlier failures, for callers that keep the count themselves.
     pub fn after(&self, failures: u32) -> Duration {
         self.min.saturating_mul(2_u32.saturating_pow(failures)).min(self.max)
     }
 
-    /// Counts a failure and returns its delay.
+    /// Records a failure and returns the delay before the next attempt.
     pub fn next_delay(&mut self) -> Duration {
         let delay = self.after(self.failures);
         self.failures = self.failures.saturating_add(1);
         delay
     }
 
-    /// Begins anew, after a success.
+    /// Resets the delay to the minimum after a success.
     pub fn reset(&mut self) {
         self.failures = 0;
     }

@@ -1,5 +1,5 @@
-//! Failures that recur: when to try again, and when to log. The first is logged at once, later ones ever more
-//! seldom, so that a fault that lasts for days neither fills the disk nor hides other events.
+//! Retry back-off and log rate limiting for recurring failures. The first failure is logged immediately and later ones
+//! at growing intervals, so that a fault that lasts for days neither fills the disk nor hides other events.
 
 mod backoff;
 
@@ -8,46 +8,46 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-/// Pauses between log lines about the same failure.
+/// Intervals between log lines about the same failure.
 const PAUSES: Backoff = Backoff::new(Duration::from_secs(60), Duration::from_secs(3600));
-/// Things that one [`RecurringEach`] remembers; the one logged longest ago makes room.
+/// Maximum number of keys that a [`RecurringEach`] tracks. The least recently logged key is evicted.
 const THINGS_MAX: usize = 1024;
 
-/// One thing that may fail again and again.
+/// Rate limiter for the log lines of one operation that may fail repeatedly.
 #[derive(Debug, Default)]
 pub struct Recurring(Mutex<Telling>);
 
-/// As [`Recurring`], for each of many things.
+/// A separate [`Recurring`] log rate limiter for each key.
 #[derive(Debug)]
 pub struct RecurringEach<K>(Mutex<BTreeMap<K, Telling>>);
 
-/// The logging state of one thing.
+/// The rate limiter's state for one operation.
 #[derive(Debug, Default)]
 struct Telling {
     last: Option<Line>,
 }
 
-/// The last line in the log.
+/// The most recent log line about a failure.
 #[derive(Debug)]
 struct Line {
     at: Instant,
-    /// Lines in a row before this one; each doubles the pause.
+    /// Number of consecutive log lines before this one. Each doubles the interval.
     repeats: u32,
     reason: String,
-    /// Failures since then.
+    /// Number of failures suppressed since this line.
     left_out: u64,
-    /// It has worked since then.
+    /// Whether the operation has succeeded since this line.
     works: bool,
 }
 
 impl Recurring {
-    /// Notes a failure. `Some`: it deserves a line in the log, and so many were left out since
-    /// the last one. Another reason than before is told within a minute.
+    /// Records a failure. Returns `Some` if it should be logged, with the number of failures suppressed since the last
+    /// log line. A changed reason is logged within a minute.
     pub fn failed(&self, reason: impl ToString, now: Instant) -> Option<u64> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).failed(reason.to_string(), now)
     }
 
-    /// Notes a success. `true`: the log says that it fails, and should say that it works again.
+    /// Records a success. Returns `true` if the last log line reported a failure, so the recovery should be logged.
     pub fn worked(&self) -> bool {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).worked()
     }
@@ -129,7 +129,7 @@ mod tests {
         check(60, "a", Some(2));
         check(121, "a", None);
         check(122, "b", Some(1));
-        // Two reasons in turn are no news each time.
+        // Two alternating reasons are not logged at every change.
         check(123, "a", None);
         check(124, "b", None);
     }

@@ -1,20 +1,20 @@
-//! Process 1 of a container with `--init`: hands each signal to the command, reaps orphans, and ends as
-//! the command ended.
+//! PID 1 of a container with `--init`. Forwards signals to the command, reaps orphans, and exits with the command's
+//! status.
 //!
-//! A program of its own that needs nothing of the image, and holds nothing of the host's: a container may
-//! look into its process 1, and write to the log through `/proc/1/fd/1`.
+//! This is a separate binary that needs nothing from the image and holds no host resources: a container may inspect its
+//! PID 1 and write to the log through `/proc/1/fd/1`.
 #![no_std]
 #![no_main]
 
 use core::arch::{asm, global_asm};
 
-/// Where the command's process tells its number, and waits for the end of the connection.
+/// Descriptor on which the command's process sends its pid and then waits for the connection to close.
 const CHILD: usize = 3;
 const NAME: &[u8] = b"docker-init\0";
 const SET_NAME: usize = 15;
 const NO_HANG: usize = 1;
 const SIGCHLD: isize = 17;
-/// Bytes of a set of signals.
+/// Size of a signal set in bytes.
 const SET_LENGTH: usize = 8;
 const EXIT_OF_SIGNAL: i32 = 128;
 
@@ -50,7 +50,7 @@ extern "C" fn run() -> ! {
     system(call::PRCTL, [SET_NAME, NAME.as_ptr() as usize, 0, 0]);
     system(call::READ, [CHILD, &raw mut child as usize, size_of::<i32>(), 0]);
     system(call::CLOSE, [CHILD, 0, 0, 0]);
-    // Whoever started this program has blocked all signals.
+    // The shim blocked all signals before it executed this binary.
     let all = u64::MAX;
     loop {
         reap(child);
@@ -61,7 +61,7 @@ extern "C" fn run() -> ! {
     }
 }
 
-/// Takes in all that has ended, and ends with the command.
+/// Reaps all exited children, and exits if the command is among them.
 fn reap(child: i32) {
     loop {
         let mut status = 0_i32;
@@ -86,7 +86,7 @@ fn exit(code: i32) -> ! {
 #[cfg(target_arch = "x86_64")]
 fn system(number: usize, [a, b, c, d]: [usize; 4]) -> isize {
     let result: isize;
-    // SAFETY: the calls above write only to places on this stack that are given to them.
+    // SAFETY: the system calls above write only to stack variables that are passed to them.
     unsafe {
         asm!("syscall", inlateout("rax") number => result, in("rdi") a, in("rsi") b, in("rdx") c, in("r10") d,
             out("rcx") _, out("r11") _, options(nostack));

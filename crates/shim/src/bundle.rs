@@ -1,11 +1,11 @@
-//! The OCI bundle for libcontainer: the specification, but for two mounts that it would make differently.
+//! Prepares the OCI bundle for libcontainer: the runtime spec, with changes for two mounts that libcontainer would get
+//! wrong.
 //!
-//! * **Control groups of version 1.** Libcontainer mounts each hierarchy without the options that
-//!   the specification asks for, and guesses the group from that of its parent. Here the tree is
-//!   made beforehand in the shim's own mounts, with the container's groups and the right options,
-//!   and handed over as one bind mount.
-//! * **A `/dev` of the user's.** Libcontainer makes device nodes and links in whatever is mounted
-//!   there. It gets a file system of its own on top, which is taken away before the process runs.
+//! * **cgroup v1.** Libcontainer mounts each hierarchy without the options in the spec, and guesses the cgroup from
+//!   that of its parent. The shim instead builds the tree in its own mount namespace, with the container's cgroups and
+//!   the right options, and passes it as one bind mount.
+//! * **A user-supplied `/dev`.** Libcontainer creates device nodes and symlinks in whatever is mounted there. The shim
+//!   covers it with a temporary filesystem, which is unmounted before the process runs.
 
 use crate::error::{LaunchError, ShimError};
 use crate::users::Users;
@@ -20,25 +20,25 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 const DEVICES: &str = "/dev";
-/// Where the tree of control groups is made, in the run directory.
+/// Subdirectory of the run directory in which the cgroup tree is built.
 const GROUPS: &str = "cgroup";
-/// Where libcontainer finds its own specification, in the run directory.
+/// Subdirectory of the run directory that holds the revised spec for libcontainer.
 const REVISED: &str = "bundle";
 
-/// A bundle that [`Bundle::prepare`] has made.
+/// An OCI bundle created by [`Bundle::prepare`].
 pub(crate) struct Bundle {
-    /// Holds the `config.json` for libcontainer.
+    /// The directory that contains the `config.json` for libcontainer.
     pub(crate) path: PathBuf,
-    /// Set when a `/dev` of the user's is covered: the working directory to change to after
-    /// [`uncover_devices`], because one below `/dev` is covered as well.
+    /// Set if a user-supplied `/dev` is covered by a temporary mount: the working directory to enter after
+    /// [`uncover_devices`]. It cannot be entered earlier, because it may be below `/dev`.
     pub(crate) covered: Option<PathBuf>,
     visit: Visit,
     groups: Option<PathBuf>,
 }
 
 impl Bundle {
-    /// Makes what the container's mounts refer to, and puts this process into those of its control
-    /// groups that libcontainer does not know, until [`Bundle::leave`].
+    /// Creates the sources of the container's mounts. Also moves this process into the container's cgroups that
+    /// libcontainer does not support, until [`Bundle::leave`].
     pub(crate) fn prepare(
         run_dir: &Path,
         spec: &Spec,
@@ -78,7 +78,7 @@ impl Bundle {
         Ok(bundle)
     }
 
-    /// Undoes what only libcontainer needed.
+    /// Undoes the setup that only libcontainer needed: unmounts the cgroup tree and leaves the container's cgroups.
     pub(crate) fn leave(self) -> Result<(), LaunchError> {
         if let Some(tree) = &self.groups {
             // The container has copies of these mounts.
@@ -90,7 +90,8 @@ impl Bundle {
     }
 }
 
-/// Has libcontainer enter the container's user namespace, and find files where its users do.
+/// Revises the spec so that libcontainer joins the container's user namespace and uses paths that the remapped users
+/// can access.
 fn revise_for(users: &Users, revised: &mut Spec, run_dir: &Path) -> Result<(), LaunchError> {
     for mount in revised.mounts_mut().iter_mut().flatten() {
         let is_bind = mount.typ().as_deref() == Some("bind");
@@ -107,14 +108,14 @@ fn revise_for(users: &Users, revised: &mut Spec, run_dir: &Path) -> Result<(), L
     let mut devices = Vec::new();
     if let Some(linux) = revised.linux_mut() {
         for other in linux.namespaces_mut().iter_mut().flatten() {
-            // Another container's processes are closed to this one's.
+            // Open the namespace now: this container's users cannot access another container's processes.
             if let Some(path) = other.path().clone() {
                 other.set_path(Some(open_path(users.keep(&path).map_err(LaunchError::runtime)?)));
             }
         }
         linux.namespaces_mut().get_or_insert_default().push(namespace);
         devices = linux.devices().clone().unwrap_or_default();
-        // Who is no root of the host's cannot make them.
+        // Only the host's root can create device nodes, so they are bind-mounted instead.
         linux.set_devices(None);
     }
     for device in devices {
@@ -126,12 +127,13 @@ fn revise_for(users: &Users, revised: &mut Spec, run_dir: &Path) -> Result<(), L
     Ok(())
 }
 
-/// The descriptor is open in the processes that libcontainer forks, too.
+/// Returns the `/proc/self/fd` path of a descriptor. The path is also valid in the processes that libcontainer forks.
 fn open_path(fd: RawFd) -> PathBuf {
     format!("/proc/self/fd/{fd}").into()
 }
 
-/// The root's path is taken relative to the file's folder.
+/// Writes the revised `config.json`. The root path is made absolute, because it would be resolved relative to the
+/// file's directory.
 fn write_revised(run_dir: &Path, folder: &Path, mut revised: Spec) -> Result<(), LaunchError> {
     if let Some(root) = revised.root_mut() {
         let path = run_dir.join(root.path());
@@ -141,8 +143,8 @@ fn write_revised(run_dir: &Path, folder: &Path, mut revised: Spec) -> Result<(),
     write_json(folder, "config.json", &revised).map_err(LaunchError::runtime)
 }
 
-/// A small file system with each hierarchy's group in it, as a machine has the hierarchies
-/// themselves; those that share a place are found by each controller's name.
+/// Mounts a tmpfs that contains the container's cgroup of each hierarchy, laid out like the hierarchies on a host.
+/// Co-mounted controllers get one symlink each.
 fn make_groups(tree: &Path, hierarchies: &[Hierarchy], group: &Path, options: &[String]) -> std::io::Result<()> {
     std::fs::create_dir_all(tree)?;
     let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
@@ -157,7 +159,7 @@ fn make_groups(tree: &Path, hierarchies: &[Hierarchy], group: &Path, options: &[
         let place = tree.join(name);
         std::fs::create_dir(&place)?;
         mount(Some(&group), &place, None::<&str>, MsFlags::MS_BIND, None::<&str>)?;
-        // The options of a bind mount are only taken when it is there.
+        // A bind mount's options take effect only on a remount.
         let again = MsFlags::MS_BIND | MsFlags::MS_REMOUNT | restrictions;
         mount(None::<&str>, &place, None::<&str>, again, None::<&str>)?;
         for alias in hierarchy.aliases() {
@@ -185,13 +187,13 @@ fn bind_of_tree(tree: &Path, wanted: &Mount) -> Result<Mount, LaunchError> {
     mount.build().map_err(LaunchError::runtime)
 }
 
-/// Whether something of the host's is mounted at `/dev`.
+/// Returns whether the spec bind-mounts a host directory at `/dev`.
 fn brings_devices(spec: &Spec) -> bool {
     let mut mounts = spec.mounts().iter().flatten();
     mounts.any(|mount| mount.destination() == Path::new(DEVICES) && mount.typ().as_deref() == Some("bind"))
 }
 
-/// Returns the working directory that the process is to have.
+/// Covers a user-supplied `/dev` with a tmpfs. Returns the process's original working directory.
 fn cover_devices(revised: &mut Spec) -> Result<PathBuf, LaunchError> {
     let cover = |place: &str, kind: &str, options: &[&str]| {
         let options: Vec<String> = options.iter().map(|&option| option.to_owned()).collect();
@@ -200,7 +202,7 @@ fn cover_devices(revised: &mut Spec) -> Result<PathBuf, LaunchError> {
     };
     let above = [
         cover(DEVICES, "tmpfs", &["nosuid", "noexec", "mode=755", "size=64k"])?,
-        // For the terminal that the process may get.
+        // Needed if the process gets a terminal.
         cover("/dev/pts", "devpts", &["nosuid", "noexec", "newinstance", "ptmxmode=0666", "mode=0620", "gid=5"])?,
     ];
     revised.mounts_mut().get_or_insert_default().extend(above);
@@ -213,7 +215,7 @@ fn cover_devices(revised: &mut Spec) -> Result<PathBuf, LaunchError> {
     Ok(cwd)
 }
 
-/// Folders for devices are as on a machine: libcontainer makes them for everybody to write to.
+/// Sets the subdirectories of `/dev` to mode 755, as on a host. Libcontainer creates them world-writable.
 pub(crate) fn close_folders(spec: &Spec) -> Result<(), LaunchError> {
     let devices = spec.linux().as_ref().and_then(|linux| linux.devices().as_ref()).into_iter().flatten();
     let folders: BTreeSet<&Path> = devices
@@ -226,7 +228,7 @@ pub(crate) fn close_folders(spec: &Spec) -> Result<(), LaunchError> {
     Ok(())
 }
 
-/// Shows the user's `/dev`, in the container's mounts.
+/// Unmounts the tmpfs that covers the user-supplied `/dev` in the container's mount namespace, then enters `cwd`.
 pub(crate) fn uncover_devices(cwd: &Path) -> Result<(), LaunchError> {
     umount2(DEVICES, MntFlags::MNT_DETACH).map_err(ShimError::at("uncover /dev")).map_err(LaunchError::runtime)?;
     crate::workdir::enter_directory(cwd)

@@ -1,4 +1,4 @@
-//! Takes from a process what it must not have, at the last moment before it runs.
+//! Drops capabilities and installs the seccomp filter just before a process is executed.
 
 use crate::error::LaunchError;
 use crate::filter::Filter;
@@ -13,17 +13,17 @@ pub(crate) struct Confinement {
 }
 
 impl Confinement {
-    /// Reads, and if it must compiles, the filter; done before the process exists.
+    /// Loads the seccomp filter, compiling it if necessary. Called before the process exists.
     pub(crate) fn prepare(config: &ShimConfig, no_new_privileges: bool) -> Result<Self, LaunchError> {
-        // A name this program does not know is of no right it could give.
+        // Unknown capability names are ignored: they could not be granted anyway.
         let capabilities = config.capabilities.iter().filter_map(|name| name.parse().ok()).collect();
         let filter = config.seccomp.as_ref().map(Filter::of_profile).transpose().map_err(LaunchError::runtime)?;
         Ok(Self { capabilities, filter, no_new_privileges })
     }
 
-    /// Confines this process, which runs as its user by now and still has every right.
-    /// The filter needs either a right that is dropped here or the promise never to gain
-    /// any, hence its two places.
+    /// Confines this process, which already runs as its user but still has all capabilities. Installing a seccomp
+    /// filter requires either `CAP_SYS_ADMIN` or `no_new_privs`, so without the latter the filter is installed before
+    /// capabilities are dropped.
     pub(crate) fn apply(&self) -> Result<(), LaunchError> {
         if self.no_new_privileges {
             nix::sys::prctl::set_no_new_privs().map_err(failed("set no_new_privs"))?;

@@ -1,13 +1,12 @@
-//! Which devices a container may use, on cgroup v2: there the kernel asks a small BPF
-//! program of the group at each open and mknod. Version 1 has files for it, which
-//! libcontainer writes.
+//! Device access control on cgroup v2, where the kernel runs a BPF program attached to the cgroup on each open and
+//! mknod. On cgroup v1, libcontainer writes the device controller's files instead.
 
 use crate::sys;
 use libcontainer::oci_spec::runtime::{LinuxDeviceCgroup, LinuxDeviceType, Spec};
 use std::fs::File;
 use std::path::Path;
 
-/// The kernel's numbers in the request and in our rules.
+/// The kernel's constants for access types and device types, used in requests and rules.
 const ACCESS_MAKE: i32 = 1;
 const ACCESS_READ: i32 = 2;
 const ACCESS_WRITE: i32 = 4;
@@ -15,7 +14,7 @@ const ACCESS_ALL: i32 = ACCESS_MAKE | ACCESS_READ | ACCESS_WRITE;
 const KIND_BLOCK: i32 = 1;
 const KIND_CHARACTER: i32 = 2;
 
-/// Opcodes of BPF.
+/// BPF opcodes.
 const LOAD_WORD: u8 = 0x61;
 const MOVE_REGISTER: u8 = 0xbc;
 const MOVE: u8 = 0xb4;
@@ -24,7 +23,7 @@ const SHIFT_RIGHT: u8 = 0x74;
 const JUMP_IF_NOT_EQUAL: u8 = 0x55;
 const EXIT: u8 = 0x95;
 
-/// Registers: the answer, the request, and its parts.
+/// BPF registers for the return value, the request, and the request's fields.
 const ANSWER: u8 = 0;
 const REQUEST: u8 = 1;
 const KIND: u8 = 2;
@@ -33,10 +32,10 @@ const MAJOR: u8 = 4;
 const MINOR: u8 = 5;
 const SCRATCH: u8 = 6;
 
-/// Restricts the group `dir` to the devices of the specification.
+/// Restricts the cgroup `dir` to the devices that the spec allows.
 ///
 /// # Errors
-/// A rule that cannot be expressed, or what the kernel says.
+/// A rule cannot be expressed, or the kernel rejects the program.
 pub(crate) fn restrict(dir: &Path, spec: &Spec) -> std::io::Result<()> {
     let resources = spec.linux().as_ref().and_then(|linux| linux.resources().as_ref());
     let rules = resources.and_then(|resources| resources.devices().as_deref()).unwrap_or_default();
@@ -45,7 +44,7 @@ pub(crate) fn restrict(dir: &Path, spec: &Spec) -> std::io::Result<()> {
     sys::attach_device_program(&File::open(dir)?, &bytes)
 }
 
-/// One instruction as the kernel takes it.
+/// A BPF instruction (`struct bpf_insn`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Instruction {
     code: u8,
@@ -63,7 +62,7 @@ impl Instruction {
     fn bytes(self) -> [u8; 8] {
         let [offset_0, offset_1] = self.offset.to_ne_bytes();
         let [value_0, value_1, value_2, value_3] = self.value.to_ne_bytes();
-        // The lower half of a byte is the first bit field on little-endian machines.
+        // On little-endian CPUs the first bit field is the low nibble.
         let registers = if cfg!(target_endian = "little") {
             self.source << 4 | self.target
         } else {
@@ -73,8 +72,8 @@ impl Instruction {
     }
 }
 
-/// The last rule that fits decides, so they are asked from the last to the first; `None`
-/// when everything is allowed anyway.
+/// Compiles device rules to BPF. The last matching rule wins, so rules are checked in reverse order. Returns `None` if
+/// all devices are allowed.
 fn program(rules: &[LinuxDeviceCgroup]) -> std::io::Result<Option<Vec<Instruction>>> {
     let mut program = vec![
         Instruction::new(LOAD_WORD, KIND, REQUEST, 0, 0),
@@ -92,7 +91,7 @@ fn program(rules: &[LinuxDeviceCgroup]) -> std::io::Result<Option<Vec<Instructio
         }
         program.extend(block(conditions, rule.allow()));
         if is_last {
-            // The kernel refuses programs with a part that is never reached.
+            // The kernel rejects programs with unreachable code.
             return Ok(Some(program));
         }
     }
@@ -101,7 +100,7 @@ fn program(rules: &[LinuxDeviceCgroup]) -> std::io::Result<Option<Vec<Instructio
     Ok((!nothing_said).then_some(program))
 }
 
-/// Gives the answer unless a condition jumps over it.
+/// Returns the instructions for one rule: return its verdict, unless a failed condition jumps past it.
 fn block(conditions: Vec<Condition>, allow: bool) -> Vec<Instruction> {
     let answer = answer(allow);
     let mut rest: usize = conditions.iter().map(Condition::length).sum::<usize>() + answer.len();
@@ -127,7 +126,7 @@ enum Condition {
         register: u8,
         value: i32,
     },
-    /// None of these ways of access is asked for.
+    /// The request includes none of the access types in this mask.
     NoneOf(i32),
 }
 
@@ -171,7 +170,7 @@ fn conditions(rule: &LinuxDeviceCgroup) -> std::io::Result<Vec<Condition>> {
         conditions.push(Condition::NoneOf(ACCESS_ALL & !access));
     }
     for (register, number) in [(MAJOR, rule.major()), (MINOR, rule.minor())] {
-        // As in OCI, a negative number is any.
+        // As in OCI, a negative number is a wildcard.
         if let Some(number) = number.filter(|number| *number >= 0) {
             let value = i32::try_from(number).map_err(|_| refused("a device's number is too large"))?;
             conditions.push(Condition::Equals { register, value });
@@ -180,7 +179,7 @@ fn conditions(rule: &LinuxDeviceCgroup) -> std::io::Result<Vec<Condition>> {
     Ok(conditions)
 }
 
-/// Missing means all.
+/// Parses an access string such as `rwm` into a mask. A missing or empty string means all access types.
 fn access(text: Option<&str>) -> std::io::Result<i32> {
     let Some(text) = text.filter(|text| !text.is_empty()) else { return Ok(ACCESS_ALL) };
     text.chars().try_fold(0, |access, letter| match letter {

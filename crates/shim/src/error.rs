@@ -9,20 +9,20 @@ pub(crate) struct LaunchError {
     pub(crate) text: String,
 }
 
-/// Command not found.
+/// Exit code for a command that was not found.
 pub(crate) const EXIT_NOT_FOUND: i32 = 127;
-/// Found, but not executable.
+/// Exit code for a command that exists but is not executable.
 pub(crate) const EXIT_NOT_EXECUTABLE: i32 = 126;
-/// Anything else that kept the process from starting.
+/// Exit code for any other failure to start the process.
 pub(crate) const EXIT_NOT_STARTED: i32 = 128;
 
 impl LaunchError {
-    /// A failure of the machinery, worded as clients know it.
+    /// Creates an error for a container runtime failure, in the wording that Docker clients expect.
     pub(crate) fn runtime(detail: impl std::fmt::Display) -> Self {
         Self { exit_code: EXIT_NOT_STARTED, text: format!("OCI runtime create failed: {detail}: unknown") }
     }
 
-    /// The process itself could not be executed; `detail` is what [`crate::lookup`] says.
+    /// Creates an error for a command that could not be executed. `detail` is the message from [`crate::lookup`].
     pub(crate) fn process(exit_code: i32, detail: impl std::fmt::Display) -> Self {
         Self {
             exit_code,

@@ -1,7 +1,7 @@
-//! Runs one more process inside a running container.
+//! Runs an additional process inside a running container (`exec`).
 //!
-//! Ours rather than libcontainer's tenant builder, which looks every namespace up through
-//! procfs and forks twice; here a single fork enters what the init is in.
+//! Libcontainer's tenant builder is not used, because it looks up every namespace through procfs and forks twice. Here
+//! a single fork joins the namespaces and cgroups of the container's init.
 
 use crate::confine::Confinement;
 use crate::error::LaunchError;
@@ -26,10 +26,9 @@ use std::os::unix::fs::MetadataExt;
 use std::os::unix::net::UnixStream;
 use std::path::Path;
 
-/// In the order in which they are entered: the mount namespace last, because the paths
-/// of the others are seen from outside.
+/// The namespaces to join, in order. The mount namespace is last, because the paths of the others are host paths.
 const NAMESPACES: [(&str, CloneFlags); 6] = [
-    // The rights in the others follow from it.
+    // The user namespace grants the privileges to join the others.
     ("user", CloneFlags::CLONE_NEWUSER),
     ("ipc", CloneFlags::CLONE_NEWIPC),
     ("uts", CloneFlags::CLONE_NEWUTS),
@@ -41,7 +40,7 @@ const NAMESPACES: [(&str, CloneFlags); 6] = [
 /// Everything the child needs, opened before the fork.
 struct Plan<'a> {
     namespaces: Vec<(File, CloneFlags)>,
-    /// The files by which it enters the init's control groups of version 1.
+    /// The files that the child writes to in order to join the init's v1 cgroups.
     groups: Vec<File>,
     birthplace: Option<Birthplace>,
     process: &'a Process,
@@ -52,11 +51,11 @@ struct Plan<'a> {
     console_size: (u16, u16),
 }
 
-/// The init's control group of version 2. The child is born there: moving it in would cost the lock that
-/// [`Entry`] tells of.
+/// The init's v2 cgroup. The child is cloned directly into it, because migrating the child would take the kernel lock
+/// described at [`Entry`].
 struct Birthplace {
     directory: File,
-    /// For a kernel before 5.7.
+    /// The file for joining the cgroup after the fork, on kernels before 5.7.
     entry: File,
 }
 
@@ -74,7 +73,8 @@ pub(crate) fn start(
 ) -> Result<(Pid, ShimEnds), LaunchError> {
     let started: Started = read_json(&container_root.join("started.json")).map_err(LaunchError::runtime)?;
     let stopped = || LaunchError::runtime("cannot exec in a stopped container");
-    // Opened first, compared after: the descriptors then are the init's, not a successor's.
+    // Open the namespaces first and check the start time afterwards. This proves that they belong to the init, not to a
+    // process that reused its pid.
     let process_namespace = open_namespace(started.pid, "pid").map_err(|_| stopped())?;
     let namespaces = foreign_namespaces(started.pid).map_err(|_| stopped())?;
     if start_ticks(started.pid) != Some(started.pid_start_ticks) {
@@ -87,11 +87,11 @@ pub(crate) fn start(
     let (console_size, apparmor_profile) = (config.console_size, config.apparmor_profile.as_deref());
     let plan =
         Plan { namespaces, groups, birthplace, process, confinement, apparmor_profile, streams, status, console_size };
-    // Affects only children, and this process has just one.
+    // Joining a PID namespace affects only children, and this process has just one.
     if let Some(namespace) = process_namespace {
         setns(&namespace, CloneFlags::CLONE_NEWPID).map_err(|_| stopped())?;
     }
-    // No process of the container may look into ours on the way.
+    // Keep the container's processes from inspecting the child before it calls `execve`.
     let _ = nix::sys::prctl::set_dumpable(false);
     let born = plan.birthplace.as_ref().and_then(|place| sys::fork_into(&place.directory).ok());
     let is_placed = born.is_some();
@@ -101,7 +101,7 @@ pub(crate) fn start(
     };
     drop(plan);
     let ends = match terminal {
-        // One that did not come is explained by the status.
+        // If no terminal arrives, the status pipe reports why.
         Some(socket) => receive_terminal(&socket, config).unwrap_or_default(),
         None => ends,
     };
@@ -118,7 +118,7 @@ fn runtime<E: std::fmt::Display>(step: &'static str) -> impl FnOnce(E) -> Launch
     move |error| LaunchError::runtime(format!("{step}: {error}"))
 }
 
-/// `None` if this process is in the same one already.
+/// Opens a namespace of process `pid`. Returns `None` if this process is already in it.
 fn open_namespace(pid: u32, name: &str) -> std::io::Result<Option<File>> {
     let file = File::open(format!("/proc/{pid}/ns/{name}"))?;
     let ours = std::fs::metadata(format!("/proc/self/ns/{name}"))?;
@@ -135,7 +135,7 @@ fn foreign_namespaces(pid: u32) -> std::io::Result<Vec<(File, CloneFlags)>> {
     Ok(found)
 }
 
-/// One that is gone has no process that could be joined.
+/// Opens the cgroups to join. A cgroup that no longer exists is skipped: it has no process left to join.
 fn open_groups(groups: &Groups) -> (Vec<File>, Option<Birthplace>) {
     let (mut entries, mut birthplace) = (Vec::new(), None);
     for group in groups.dirs() {
@@ -167,7 +167,7 @@ fn receive_terminal(socket: &UnixStream, config: &ShimConfig) -> Result<ShimEnds
     stdio::terminal_ends(master, config.open_stdin).map_err(LaunchError::runtime)
 }
 
-/// The child's part: everything up to `execve`. Never returns.
+/// Runs in the child: joins the container and calls `execve`. Never returns.
 fn become_process(plan: Plan<'_>, is_placed: bool) -> ! {
     let status = plan.status.as_raw_fd();
     if let Err(failure) = enter(&plan, is_placed) {
@@ -186,7 +186,7 @@ fn enter(plan: &Plan<'_>, is_placed: bool) -> Result<(), LaunchError> {
         group.write_all(b"0").map_err(runtime("enter control group"))?;
     }
     if let Some(score) = plan.process.oom_score_adj() {
-        // Lowering it needs a right the engine may not have; the engine has warned.
+        // Lowering the score needs a capability that the engine may lack. The engine has already warned about that.
         let _ = std::fs::write("/proc/self/oom_score_adj", score.to_string());
     }
     if let Some(profile) = plan.apparmor_profile {
@@ -194,7 +194,7 @@ fn enter(plan: &Plan<'_>, is_placed: bool) -> Result<(), LaunchError> {
         let written = std::fs::write("/proc/thread-self/attr/apparmor/exec", format!("exec {profile}"));
         written.map_err(runtime("apply AppArmor profile"))?;
     }
-    // Only the host's root may raise them.
+    // Set the limits first: only the host's root may raise them.
     set_limits(plan.process)?;
     for (namespace, flag) in &plan.namespaces {
         setns(namespace, *flag).map_err(runtime("enter namespace"))?;

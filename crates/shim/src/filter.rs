@@ -1,6 +1,6 @@
-//! System-call filters, compiled once for all containers that have the same profile.
+//! Seccomp filters, compiled once and shared by all containers with the same profile.
 //!
-//! libseccomp takes 10 ms to compile Docker's profile, the kernel 1 ms to check it.
+//! libseccomp takes 10 ms to compile Docker's profile; the kernel takes 1 ms to verify it.
 
 use crate::sys;
 use libcontainer::oci_spec::runtime::{
@@ -14,7 +14,7 @@ use std::fs::File;
 use std::io::{Read, Seek};
 use std::path::{Path, PathBuf};
 
-/// Before the instructions in a compiled file: the flags to load them with.
+/// Length of a compiled file's header, which holds the flags for loading the filter.
 const FLAGS_LENGTH: usize = size_of::<u32>();
 /// `struct sock_filter` of linux/filter.h: code, two jump offsets, operand.
 const INSTRUCTION_LENGTH: usize = 8;
@@ -22,12 +22,12 @@ const INSTRUCTION_LENGTH: usize = 8;
 const INSTRUCTIONS_MAX: usize = 4096;
 /// `SCMP_FLTATR_CTL_OPTIMIZE` of libseccomp.
 const OPTIMIZE_AS_TREE: u32 = 2;
-/// From this number on each new system call has the same one everywhere.
+/// From this number on, new system calls have the same number on all architectures.
 const FIRST_COMMON_CALL: i32 = 424;
-/// Above are calls of single architectures, and those of x32.
+/// End of the common system call numbers. Higher numbers are architecture-specific or belong to x32.
 const COMMON_CALLS_END: u32 = 0x1_0000;
 
-/// Why there is no filter.
+/// An error while loading or compiling a seccomp profile.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum FilterError {
     #[error("seccomp profile {path}: {source}")]
@@ -42,7 +42,7 @@ pub(crate) enum FilterError {
     Errno(u32),
 }
 
-/// Ready to be given to the kernel.
+/// A compiled seccomp filter, ready to be installed.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Filter {
     flags: u32,
@@ -50,7 +50,7 @@ pub(crate) struct Filter {
 }
 
 impl Filter {
-    /// The compiled profile, from its file or, for the first, from its source.
+    /// Loads the compiled profile from its cache file. On first use, compiles it from its source and caches it.
     pub(crate) fn of_profile(profile: &SeccompProfile) -> Result<Self, FilterError> {
         if let Some(filter) = std::fs::read(&profile.compiled).ok().and_then(|bytes| Self::decode(&bytes)) {
             return Ok(filter);
@@ -71,7 +71,7 @@ impl Filter {
         Ok(filter)
     }
 
-    /// From now on for this process and its children.
+    /// Installs the filter for this process and its future children.
     pub(crate) fn install(&self) -> std::io::Result<()> {
         sys::install_filter(self.flags, &self.instructions)
     }
@@ -79,14 +79,14 @@ impl Filter {
     fn compile(profile: &LinuxSeccomp) -> Result<Self, FilterError> {
         let default = action(profile.default_action(), profile.default_errno_ret())?;
         let mut context = ScmpFilterContext::new(default)?;
-        // A tree instead of a list: the kernel runs the filter for each call there is when it takes it.
+        // Use a binary tree instead of a list: on installation, the kernel runs the filter once for every system call.
         context.set_ctl_optimize(OPTIMIZE_AS_TREE)?;
         for &arch in profile.architectures().iter().flatten() {
             context.add_arch(architecture(arch))?;
         }
         for rule in profile.syscalls().iter().flatten() {
             let action = action(rule.action(), rule.errno_ret())?;
-            // libseccomp refuses rules that say what holds anyway.
+            // libseccomp rejects rules whose action equals the default action.
             if action != default {
                 add_rule(&mut context, rule, action)?;
             }
@@ -109,7 +109,7 @@ impl Filter {
         bytes
     }
 
-    /// `None` for what was not written by [`Self::encode`].
+    /// Decodes a cached filter. Returns `None` if the bytes are not valid output of [`Self::encode`].
     fn decode(bytes: &[u8]) -> Option<Self> {
         let (flags, code) = bytes.split_first_chunk::<FLAGS_LENGTH>()?;
         let count = code.len() / INSTRUCTION_LENGTH;
@@ -118,7 +118,7 @@ impl Filter {
     }
 }
 
-/// libseccomp writes a filter only to a descriptor.
+/// Exports the compiled BPF through a memfd, because libseccomp can only write to a descriptor.
 fn export(context: &ScmpFilterContext) -> Result<Vec<u8>, FilterError> {
     let memory = |source| FilterError::File { path: "in memory".into(), source };
     let file = rustix::fs::memfd_create("seccomp", rustix::fs::MemfdFlags::CLOEXEC);
@@ -129,16 +129,15 @@ fn export(context: &ScmpFilterContext) -> Result<Vec<u8>, FilterError> {
     Ok(bytes)
 }
 
-/// Returns instructions that answer ENOSYS to calls unknown to libseccomp, which cannot be allowed by name. C
-/// libraries do without a new call that is missing (ENOSYS), as on an older kernel, but take any other error for
-/// the answer.
+/// Returns instructions that fail system calls unknown to libseccomp with ENOSYS, since those cannot be allowed by
+/// name. C libraries fall back to an older call on ENOSYS, as on an older kernel, but treat any other error as final.
 fn newer_calls_are_missing() -> [libc::sock_filter; 4] {
     let is_known = |number: &i32| ScmpSyscall::from(*number).get_name().is_ok();
     let last = (FIRST_COMMON_CALL..).take_while(is_known).last().unwrap_or(FIRST_COMMON_CALL).unsigned_abs();
     let instruction = |code: u32, jt, jf, k| libc::sock_filter { code: code as u16, jt, jf, k };
     let missing = libc::SECCOMP_RET_ERRNO | libc::ENOSYS.unsigned_abs();
     [
-        // The call's number is at the beginning of `struct seccomp_data`.
+        // The system call number is the first field of `struct seccomp_data`.
         instruction(libc::BPF_LD | libc::BPF_W | libc::BPF_ABS, 0, 0, 0),
         instruction(libc::BPF_JMP | libc::BPF_JGT | libc::BPF_K, 0, 2, last),
         instruction(libc::BPF_JMP | libc::BPF_JGE | libc::BPF_K, 1, 0, COMMON_CALLS_END),
@@ -170,14 +169,14 @@ fn add_rule(context: &mut ScmpFilterContext, rule: &LinuxSyscall, action: ScmpAc
         .collect();
     let indexes: BTreeSet<_> = rule.args().iter().flatten().map(|argument| argument.index()).collect();
     for name in rule.names() {
-        // A call that libseccomp does not know is one that this machine does not have.
+        // A system call unknown to libseccomp is treated as not existing on this host.
         let Ok(call) = ScmpSyscall::from_name(name) else { continue };
         if arguments.is_empty() {
             context.add_rule(action, call)?;
         } else if indexes.len() == arguments.len() {
             context.add_rule_conditional(action, call, &arguments)?;
         } else {
-            // Within one rule an argument may be compared once, so each is a rule: "or", as runc does.
+            // A rule may compare each argument only once, so add one rule per comparison. They are ORed, as in runc.
             for argument in &arguments {
                 context.add_rule_conditional(action, call, std::slice::from_ref(argument))?;
             }
@@ -201,7 +200,8 @@ fn action(action: LinuxSeccompAction, errno: Option<u32>) -> Result<ScmpAction, 
     })
 }
 
-/// With what the argument is compared. OCI gives the mask first and the value second.
+/// Converts an OCI argument comparison to libseccomp's operator and operand. For a masked comparison, OCI gives the
+/// mask first and the value second.
 fn comparison(operator: LinuxSeccompOperator, first: u64, second: u64) -> (ScmpCompareOp, u64) {
     let operator = match operator {
         LinuxSeccompOperator::ScmpCmpNe => ScmpCompareOp::NotEqual,
@@ -293,7 +293,7 @@ mod tests {
     #[test]
     fn an_installed_filter_decides() {
         let filter = Filter::compile(&profile(SOME)).unwrap();
-        // A filter is for one thread and what comes after it.
+        // A filter applies only to the calling thread and its descendants.
         let refused = std::thread::spawn(move || {
             filter.install().unwrap();
             nix::unistd::getcwd()
@@ -303,7 +303,7 @@ mod tests {
 
     #[test]
     fn calls_newer_than_the_filter_look_unimplemented_and_refused_ones_do_not() {
-        // All that a thread may need, but one.
+        // Allow everything that a thread may need, except `getcwd`.
         let names = (0..FIRST_COMMON_CALL).filter_map(|number| ScmpSyscall::from(number).get_name().ok());
         let allowed: Vec<String> = names.filter(|name| name != "getcwd").collect();
         let text = serde_json::json!({"defaultAction": "SCMP_ACT_ERRNO", "defaultErrnoRet": libc::EPERM,

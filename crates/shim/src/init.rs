@@ -1,7 +1,7 @@
-//! Process 1 of `--init`: a small program (`init/main.rs`) that runs the command as its child.
+//! Starts the PID 1 of `--init`: a small binary (`init/main.rs`) that has the command as its child.
 //!
-//! The command is forked first, here, where it can be told why it does not start. The program itself
-//! comes from memory, so it needs nothing of the image.
+//! The command is forked here first, where a failure to start it can still be reported. The init binary is executed
+//! from memory, so it needs nothing from the image.
 
 use crate::error::{EXIT_NOT_STARTED, LaunchError};
 use crate::status_pipe::write_status;
@@ -16,19 +16,19 @@ use std::os::fd::{AsRawFd, BorrowedFd, OwnedFd, RawFd};
 use std::os::unix::net::UnixStream;
 
 const PROGRAM: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/docker-init"));
-/// As Docker's is called, which programs look for.
+/// The `argv[0]` of the init. Same as Docker's, because programs look for this name.
 const NAME: &str = "/sbin/docker-init";
-/// Where the program reads the number of its child; closed, it tells the child to go on.
+/// Descriptor from which the init reads its child's pid. Closing it lets the child continue.
 const CHILD: RawFd = 3;
 
-/// The program as a file that nobody can change, in a container neither.
+/// Returns the init binary as a sealed in-memory file, which not even a container can modify.
 pub(crate) fn program() -> Result<OwnedFd, LaunchError> {
     let made = skep_os::memory_program(c"docker-init", PROGRAM);
     made.map(OwnedFd::from).map_err(|error| LaunchError::runtime(format!("make the program of --init: {error}")))
 }
 
-/// Becomes `program`. `execute` runs in the child and returns only if it failed, with the
-/// status to end with; what is wrong here is written to `status`.
+/// Forks the command and executes the init binary `program` in this process. `execute` runs in the child and returns an
+/// exit status only on failure. A failure to execute the init is written to `status`.
 pub(crate) fn become_init(
     program: RawFd,
     status: RawFd,
@@ -52,7 +52,7 @@ pub(crate) fn become_init(
         Err(_) => return EXIT_NOT_STARTED,
     };
     drop(there);
-    // Out of the way of the program's number for `here`.
+    // Move these descriptors above `CHILD`, which `here` is about to take.
     let above = |fd| fcntl(sys::borrow(fd), FcntlArg::F_DUPFD_CLOEXEC(CHILD + 1)).unwrap_or(fd);
     let (program, status, here) = (above(program), above(status), above(here.as_raw_fd()));
     let Err(error) = run(program, here, args, env);
@@ -61,7 +61,8 @@ pub(crate) fn become_init(
     EXIT_NOT_STARTED
 }
 
-/// Tells the program whom it is to watch, and waits until it does: the command may look at its process 1 at once.
+/// Sends this process's pid to the init and waits until the init is running, because the command may inspect PID 1
+/// immediately.
 fn meet(mut program: UnixStream) -> std::io::Result<()> {
     program.write_all(&std::process::id().to_ne_bytes())?;
     program.read(&mut [0]).map(drop)

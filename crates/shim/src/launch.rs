@@ -1,4 +1,4 @@
-//! Creates and starts the container's init by libcontainer.
+//! Creates and starts the container's init process with libcontainer.
 
 use crate::bundle::{self, Bundle};
 use crate::confine::Confinement;
@@ -23,10 +23,10 @@ use std::os::unix::net::UnixListener;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// The socket libcontainer's init sends its terminal over.
+/// The socket over which libcontainer's init sends its terminal.
 const CONSOLE_SOCKET: &str = "console.sock";
 
-/// A created init, waiting for [`Created::start`].
+/// A container init process that has been created and waits for [`Created::start`].
 pub(crate) struct Created {
     pub(crate) pid: Pid,
     pub(crate) ends: ShimEnds,
@@ -34,7 +34,7 @@ pub(crate) struct Created {
     status: OwnedFd,
 }
 
-/// Makes the container from the bundle in `run_dir`; its process does not run yet.
+/// Creates the container from the bundle in `run_dir`, without starting its process.
 pub(crate) fn create(
     config: &ShimConfig,
     run_dir: &Path,
@@ -62,7 +62,7 @@ pub(crate) fn create(
     } else {
         create_with_pipes(builder, config, &bundle, spec)
     };
-    // Before all else: this process must not be among those that end with the container.
+    // Leave the container's cgroups first, so that this process is not killed along with the container.
     let left = bundle.leave();
     let (container, ends) = created?;
     drop((status_write, init));
@@ -79,13 +79,13 @@ pub(crate) fn create(
 }
 
 impl Created {
-    /// Ends the process before it runs anything of the container's.
+    /// Kills the process before it runs any of the container's code.
     pub(crate) fn abandon(self) {
         let _ = nix::sys::signal::kill(self.pid, nix::sys::signal::Signal::SIGKILL);
         let _ = nix::sys::wait::waitpid(self.pid, None);
     }
 
-    /// Lets the process run, and returns once it was executed.
+    /// Starts the process, and returns once its `execve` has succeeded.
     pub(crate) fn start(mut self) -> Result<(Pid, ShimEnds), LaunchError> {
         self.notify.notify_container_start().map_err(LaunchError::runtime)?;
         match read_status(self.status)? {
@@ -119,8 +119,8 @@ fn create_with_terminal(
     let path = run_dir.join(CONSOLE_SOCKET);
     let _ = std::fs::remove_file(&path);
     let listener = UnixListener::bind(&path).map_err(|e| LaunchError::runtime(format!("console socket: {e}")))?;
-    // The connection waits in the backlog and the descriptor in its buffer, so no
-    // second thread is needed to take them.
+    // The connection waits in the listen backlog and the descriptor in the socket buffer, so no second thread is needed
+    // to receive them.
     let container = build(builder.with_console_socket(Some(&path)), bundle)?;
     let terminal = listener
         .accept()
@@ -131,7 +131,7 @@ fn create_with_terminal(
     if config.console_size != (0, 0) {
         let _ = set_window_size(terminal.as_raw_fd(), config.console_size.0, config.console_size.1);
     }
-    // `/dev/stdout` is opened by its name, for which the process needs rights of its own.
+    // The process opens `/dev/stdout` by path, so its user needs access to the terminal.
     let user = config.outside(spec.process().as_ref().map_or(0, |process| process.user().uid()));
     let given = sys::open_terminal_peer(terminal.as_raw_fd())
         .and_then(|slave| nix::unistd::fchown(&slave, Some(user.into()), None));
@@ -144,8 +144,8 @@ fn build(builder: ContainerBuilder, bundle: &Bundle) -> Result<LibContainer, Lau
     builder.as_init(&bundle.path).with_systemd(false).build().map_err(|error| explain(&error))
 }
 
-/// The text between our marks comes from [`ContainerProcess::validate`]; all else is
-/// libcontainer's own story, told from the outermost to the innermost cause.
+/// Converts a libcontainer error to a [`LaunchError`]. Text between two `MARK` characters is a failure from
+/// [`ContainerProcess::validate`]. Otherwise the message lists libcontainer's causes from outermost to innermost.
 fn explain(error: &dyn std::error::Error) -> LaunchError {
     let mut texts = vec![error.to_string()];
     let mut cause = error.source();
@@ -164,18 +164,18 @@ fn explain(error: &dyn std::error::Error) -> LaunchError {
     LaunchError::runtime(texts.join(": "))
 }
 
-/// Surrounds a [`ProcessFailure`] on its way through libcontainer's error texts.
+/// Delimits a [`ProcessFailure`] embedded in libcontainer's error messages.
 const MARK: char = '\u{1}';
 
-/// The container's process, from libcontainer's point of view.
+/// The libcontainer executor that runs the container's process.
 #[derive(Clone)]
 struct ContainerProcess {
-    /// Closed by a successful exec, else carries why it failed.
+    /// The status pipe. A successful exec closes it; otherwise the failure is written to it.
     status: RawFd,
-    /// The program of `--init`.
+    /// Descriptor of the init binary, with `--init`.
     init: Option<RawFd>,
-    /// libcontainer is told of no filter, which it would compile anew, and of no
-    /// capabilities, without which the filter could not be loaded afterwards.
+    /// The seccomp filter and capabilities, applied here instead of by libcontainer. Libcontainer would recompile the
+    /// filter, and would drop the capabilities needed to install it.
     confinement: Arc<Confinement>,
     /// See [`Bundle::covered`].
     covered: Option<PathBuf>,
@@ -196,7 +196,7 @@ impl Executor for ContainerProcess {
         })
     }
 
-    /// The environment is passed to `execve` as it stands in the spec, in its order.
+    /// Does nothing: the environment is passed to `execve` exactly as in the spec, in the same order.
     fn setup_envs(&self, _: HashMap<String, String>) -> Result<(), ExecutorSetEnvsError> {
         Ok(())
     }
@@ -227,7 +227,7 @@ fn command_of(spec: &Spec) -> (&[String], &[String]) {
     (args, env)
 }
 
-/// Executes the command. Returns only if that failed, after telling the status pipe.
+/// Executes the command. Returns only on failure, after writing the error to the status pipe.
 pub(crate) fn execute(args: &[String], env: &[String], status: RawFd) -> i32 {
     let failure = match try_execute(args, env) {
         Ok(never) => match never {},
@@ -256,7 +256,7 @@ fn try_execute(args: &[String], env: &[String]) -> Result<std::convert::Infallib
     };
     let why = match errno {
         nix::Error::ENOEXEC => "exec format error".to_owned(),
-        // The file was found a moment ago: what is missing is its interpreter.
+        // The file was just found, so the missing file is its interpreter.
         nix::Error::ENOENT => "no such file or directory".to_owned(),
         nix::Error::EACCES => "permission denied".to_owned(),
         other => other.desc().to_owned(),

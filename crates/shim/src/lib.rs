@@ -1,11 +1,11 @@
-//! The parent process of one container or one exec.
+//! The shim: the parent process of one container or one exec.
 //!
-//! Makes the mount and network namespace that a container lives in and starts the process; [`skep_monitor`] does
-//! the rest. See [`skep_model::shim`] for the contract with the engine. Single-threaded: libcontainer forks without
-//! exec and changes process-wide state, which is safe only where there is exactly one thread.
+//! Creates the container's mount and network namespaces and starts the process; [`skep_monitor`] does the rest. See
+//! [`skep_model::shim`] for the contract with the engine. The shim is single-threaded, because libcontainer forks
+//! without exec and changes process-wide state.
 //!
-//! Never: knows networks beyond "make a namespace", reads the engine's records, or
-//! outlives its process by more than it takes to hand over the last output.
+//! Never: configures networks beyond creating a namespace, reads the engine's records, or outlives its process by
+//! longer than it takes to deliver the last output.
 
 mod bundle;
 mod confine;
@@ -30,7 +30,7 @@ mod workdir;
 
 use std::path::Path;
 
-/// The monitor's program, which the engine passes to each shim.
+/// The monitor binary, which the engine passes to each shim.
 pub static MONITOR: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/skep-monitor"));
 
 /// Runs `skep shim <run directory>` and returns [the shim's exit status](skep_monitor::exit_status).

@@ -1,11 +1,11 @@
-//! Finding an executable as runc does, with its words for what is wrong.
+//! Looks up an executable as runc does, with the same error messages.
 
 use crate::error::{EXIT_NOT_EXECUTABLE, EXIT_NOT_FOUND, LaunchError};
 use std::io::ErrorKind;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-/// Resolves `program` against `PATH` in `environment` inside the present root.
+/// Resolves `program` against the `PATH` in `environment`, inside the current root.
 pub(crate) fn find_executable(program: &str, environment: &[String]) -> Result<PathBuf, LaunchError> {
     if program.contains('/') {
         return check(Path::new(program)).map(|()| PathBuf::from(program)).map_err(|why| why.describe(program));

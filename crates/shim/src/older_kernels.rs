@@ -1,8 +1,9 @@
-//! Lets libcontainer start containers on kernels before 5.12, which have no mount_setattr(2).
+//! Lets libcontainer start containers on kernels before 5.12, which lack mount_setattr(2).
 //!
-//! It calls that for each mount before it attaches it. Older kernels change only attached mounts, so the call is
-//! remembered here, and mount(2) does the same right after move_mount(2). libcontainer takes no system calls from
-//! outside, but makes them by `syscall` of the C library, which this stands in for in the whole program.
+//! Libcontainer calls it on each mount before attaching the mount. Older kernels can only change attached mounts, so
+//! the attributes are recorded here and applied with mount(2) right after move_mount(2). Libcontainer has no hook for
+//! its system calls, but makes them through the C library's `syscall` function, which this module overrides for the
+//! whole binary.
 #![allow(unsafe_code)]
 
 use libc::{c_int, c_long, c_ulong};
@@ -10,13 +11,13 @@ use std::arch::asm;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering::Relaxed};
 
 static IS_USED: AtomicBool = AtomicBool::new(false);
-/// The descriptor of the mount whose attributes wait, and those to set and to clear. One is enough: each mount is
-/// attached before the next one is made, on one thread.
+/// The descriptor of the mount with pending attributes, followed by the attributes to set and to clear. One slot is
+/// enough: a single thread attaches each mount before it creates the next.
 static MOUNT: AtomicI64 = AtomicI64::new(-1);
 static SET: AtomicU64 = AtomicU64::new(0);
 static CLEAR: AtomicU64 = AtomicU64::new(0);
 
-/// Attributes of a mount, and the flags of mount(2) for the same.
+/// Maps mount_setattr(2) attributes to the equivalent mount(2) flags.
 const FLAGS: [(u64, c_ulong); 8] = [
     (libc::MOUNT_ATTR_RDONLY, libc::MS_RDONLY),
     (libc::MOUNT_ATTR_NOSUID, libc::MS_NOSUID),
@@ -38,16 +39,17 @@ const PRESENT: [(c_ulong, c_ulong); 7] = [
     (libc::ST_RELATIME, libc::MS_RELATIME),
 ];
 
-/// From now on this process can do without mount_setattr(2). The engine asks for no recursive attributes where the
-/// kernel does not know them.
+/// Enables the mount_setattr(2) fallback for this process. The engine does not request recursive attributes on kernels
+/// that lack them.
 pub(crate) fn support() {
     IS_USED.store(true, Relaxed);
 }
 
-/// Stands in for the C library's function, which is variadic: numbers are passed in the same way.
+/// Overrides the C library's `syscall`. That function is variadic, but integer arguments are passed the same way.
 ///
 /// # Safety
-/// As for the system call.
+///
+/// The arguments must be valid for the system call.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn syscall(
     number: c_long,
@@ -58,7 +60,7 @@ unsafe extern "C" fn syscall(
     e: c_long,
     f: c_long,
 ) -> c_long {
-    // SAFETY: the caller answers for its arguments.
+    // SAFETY: the caller is responsible for its arguments.
     let mut result = unsafe { call(number, [a, b, c, d, e, f]) };
     if IS_USED.load(Relaxed) {
         if number == libc::SYS_mount_setattr && result == -c_long::from(libc::ENOSYS) {
@@ -69,7 +71,7 @@ unsafe extern "C" fn syscall(
         }
     }
     if (-4095..0).contains(&result) {
-        // SAFETY: the C library's own place for this thread's error.
+        // SAFETY: the pointer is the C library's `errno` for this thread.
         unsafe { *libc::__errno_location() = -result as c_int };
         return -1;
     }
@@ -80,7 +82,7 @@ unsafe extern "C" fn syscall(
 unsafe fn call(number: c_long, arguments: [c_long; 6]) -> c_long {
     let result;
     let [a, b, c, d, e, f] = arguments;
-    // SAFETY: the kernel's convention on x86-64; the caller answers for what the call does.
+    // SAFETY: follows the kernel's calling convention on x86-64; the caller is responsible for the call's effects.
     unsafe {
         asm!("syscall", inlateout("rax") number => result, in("rdi") a, in("rsi") b, in("rdx") c, in("r10") d,
             in("r8") e, in("r9") f, lateout("rcx") _, lateout("r11") _, options(nostack));
@@ -89,7 +91,7 @@ unsafe fn call(number: c_long, arguments: [c_long; 6]) -> c_long {
 }
 
 unsafe fn remember(mount: c_long, flags: c_long, attributes: *const libc::mount_attr) -> c_long {
-    // SAFETY: as the kernel, this relies on the caller's pointer.
+    // SAFETY: like the kernel, this relies on the caller's pointer being valid.
     let attributes = unsafe { &*attributes };
     if flags & c_long::from(libc::AT_RECURSIVE) != 0 || attributes.propagation != 0 || attributes.userns_fd != 0 {
         return -c_long::from(libc::ENOSYS);
@@ -102,7 +104,8 @@ unsafe fn remember(mount: c_long, flags: c_long, attributes: *const libc::mount_
     0
 }
 
-/// Changes the flags of a mount that has just been attached. mount(2) replaces all of them.
+/// Applies the pending attributes to a mount that was just attached. The current flags are read first, because mount(2)
+/// replaces all of them.
 fn change_attached(mount: c_long) -> c_long {
     // SAFETY: all zeros are valid; the kernel fills it in.
     let mut present: libc::statvfs = unsafe { std::mem::zeroed() };
@@ -114,7 +117,7 @@ fn change_attached(mount: c_long) -> c_long {
     let flags = wanted(has, SET.load(Relaxed), CLEAR.load(Relaxed));
     let Ok(path) = std::ffi::CString::new(format!("/proc/self/fd/{mount}")) else { return -c_long::from(libc::EINVAL) };
     let nothing = std::ptr::null();
-    // SAFETY: the path is a C string, and a remount looks at no other one.
+    // SAFETY: the path is a C string, and a remount reads none of the other pointers.
     let done = unsafe {
         libc::mount(nothing, path.as_ptr(), nothing, libc::MS_REMOUNT | libc::MS_BIND | flags, nothing.cast())
     };
@@ -126,7 +129,7 @@ fn wanted(has: c_ulong, set: u64, clear: u64) -> c_ulong {
         let named = FLAGS.iter().filter(|(attribute, _)| attributes & attribute != 0);
         named.fold(0, |all, (_, flag)| all | flag)
     };
-    // The ways to keep times of access are one attribute of several values.
+    // The atime modes are values of one attribute, not independent bits.
     let times = libc::MS_NOATIME | libc::MS_STRICTATIME | libc::MS_RELATIME;
     let times = if clear & libc::MOUNT_ATTR__ATIME == libc::MOUNT_ATTR__ATIME { times } else { 0 };
     has & !(named(clear) | times) | named(set)
@@ -152,7 +155,7 @@ mod tests {
 
     #[test]
     fn a_system_call_answers_as_before() {
-        // SAFETY: neither looks at memory.
+        // SAFETY: neither call accesses memory.
         let (own, wrong) = unsafe { (libc::syscall(libc::SYS_getpid), libc::syscall(libc::SYS_close, -1)) };
         assert_eq!((own, wrong), (c_long::from(std::process::id() as i32), -1));
         assert_eq!(nix::errno::Errno::last(), nix::errno::Errno::EBADF);

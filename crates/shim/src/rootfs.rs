@@ -12,47 +12,47 @@ use skep_model::shim::{ImageMount, OverlayMount, SubpathMount, takes_layers_one_
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::path::{Path, PathBuf};
 
-/// The kernel takes at most 256 bytes for one string option, its final zero included.
+/// Maximum length of a string mount option. The kernel accepts 256 bytes including the terminating NUL.
 const OPTION_LENGTH_MAX: usize = 255;
 
-/// Options that make a writable layer a plain set of files: a renamed directory is
-/// copied instead of redirected, so that `commit` can store it as a layer.
+/// Overlayfs options that keep the writable layer a plain file tree. A renamed directory is copied instead of
+/// redirected, so that `commit` can store it as a layer.
 const PLAIN_LAYER_OPTIONS: [(&str, &str); 2] = [("index", "off"), ("redirect_dir", "off")];
 
-/// Leaves the host's mount namespace. Mounts of the host still arrive (and, what
-/// matters more, unmounts do, so that a shim pins no disk), ours never leave.
+/// Enters a new mount namespace with slave propagation. The host's mounts and unmounts still propagate in, so a shim
+/// never pins a disk; the shim's mounts never propagate out.
 pub(crate) fn enter_mount_namespace() -> Result<(), ShimError> {
     nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNS).map_err(ShimError::at("unshare mount namespace"))?;
     mount(None::<&str>, "/", None::<&str>, MsFlags::MS_REC | MsFlags::MS_SLAVE, None::<&str>)
         .map_err(ShimError::at("make mounts slaves"))
 }
 
-/// Copies of mounts that stay equal to the host's, taken before the host's namespace is left.
+/// Clones the mounts that must stay shared with the host. Called before the shim leaves the host's mount namespace.
 pub(crate) fn take_shared(directories: &[PathBuf]) -> Result<Vec<(PathBuf, OwnedFd)>, ShimError> {
     let flags = OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC | OpenTreeFlags::AT_RECURSIVE;
     let take = |path: &PathBuf| Ok((path.clone(), open_tree(CWD, path, flags)?));
     directories.iter().map(take).collect::<rustix::io::Result<_>>().map_err(ShimError::at("copy shared mount"))
 }
 
-/// Puts them where they were, over those that only listen to the host.
+/// Attaches the cloned shared mounts at their original paths, over the slave mounts.
 pub(crate) fn put_back(shared: &[(PathBuf, OwnedFd)]) -> Result<(), ShimError> {
     let put =
         |(path, tree): &(PathBuf, OwnedFd)| move_mount(tree, "", CWD, path, MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH);
     shared.iter().try_for_each(put).map_err(ShimError::at("place shared mount"))
 }
 
-/// Mounts `overlay` on `target`, which exists.
+/// Mounts `overlay` on `target`, which must exist.
 pub(crate) fn mount_overlay(overlay: &OverlayMount, target: &Path) -> Result<(), ShimError> {
     mount_layers(&overlay.lower, Some((&overlay.upper, &overlay.work)), target)
 }
 
-/// Mounts an image's layers where the container's specification looks for them.
+/// Mounts an image's layers at the path that the container's spec refers to.
 pub(crate) fn mount_image(image: &ImageMount) -> Result<(), ShimError> {
     mount_layers(&image.lower, None, &image.target)
 }
 
-/// Mounts a part of a volume where the container's specification looks for it. Other containers can replace any
-/// component of the subpath by a link, so it is resolved once, here, and the opened descriptor is mounted.
+/// Mounts a volume subpath at the path that the container's spec refers to. Other containers can replace any component
+/// of the subpath with a symlink, so it is resolved only once and the opened descriptor is mounted.
 pub(crate) fn mount_subpath(mount: &SubpathMount) -> Result<(), ShimError> {
     let attach = || -> std::io::Result<()> {
         let source = std::fs::File::from(skep_os::open_subpath(&mount.root, &mount.subpath)?);
@@ -68,14 +68,14 @@ pub(crate) fn mount_subpath(mount: &SubpathMount) -> Result<(), ShimError> {
     attach().map_err(|source| ShimError::File { path: mount.root.join(&mount.subpath), source })
 }
 
-/// `writable` is the directory that takes changes, and the one that overlayfs works in.
+/// Mounts an overlayfs. `writable` holds its upper and work directories; without them the mount is read-only.
 fn mount_layers(lower: &[PathBuf], writable: Option<(&Path, &Path)>, target: &Path) -> Result<(), ShimError> {
     let release = rustix::system::uname();
     if !takes_layers_one_by_one(&release.release().to_string_lossy()) {
         return mount_classic(lower, writable, target);
     }
     match mount_with_layers_one_by_one(lower, writable, target) {
-        // A kernel that only calls itself new.
+        // The kernel's version is recent, but it lacks the feature.
         Err(rustix::io::Errno::INVAL | rustix::io::Errno::NOSYS) => mount_classic(lower, writable, target),
         other => other.map_err(ShimError::at(mounting(writable))),
     }
@@ -116,7 +116,8 @@ fn mount_with_layers_one_by_one(
     move_mount(&mounted, "", CWD, target, MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH)
 }
 
-/// All options in one page: layers are named by descriptors, which are short.
+/// Mounts an overlayfs with mount(2). All options must fit in one page, so layers are named by descriptor numbers,
+/// which are short.
 fn mount_classic(lower: &[PathBuf], writable: Option<(&Path, &Path)>, target: &Path) -> Result<(), ShimError> {
     let mut kept_open = Vec::new();
     let mut name = |path: &Path| -> rustix::io::Result<String> {
@@ -139,7 +140,7 @@ fn mount_classic(lower: &[PathBuf], writable: Option<(&Path, &Path)>, target: &P
     for (key, value) in PLAIN_LAYER_OPTIONS {
         options.push_str(&format!(",{key}={value}"));
     }
-    // Relative names are looked up from the working directory.
+    // Relative paths are resolved from the working directory.
     std::env::set_current_dir("/proc/self/fd").map_err(ShimError::at("enter /proc/self/fd"))?;
     let mounted = mount(Some("overlay"), target, Some("overlay"), MsFlags::empty(), Some(options.as_str()));
     std::env::set_current_dir("/").map_err(ShimError::at("leave /proc/self/fd"))?;

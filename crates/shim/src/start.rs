@@ -1,4 +1,4 @@
-//! From the engine's order to the running process.
+//! The shim's start sequence, from reading the engine's configuration to the running process.
 
 use crate::error::{LaunchError, ShimError};
 use crate::procfs::start_ticks;
@@ -24,20 +24,20 @@ enum Work {
     Exec { container_root: PathBuf, process: Box<Process> },
 }
 
-/// The whole life of a shim.
+/// Runs a shim from start to exit.
 pub(crate) fn run(run_dir: &Path) -> Result<(), ShimError> {
     sys::close_inherited();
     let channel = UnixStream::from(sys::take_standard(sys::STDIN).map_err(ShimError::at("take start channel"))?);
     let monitor_program = sys::take_standard(sys::STDOUT).map_err(ShimError::at("take the monitor's program"))?;
     surroundings::reset()?;
-    // Fails only for a process that leads a group already, which a spawned one does not.
+    // Fails only for a process group leader, which a freshly spawned process is not.
     let _ = nix::unistd::setsid();
     skep_monitor::set_name();
     std::env::set_current_dir("/").map_err(ShimError::at("change to /"))?;
     nix::sys::prctl::set_child_subreaper(true).map_err(ShimError::at("become subreaper"))?;
     let config: ShimConfig = read_json(&run_dir.join("shim.json"))?;
     let work = read_work(&config, run_dir)?;
-    // Its socket belongs to the host's network, which is left next.
+    // Open the forwarder's socket now, while still in the host's network namespace.
     let forwarder = config.log.as_ref().and_then(|log| log.forward.as_ref()).map(Forwarder::open).transpose()?;
     let users = prepare_namespaces(&config, run_dir)?;
     let listener = UnixListener::bind(run_dir.join("shim.sock")).map_err(ShimError::at("listen on shim.sock"))?;
@@ -50,11 +50,12 @@ pub(crate) fn run(run_dir: &Path) -> Result<(), ShimError> {
             server.started(pid, ends);
             let started = describe(pid);
             if let Err(error) = write_json(run_dir, "started.json", &started) {
-                // The engine was killed, and the next one took the folder away: to it this start never was.
+                // The engine was killed and its successor removed the run directory, so it does not know about this
+                // start.
                 abandon(pid, &work);
                 return Err(error);
             }
-            // An engine that died meanwhile will find the file.
+            // If the engine has died meanwhile, it finds the file after its restart.
             let _ = report(&channel, &StartReport::Started(started));
         }
         Err(failure) => {
@@ -68,17 +69,17 @@ pub(crate) fn run(run_dir: &Path) -> Result<(), ShimError> {
         }
     }
     drop(channel);
-    // Their namespaces live as long as their processes.
+    // From here on, the container's processes keep the namespaces alive.
     drop(users);
     let monitor = Monitor { run_dir: run_dir.to_owned(), server, clean_up: clean_up(&config, work) };
-    // An exec stays here: most end within milliseconds, and have not used libcontainer.
+    // An exec does not hand over to the monitor binary: most exit within milliseconds, and have not used libcontainer.
     if config.target == ShimTarget::Init {
         monitor.hand_over(monitor_program);
     }
     monitor.run()
 }
 
-/// Ends what was started.
+/// Kills the started process. For a container, also kills and removes its cgroups.
 fn abandon(pid: Pid, work: &Work) {
     let _ = nix::sys::signal::kill(pid, nix::sys::signal::Signal::SIGKILL);
     if let Work::Init { spec } = work {
@@ -133,7 +134,7 @@ fn report(mut channel: &UnixStream, report: &StartReport) -> Result<(), ShimErro
     channel.write_all(&line).map_err(ShimError::at("report to the engine"))
 }
 
-/// Serves clients until the engine says go: they are to miss no output.
+/// Serves clients until the engine sends the start command, so that they can attach without missing any output.
 fn wait_for_go(server: &mut Server, mut channel: &UnixStream) -> Result<(), ShimError> {
     let mut line = Vec::new();
     loop {
@@ -192,7 +193,8 @@ fn start(
     }
 }
 
-/// `/proc/sys/net` is that of the reader's network namespace, which is the new one.
+/// Sets the network sysctls. `/proc/sys/net` refers to the caller's network namespace, which is already the
+/// container's.
 fn set_network_sysctls(config: &ShimConfig) -> Result<(), LaunchError> {
     for (name, value) in &config.network_sysctls {
         let path = Path::new("/proc/sys").join(name.replace('.', "/"));
@@ -209,7 +211,7 @@ fn describe(pid: Pid) -> Started {
         shim_pid: std::process::id(),
         shim_start_ticks: start_ticks(std::process::id()).unwrap_or(0),
         pid,
-        // A process that ended already has no entry any more; nobody will take another for it.
+        // A process that has already exited has no `/proc` entry. With 0, no other process can be mistaken for it.
         pid_start_ticks: start_ticks(pid).unwrap_or(0),
         at: now(),
     }
@@ -227,7 +229,7 @@ fn groups_path(spec: &Spec) -> PathBuf {
     spec.linux().as_ref().and_then(|linux| linux.cgroups_path().clone()).unwrap_or_default()
 }
 
-/// Keeps what the end of the process needs of the specification.
+/// Extracts the parts of the spec that are needed to clean up after the container exits.
 fn clean_up(config: &ShimConfig, work: Work) -> Option<CleanUp> {
     let Work::Init { spec } = work else { return None };
     Some(CleanUp {

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use std::io::Read;
 use std::os::fd::{OwnedFd, RawFd};
 
-/// A [`LaunchError`] on the wire between the forked child and the shim.
+/// A [`LaunchError`] as serialized between the forked child and the shim.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct ProcessFailure {
     pub(crate) exit_code: i32,
@@ -20,7 +20,7 @@ pub(crate) fn write_status(status: RawFd, failure: LaunchError) {
     sys::write_raw(status, &bytes);
 }
 
-/// Reads the status pipe to its end: `None` means that the process was executed.
+/// Reads the status pipe to EOF. Returns `None` if the process was executed successfully.
 pub(crate) fn read_status(status: OwnedFd) -> Result<Option<LaunchError>, LaunchError> {
     let mut bytes = Vec::new();
     std::fs::File::from(status)

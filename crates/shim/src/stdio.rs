@@ -12,14 +12,14 @@ use std::io::IoSliceMut;
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::os::unix::net::UnixStream;
 
-/// The process's ends.
+/// The process's ends of the standard stream pipes.
 pub(crate) struct ChildEnds {
     pub(crate) stdin: OwnedFd,
     pub(crate) stdout: OwnedFd,
     pub(crate) stderr: OwnedFd,
 }
 
-/// Three pipes; without `open_stdin`, the process's input is `/dev/null`.
+/// Creates the pipes for the standard streams. Without `open_stdin`, the process's stdin is `/dev/null`.
 pub(crate) fn make_pipes(open_stdin: bool) -> Result<(ChildEnds, ShimEnds), ShimError> {
     let (stdin_read, stdin_write) = if open_stdin {
         let (read, write) = pipe2(OFlag::O_CLOEXEC).map_err(ShimError::at("make stdin pipe"))?;
@@ -40,10 +40,10 @@ pub(crate) fn make_pipes(open_stdin: bool) -> Result<(ChildEnds, ShimEnds), Shim
 }
 
 impl ChildEnds {
-    /// Lets a process that is not root open `/dev/stdout` and its like.
+    /// Changes the pipes' owner to `uid`, so that a non-root process can open `/dev/stdout` and similar paths.
     pub(crate) fn give_to(&self, uid: u32) {
         for fd in [&self.stdin, &self.stdout, &self.stderr] {
-            // /dev/null stays root's: it is writable by all, and not ours alone.
+            // Leave /dev/null owned by root: it is world-writable and shared with the host.
             let is_pipe =
                 nix::sys::stat::fstat(fd.as_fd()).is_ok_and(|stat| stat.st_mode & libc::S_IFMT == libc::S_IFIFO);
             if is_pipe {
@@ -53,15 +53,14 @@ impl ChildEnds {
     }
 }
 
-/// Returns both directions of a terminal.
+/// Returns the shim's stdin and stdout ends for a terminal master.
 pub(crate) fn terminal_ends(master: OwnedFd, open_stdin: bool) -> Result<ShimEnds, ShimError> {
     set_nonblocking(&master)?;
     let stdin = if open_stdin { Some(master.try_clone().map_err(ShimError::at("duplicate terminal"))?) } else { None };
     Ok(ShimEnds { stdin, stdout: Some(master), stderr: None })
 }
 
-/// Lets the process write to its standard input where that is `/dev/null`, too: libcontainer opens the
-/// container's own to read only.
+/// Reopens stdin read-write if it is `/dev/null`. Libcontainer opens the container's `/dev/null` read-only.
 pub(crate) fn open_null_whole() {
     let is_null = nix::sys::stat::fstat(sys::STDIN)
         .is_ok_and(|stat| stat.st_mode & libc::S_IFMT == libc::S_IFCHR && stat.st_rdev == libc::makedev(1, 3));
@@ -70,7 +69,7 @@ pub(crate) fn open_null_whole() {
     }
 }
 
-/// Takes the one descriptor that comes over `socket`.
+/// Receives one descriptor over `socket` (`SCM_RIGHTS`).
 pub(crate) fn receive_descriptor(socket: &UnixStream) -> Result<OwnedFd, ShimError> {
     let missing = || ShimError::System {
         step: "receive terminal",
@@ -91,7 +90,7 @@ pub(crate) fn receive_descriptor(socket: &UnixStream) -> Result<OwnedFd, ShimErr
     Err(missing())
 }
 
-/// Reads and writes on it return instead of waiting.
+/// Sets `O_NONBLOCK` on a descriptor.
 pub(crate) fn set_nonblocking(fd: &impl AsFd) -> Result<(), ShimError> {
     let flags = fcntl(fd.as_fd(), FcntlArg::F_GETFL).map_err(ShimError::at("read descriptor flags"))?;
     let flags = OFlag::from_bits_truncate(flags) | OFlag::O_NONBLOCK;

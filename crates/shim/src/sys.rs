@@ -1,4 +1,4 @@
-//! The system calls that have no safe wrapper, each small enough to check by eye.
+//! Small wrappers around the system calls that have no safe binding.
 #![allow(unsafe_code)]
 
 use nix::sys::signal::{SaFlags, SigAction, SigHandler, SigSet, SigmaskHow, Signal, sigaction, sigprocmask};
@@ -8,13 +8,13 @@ use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};
 /// `CLONE_INTO_CGROUP` of linux/sched.h.
 const CLONE_INTO_CGROUP: u64 = 1 << 33;
 
-/// Closes all that was inherited beyond the standard descriptors.
+/// Closes all inherited descriptors except the standard ones.
 pub(crate) fn close_inherited() {
-    // SAFETY: closes descriptors nobody in this process has opened yet.
+    // SAFETY: no code in this process owns any of these descriptors yet.
     unsafe { libc::close_range(3, libc::c_uint::MAX, 0) };
 }
 
-/// Moves what the engine passed as a standard descriptor to another number, and puts `/dev/null` in its place.
+/// Moves a standard descriptor passed by the engine to another number, and replaces it with `/dev/null`.
 pub(crate) fn take_standard(standard: BorrowedFd<'_>) -> std::io::Result<OwnedFd> {
     let taken = rustix::io::fcntl_dupfd_cloexec(standard, 10)?;
     let null = std::fs::OpenOptions::new().read(true).write(true).open("/dev/null")?;
@@ -22,21 +22,21 @@ pub(crate) fn take_standard(standard: BorrowedFd<'_>) -> std::io::Result<OwnedFd
     Ok(taken)
 }
 
-/// Forks. The caller promises to be single-threaded.
+/// Forks. The calling process must be single-threaded.
 pub(crate) fn fork_single_threaded() -> nix::Result<ForkResult> {
     // SAFETY: the shim has exactly one thread, so the child may do anything.
     unsafe { nix::unistd::fork() }
 }
 
-/// Forks a child that is born in the control group of version 2 with this directory. The caller promises to be
-/// single-threaded. Kernels before 5.7 cannot do it.
+/// Forks a child directly into the v2 cgroup whose directory is `group`. The calling process must be single-threaded.
+/// Requires Linux 5.7.
 pub(crate) fn fork_into(group: &impl AsRawFd) -> nix::Result<ForkResult> {
-    // SAFETY: all zeros are valid, and mean that nothing is asked for.
+    // SAFETY: all zeros are valid and request no options.
     let mut arguments: libc::clone_args = unsafe { std::mem::zeroed() };
     arguments.flags = CLONE_INTO_CGROUP;
     arguments.exit_signal = libc::SIGCHLD as u64;
     arguments.cgroup = group.as_raw_fd() as u64;
-    // SAFETY: as a fork, without a stack of its own; see `fork_single_threaded`.
+    // SAFETY: without a separate stack this behaves like a fork; see `fork_single_threaded`.
     let result = unsafe { libc::syscall(libc::SYS_clone3, &raw const arguments, size_of::<libc::clone_args>()) };
     Ok(match nix::errno::Errno::result(result)? {
         0 => ForkResult::Child,
@@ -44,33 +44,32 @@ pub(crate) fn fork_into(group: &impl AsRawFd) -> nix::Result<ForkResult> {
     })
 }
 
-/// Ends this process at once, without running destructors or exit handlers that
-/// belong to the parent it was forked from.
+/// Exits immediately, without running the destructors or exit handlers inherited from the parent process.
 pub(crate) fn exit_now(status: i32) -> ! {
     // SAFETY: `_exit` does not return and touches no memory of ours.
     unsafe { libc::_exit(status) }
 }
 
-/// Gives the descriptor another number, too, under which it stays open for the next program.
+/// Duplicates `fd` onto the number `standard`, which stays open across `execve`.
 pub(crate) fn replace_standard(fd: RawFd, standard: RawFd) -> nix::Result<()> {
     // SAFETY: `dup2` only changes the table of descriptors.
     nix::errno::Errno::result(unsafe { libc::dup2(fd, standard) }).map(drop)
 }
 
-/// Every descriptor above the standard ones is closed by the next `execve`.
+/// Marks all descriptors except the standard ones as close-on-exec.
 pub(crate) fn close_others_on_exec() -> nix::Result<()> {
     // SAFETY: changes flags of descriptors, no memory.
     let result = unsafe { libc::close_range(3, libc::c_uint::MAX, libc::CLOSE_RANGE_CLOEXEC as libc::c_int) };
     nix::errno::Errno::result(result).map(drop)
 }
 
-/// Makes the terminal the controlling one of this new session.
+/// Makes the terminal the controlling terminal of this new session.
 pub(crate) fn take_controlling_terminal(fd: RawFd) -> nix::Result<()> {
     // SAFETY: TIOCSCTTY takes an integer.
     nix::errno::Errno::result(unsafe { libc::ioctl(fd, libc::TIOCSCTTY, 0) }).map(drop)
 }
 
-/// Opens the slave that belongs to a terminal's master, whatever is mounted on `/dev/pts`.
+/// Opens the slave of a terminal master, regardless of what is mounted on `/dev/pts`.
 pub(crate) fn open_terminal_peer(master: RawFd) -> nix::Result<OwnedFd> {
     let unlock: libc::c_int = 0;
     // SAFETY: TIOCSPTLCK reads one int, which lives to the end of the call.
@@ -84,22 +83,21 @@ pub(crate) fn open_terminal_peer(master: RawFd) -> nix::Result<OwnedFd> {
 
 /// Takes ownership of a descriptor received over a socket.
 pub(crate) fn own(fd: RawFd) -> OwnedFd {
-    // SAFETY: SCM_RIGHTS made the descriptor for this process; no one else knows it.
+    // SAFETY: SCM_RIGHTS created the descriptor for this process, and it has no other owner.
     unsafe { OwnedFd::from_raw_fd(fd) }
 }
 
-/// Gives the process about to be executed the signal state it expects: nothing
-/// blocked, nothing ignored. (Rust ignores SIGPIPE, and an ignored signal stays
-/// ignored over `execve`.)
+/// Unblocks all signals and restores their default actions before `execve`. Rust ignores SIGPIPE, and an ignored signal
+/// stays ignored across `execve`.
 pub(crate) fn reset_signals() {
-    /// Also those that the C library keeps for itself, and does not let anybody set.
+    /// All signal numbers, including those that the C library reserves and refuses to change.
     const SIGNALS: std::ops::RangeInclusive<libc::c_long> = 1..=64;
     const SET_BYTES: usize = 8;
     // The kernel's `struct sigaction` with the default action, no flags and an empty mask.
     let default = [0u64; 4];
     for signal in SIGNALS {
-        // SAFETY: the kernel reads the structure, which lives to the end of the call. No handler
-        // function is involved. It refuses the two signals that have no other action.
+        // SAFETY: the kernel reads the structure, which lives to the end of the call. No handler function is involved.
+        // The call fails harmlessly for SIGKILL and SIGSTOP.
         unsafe {
             libc::syscall(libc::SYS_rt_sigaction, signal, default.as_ptr(), std::ptr::null::<u64>(), SET_BYTES);
         }
@@ -107,19 +105,20 @@ pub(crate) fn reset_signals() {
     let _ = sigprocmask(SigmaskHow::SIG_SETMASK, Some(&SigSet::empty()), None);
 }
 
-/// Lets the kernel tell how children end, whatever the parent of this process wanted.
+/// Restores the default action of SIGCHLD, so that children's exit statuses are reported even if the parent process
+/// ignored the signal.
 pub(crate) fn expect_children() -> nix::Result<()> {
     let default = SigAction::new(SigHandler::SigDfl, SaFlags::empty(), SigSet::empty());
     // SAFETY: sets the default action; no handler function is involved.
     unsafe { sigaction(Signal::SIGCHLD, &default) }.map(drop)
 }
 
-/// Enters the session keyring `name`, which is made unless there is one that root may search.
+/// Joins the session keyring `name`, creating it unless root can already find one with that name.
 pub(crate) fn join_session_keyring(name: &std::ffi::CStr) -> std::io::Result<()> {
     const JOIN_SESSION_KEYRING: libc::c_long = 1;
     const SET_PERMISSIONS: libc::c_long = 5;
-    /// All for those who possess it; its owner may view, read, search and link it. Without "search"
-    /// an `exec` would not find it by its name.
+    /// Keyring permissions: all for possessors; view, read, search and link for the owner. Without "search", an `exec`
+    /// could not find the keyring by name.
     const PERMISSIONS: libc::c_long = 0x3f1b_0000;
     // SAFETY: the name ends with a zero byte and lives to the end of the call.
     let keyring = unsafe { libc::syscall(libc::SYS_keyctl, JOIN_SESSION_KEYRING, name.as_ptr()) };
@@ -147,17 +146,17 @@ pub(crate) fn become_user(uid: u32, gid: u32, groups: &[u32]) -> std::io::Result
     check(unsafe { libc::prctl(libc::PR_SET_KEEPCAPS, 0, 0, 0, 0) })
 }
 
-/// Gives a system-call filter to the kernel, for this thread and its children.
+/// Installs a seccomp filter for this thread and its children.
 pub(crate) fn install_filter(flags: u32, instructions: &[libc::sock_filter]) -> std::io::Result<()> {
     let count = u16::try_from(instructions.len()).map_err(|_| std::io::ErrorKind::InvalidInput)?;
     let program = libc::sock_fprog { len: count, filter: instructions.as_ptr().cast_mut() };
-    // SAFETY: the kernel only reads the program and as many instructions as it says, and both
-    // live to the end of the call.
+    // SAFETY: the kernel only reads the program and its stated number of instructions, and both live to the end of the
+    // call.
     let result = unsafe { libc::syscall(libc::SYS_seccomp, libc::SECCOMP_SET_MODE_FILTER, flags, &raw const program) };
     if result < 0 { Err(std::io::Error::last_os_error()) } else { Ok(()) }
 }
 
-/// Why the kernel refuses a call without arguments.
+/// Makes a system call without arguments and returns its errno, or 0 on success.
 #[cfg(test)]
 pub(crate) fn error_of_call(number: libc::c_long) -> i32 {
     // SAFETY: tests name calls that do not write to memory, or that do not exist.
@@ -165,7 +164,7 @@ pub(crate) fn error_of_call(number: libc::c_long) -> i32 {
     if result < 0 { std::io::Error::last_os_error().raw_os_error().unwrap_or_default() } else { 0 }
 }
 
-/// Shows the files of a mount that is nowhere yet with other owners: those that the user namespace maps them to.
+/// Turns a detached mount into an ID-mapped mount, whose file owners are mapped through the user namespace `users`.
 pub(crate) fn map_owners(mount: &OwnedFd, users: BorrowedFd<'_>) -> std::io::Result<()> {
     let userns_fd = users.as_raw_fd() as u64;
     let attributes = libc::mount_attr { attr_set: libc::MOUNT_ATTR_IDMAP, attr_clr: 0, propagation: 0, userns_fd };
@@ -184,14 +183,14 @@ pub(crate) fn map_owners(mount: &OwnedFd, users: BorrowedFd<'_>) -> std::io::Res
     if result < 0 { Err(std::io::Error::last_os_error()) } else { Ok(()) }
 }
 
-/// Sets a resource limit by its kernel number.
+/// Sets a resource limit, identified by its `RLIMIT_*` number.
 pub(crate) fn set_limit(resource: u32, soft: u64, hard: u64) -> std::io::Result<()> {
     let limit = libc::rlimit { rlim_cur: soft, rlim_max: hard };
     // SAFETY: reads one `rlimit`, which lives to the end of the call.
     if unsafe { libc::setrlimit(resource, &limit) } < 0 { Err(std::io::Error::last_os_error()) } else { Ok(()) }
 }
 
-/// Brings the loopback interface of the present network namespace up.
+/// Brings up the loopback interface of the current network namespace.
 pub(crate) fn bring_loopback_up() -> std::io::Result<()> {
     // SAFETY: creates a descriptor.
     let socket = unsafe { libc::socket(libc::AF_INET, libc::SOCK_DGRAM | libc::SOCK_CLOEXEC, 0) };
@@ -221,7 +220,7 @@ pub(crate) const STDOUT: BorrowedFd<'static> = unsafe { BorrowedFd::borrow_raw(1
 // SAFETY: as for [`STDIN`].
 pub(crate) const STDERR: BorrowedFd<'static> = unsafe { BorrowedFd::borrow_raw(2) };
 
-/// Writes to a descriptor known only by number (it came through a fork).
+/// Writes to a raw descriptor number inherited through a fork. Errors are ignored.
 pub(crate) fn write_raw(fd: RawFd, mut bytes: &[u8]) {
     while !bytes.is_empty() {
         // SAFETY: the pointer and the length describe one live slice.
@@ -239,14 +238,13 @@ pub(crate) fn borrow<'a>(fd: RawFd) -> BorrowedFd<'a> {
     unsafe { BorrowedFd::borrow_raw(fd) }
 }
 
-/// Loads a BPF program (in the kernel's encoding) that decides about devices, and
-/// attaches it to a control group; it lives as long as the group.
+/// Loads an encoded BPF device program and attaches it to a cgroup. The program lives as long as the cgroup.
 pub(crate) fn attach_device_program(group: &std::fs::File, instructions: &[u8]) -> std::io::Result<()> {
     const LOAD: libc::c_long = 5;
     const ATTACH: libc::c_long = 8;
     const TYPE_CGROUP_DEVICE: u32 = 15;
     const ATTACH_CGROUP_DEVICE: u32 = 6;
-    /// Beside programs of groups above.
+    /// `BPF_F_ALLOW_MULTI`: the program runs in addition to those of ancestor cgroups.
     const ALLOW_MULTI: u32 = 2;
     const INSTRUCTION_BYTES: usize = 8;
 

@@ -1,4 +1,4 @@
-//! A container whose users are others of the host: its root is nobody there.
+//! User namespace remapping: the container's users, including root, map to unprivileged users on the host.
 
 use crate::error::ShimError;
 use crate::sys;
@@ -19,31 +19,32 @@ use std::os::fd::{AsFd, AsRawFd, OwnedFd, RawFd};
 use std::os::unix::fs::{MetadataExt, PermissionsExt, lchown};
 use std::path::{Path, PathBuf};
 
-/// Below the place for the container's files.
+/// Name of the root filesystem's mount point in the container's staging directory.
 const ROOTFS: &str = "rootfs";
 
 /// The user namespace of a container, and its settings.
 pub(crate) struct Users {
     wish: ShimUsers,
-    /// That of its processes.
+    /// The user namespace that the container's processes run in.
     pub(crate) namespace: OwnedFd,
-    /// Says how owners of files are shown. Beside the container's users it has the host's root, in whose name
-    /// overlayfs works; no process is ever in it.
+    /// The user namespace for ID-mapped mounts. It maps the container's users and also the host's root, whose
+    /// credentials overlayfs uses. No process ever runs in it.
     files: OwnedFd,
-    /// Mount points made so far.
+    /// Number of mount points created so far.
     shown: Cell<usize>,
-    /// Where images are mounted.
+    /// The mount points of image mounts.
     images: RefCell<Vec<PathBuf>>,
     subpaths: Vec<SubpathMount>,
-    /// Namespaces of others.
+    /// Other containers' namespaces, held open.
     kept: RefCell<Vec<File>>,
 }
 
-/// A child that does nothing but hold namespaces.
+/// A child process that only keeps namespaces alive.
 struct Holder(Pid);
 
 impl Holder {
-    /// Makes namespaces, below the user namespace `of` if there is one. The caller is single-threaded.
+    /// Forks a child that creates the namespaces in `flags`, inside the user namespace `of` if given. The calling
+    /// process must be single-threaded.
     fn start(of: Option<&OwnedFd>, flags: CloneFlags) -> io::Result<Self> {
         let (ready, tell) = pipe2(nix::fcntl::OFlag::O_CLOEXEC)?;
         match sys::fork_single_threaded()? {
@@ -85,8 +86,8 @@ impl Drop for Holder {
 }
 
 impl Users {
-    /// Makes the container's user namespace. With `new_network` this process enters a network namespace that
-    /// belongs to it.
+    /// Creates the container's user namespace. With `new_network`, this process also enters a new network namespace
+    /// owned by it.
     pub(crate) fn prepare(wish: &ShimUsers, subpaths: &[SubpathMount], new_network: bool) -> Result<Self, ShimError> {
         let range = wish.range;
         let at = ShimError::at::<io::Error>;
@@ -108,7 +109,7 @@ impl Users {
             let network = holder.open("net").map_err(at("open a network namespace"))?;
             setns(&network, CloneFlags::CLONE_NEWNET).map_err(ShimError::at("enter a network namespace"))?;
         }
-        // The folder's own mode closes it to them.
+        // Mount a tmpfs on top, because the directory's own mode denies access to the container's users.
         mount(Some("tmpfs"), &wish.place, Some("tmpfs"), MsFlags::MS_NOSUID, Some("mode=755,size=1m"))
             .map_err(ShimError::at("mount a place for the container's files"))?;
         let users = Self {
@@ -124,38 +125,38 @@ impl Users {
         Ok(users)
     }
 
-    /// A folder that its users may enter.
+    /// Returns the staging directory, which the container's users can access.
     pub(crate) fn place(&self) -> &Path {
         &self.wish.place
     }
 
-    /// Where its root filesystem is mounted.
+    /// Returns the mount point of the container's root filesystem.
     pub(crate) fn rootfs(&self) -> PathBuf {
         self.wish.place.join(ROOTFS)
     }
 
-    /// The layers, with the container's users as owners of what belongs to the image's.
+    /// Returns the overlay with its layers ID-mapped, so that the image's files are owned by the container's users.
     pub(crate) fn layers(&self, overlay: &OverlayMount) -> Result<OverlayMount, ShimError> {
         let lower = overlay.lower.iter().map(|layer| self.show(layer)).collect::<Result<_, _>>()?;
-        // Both must be on one mount.
+        // The upper and work directories must be on the same mount.
         let folder = overlay.upper.parent().unwrap_or(&overlay.upper);
         let writable = self.show(folder)?;
         let inside = |path: &Path| writable.join(path.strip_prefix(folder).unwrap_or(path));
         Ok(OverlayMount { lower, upper: inside(&overlay.upper), work: inside(&overlay.work) })
     }
 
-    /// The same for an image that is mounted beside them.
+    /// Returns an image mount with its layers ID-mapped to the container's users.
     pub(crate) fn image(&self, image: &ImageMount) -> Result<ImageMount, ShimError> {
         let lower = image.lower.iter().map(|layer| self.show(layer)).collect::<Result<_, _>>()?;
         self.images.borrow_mut().push(image.target.clone());
         Ok(ImageMount { lower, ..image.clone() })
     }
 
-    /// Where a bind mount's source is for the container's processes, which do not get into the folders of the
-    /// host's root. `run_dir` holds files that were made for this run.
+    /// Exposes a bind mount's source at a path that the container's processes can reach, since they cannot enter
+    /// directories of the host's root. Returns that path. `run_dir` holds the files created for this run.
     pub(crate) fn source(&self, source: &Path, run_dir: &Path) -> Result<PathBuf, ShimError> {
         let is_image = self.images.borrow().iter().any(|image| source.starts_with(image));
-        // A part of a volume is mounted in the run directory, but is treated like its volume.
+        // A volume subpath is mounted in the run directory, but is treated like its volume.
         let subpath = self.subpaths.iter().find(|mount| mount.target == source);
         let origin = subpath.map_or(source, |mount| &mount.root);
         if origin.starts_with(run_dir) && !is_image {
@@ -168,7 +169,7 @@ impl Users {
         Ok(target)
     }
 
-    /// Holds a namespace open for as long as this process lives.
+    /// Keeps a namespace open for as long as this process lives, and returns its descriptor.
     pub(crate) fn keep(&self, namespace: &Path) -> Result<RawFd, ShimError> {
         let file = File::open(namespace).map_err(ShimError::at("open a namespace"))?;
         let fd = file.as_raw_fd();
@@ -176,7 +177,7 @@ impl Users {
         Ok(fd)
     }
 
-    /// Makes a device where the container's users reach it.
+    /// Creates a device node that the container's users can access, and returns its path.
     pub(crate) fn device(&self, device: &LinuxDevice) -> Result<PathBuf, ShimError> {
         let at = ShimError::at::<nix::errno::Errno>;
         let number = |number: i64| u64::try_from(number).unwrap_or_default();
@@ -190,7 +191,7 @@ impl Users {
             .map_err(at("make a device"))?;
         let owner = |id: Option<u32>| Some(self.wish.range.outside(id.unwrap_or(0)));
         lchown(&path, owner(device.uid()), owner(device.gid())).map_err(ShimError::at("make a device"))?;
-        // The umask has taken from it.
+        // `mknod` applied the umask, so set the mode again.
         std::fs::set_permissions(&path, Permissions::from_mode(mode.bits())).map_err(ShimError::at("make a device"))?;
         Ok(path)
     }
@@ -206,7 +207,8 @@ impl Users {
         made.map_err(ShimError::at("make a mount point")).map(|()| target)
     }
 
-    /// Shows a folder or file with the container's users as its owners; tells where.
+    /// Creates an ID-mapped mount of a directory or file, so that the container's users own it. Returns the mount
+    /// point.
     fn show(&self, source: &Path) -> Result<PathBuf, ShimError> {
         let tree = clone_of(source).map_err(ShimError::at("copy a mount"))?;
         sys::map_owners(&tree, self.files.as_fd()).map_err(|error| match error.raw_os_error() {
@@ -221,7 +223,7 @@ impl Users {
         Ok(target)
     }
 
-    /// Gives a file that was made for the container to the user that it is for.
+    /// Recursively changes the owners of files created for the container to the corresponding remapped host IDs.
     fn give(&self, path: &Path) -> io::Result<()> {
         let (found, range) = (std::fs::symlink_metadata(path)?, self.wish.range);
         lchown(path, Some(range.outside(found.uid())), Some(range.outside(found.gid())))?;

@@ -1,4 +1,4 @@
-//! Makes the process's working directory if the image has none, as Docker does, and enters it.
+//! Creates the process's working directory if the image lacks it, as Docker does, and enters it.
 
 use crate::error::LaunchError;
 use libcontainer::oci_spec::runtime::Spec;
@@ -9,7 +9,8 @@ use std::path::{Component, Path};
 
 const DIRECTORY: OFlags = OFlags::PATH.union(OFlags::DIRECTORY).union(OFlags::CLOEXEC);
 
-/// Makes `cwd` of `spec` below the mounted root, for the user `owner`, or below the mount it lies in.
+/// Creates the spec's `cwd`: in the bind mount that contains it, if any, or else in the root filesystem with `owner` as
+/// its owner.
 pub(crate) fn ensure(rootfs: &Path, spec: &Spec, owner: u32) -> Result<(), LaunchError> {
     let Some(cwd) = spec.process().as_ref().map(|process| process.cwd().clone()) else { return Ok(()) };
     if cwd == Path::new("/") {
@@ -22,7 +23,7 @@ pub(crate) fn ensure(rootfs: &Path, spec: &Spec, owner: u32) -> Result<(), Launc
     made.map_err(|errno| LaunchError::runtime(format!("mkdir {}: {errno}", cwd.display())))
 }
 
-/// The deepest bind mount above `cwd`: its source, and the path below it.
+/// Finds the deepest bind mount that contains `cwd`. Returns the mount's source and the path of `cwd` relative to it.
 fn covering_mount(cwd: &Path, spec: &Spec) -> Option<(std::path::PathBuf, std::path::PathBuf)> {
     let mounts = spec.mounts().iter().flatten();
     let above = mounts.filter(|mount| mount.destination() != Path::new("/") && cwd.starts_with(mount.destination()));
@@ -50,8 +51,8 @@ fn make_below(root: &Path, path: &Path, owner: u32) -> Result<(), Errno> {
     Ok(())
 }
 
-/// The kernel answers EAGAIN when anything on the machine was renamed or mounted while it
-/// walked a `..`; so often at most is it asked again.
+/// Maximum number of openat2(2) attempts. The kernel returns EAGAIN if anything on the host was renamed or mounted
+/// while it resolved a `..`.
 const ATTEMPTS_MAX: u32 = 64;
 
 fn open_inside(root: &OwnedFd, path: &Path) -> Result<OwnedFd, Errno> {
@@ -77,9 +78,10 @@ pub(crate) fn enter_directory(cwd: &Path) -> Result<(), LaunchError> {
     stay_inside()
 }
 
-/// A working directory like `/proc/self/fd/7` may name a directory of the host's that is open here.
+/// Rejects a working directory outside the container's root. A path like `/proc/self/fd/7` can refer to a host
+/// directory that is open in this process.
 fn stay_inside() -> Result<(), LaunchError> {
-    // The kernel itself is asked: it says `(unreachable)` before a path that is not below the root.
+    // Use the raw system call, which prefixes a path outside the root with `(unreachable)`.
     let is_inside = rustix::process::getcwd(Vec::new()).is_ok_and(|cwd| cwd.to_bytes().starts_with(b"/"));
     is_inside.then_some(()).ok_or_else(|| {
         LaunchError::process(

@@ -1,5 +1,5 @@
-//! TLS with those who are no member of the swarm: registries, the API's clients, log servers. Whom to
-//! trust and what to show them is read from PEM files, as Docker has them.
+//! TLS for peers outside the swarm: registries, API clients and log servers. Trusted certificates and the local
+//! identity are read from PEM files, as in Docker.
 
 mod verifier;
 
@@ -13,27 +13,29 @@ use std::path::Path;
 use std::sync::Arc;
 use verifier::{Known, Verifier};
 
-/// This side's identity: a certificate, those of its issuers behind it, and its key.
+/// The local TLS identity: a certificate chain, leaf first, and its private key.
 #[derive(Debug)]
 pub struct Own {
     chain: Vec<CertificateDer<'static>>,
     key: PrivateKeyDer<'static>,
-    /// Its origin, for messages.
+    /// Describes where the identity came from, for error messages.
     source: String,
 }
 
 impl Own {
+    /// Reads the certificate chain and the key from PEM files.
+    ///
     /// # Errors
-    /// A file cannot be read, or holds no PEM of its kind.
+    /// A file cannot be read, or contains no PEM block of the expected type.
     pub fn read(certificate: &Path, key: &Path) -> Result<Self> {
         let source = format!("the certificate {} and the key {}", certificate.display(), key.display());
         Ok(Self { chain: certificates(certificate)?, key: read_key(key)?, source })
     }
 
-    /// From PEM texts; `source` names them in messages.
+    /// Parses the certificate chain and the key from PEM text. `source` identifies them in error messages.
     ///
     /// # Errors
-    /// They hold no PEM of their kind.
+    /// An input contains no PEM block of the expected type.
     pub fn parse(certificate: &[u8], key: &[u8], source: &str) -> Result<Self> {
         let chain = parse_certificates(certificate, source)?;
         let key = PrivateKeyDer::from_pem_slice(key).map_err(|error| unusable("key", source, &error.to_string()))?;
@@ -50,16 +52,16 @@ impl Own {
 pub enum Trust {
     /// Accepts any server.
     Anybody,
-    /// One whom these certificates, or an authority among them, vouch for.
+    /// Accepts a server whose certificate is one of these or is signed by one of them.
     These(Vec<CertificateDer<'static>>),
-    /// As `These`, or one whom this machine's authorities vouch for.
+    /// Accepts the given certificates, like `These`, and also the system's certificate authorities.
     MachineAnd(Vec<CertificateDer<'static>>),
 }
 
-/// A client's side.
+/// Builds a TLS client configuration.
 ///
 /// # Errors
-/// Certificate and key do not belong together, or no authority is known at all.
+/// The certificate and key do not match, or there is no certificate authority at all.
 pub fn client(trust: Trust, own: Option<Own>) -> Result<ClientConfig> {
     let provider = Arc::new(ring::default_provider());
     let known = match trust {
@@ -77,10 +79,10 @@ pub fn client(trust: Trust, own: Option<Own>) -> Result<ClientConfig> {
     config.with_client_auth_cert(chain, key).map_err(|error| Own::mismatched(&source, &error))
 }
 
-/// A server's side. With `authorities` it serves only clients whom one of them vouches for.
+/// Builds a TLS server configuration. With `authorities`, clients must present a certificate signed by one of them.
 ///
 /// # Errors
-/// Certificate and key do not belong together, or there is no usable authority.
+/// The certificate and key do not match, or there is no usable certificate authority.
 pub fn server(own: Own, authorities: Option<Vec<CertificateDer<'static>>>) -> Result<ServerConfig> {
     let provider = Arc::new(ring::default_provider());
     let builder = ServerConfig::builder_with_provider(provider.clone());
@@ -102,20 +104,20 @@ pub fn server(own: Own, authorities: Option<Vec<CertificateDer<'static>>>) -> Re
     Ok(config)
 }
 
-/// The certificates in a PEM file.
+/// Reads the certificates in a PEM file.
 ///
 /// # Errors
-/// It cannot be read, or holds none.
+/// The file cannot be read or contains no certificate.
 pub fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>> {
     let source = path.display().to_string();
     let pem = std::fs::read(path).map_err(|error| unusable("certificate", &source, &error.to_string()))?;
     parse_certificates(&pem, &source)
 }
 
-/// The certificates in a PEM text; `source` names it in messages.
+/// Parses the certificates in PEM text. `source` identifies the text in error messages.
 ///
 /// # Errors
-/// There is none, or a malformed one.
+/// The text contains no certificate, or a malformed one.
 pub fn parse_certificates(pem: &[u8], source: &str) -> Result<Vec<CertificateDer<'static>>> {
     let found: std::result::Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
     let found = found.map_err(|error| unusable("certificate", source, &error.to_string()))?;

@@ -40,7 +40,7 @@ fn self_signed(change: impl FnOnce(&mut CertificateParams)) -> Made {
     Made { certificate: params.self_signed(&key).unwrap().pem(), key: key.serialize_pem() }
 }
 
-/// Shakes hands in memory; tells why it failed.
+/// Runs a TLS handshake in memory and returns its error, if any.
 fn meet(client: ClientConfig, server: ServerConfig) -> std::result::Result<(), String> {
     let mut client = ClientConnection::new(Arc::new(client), NAME.try_into().unwrap()).unwrap();
     let mut server = ServerConnection::new(Arc::new(server)).unwrap();

@@ -13,7 +13,7 @@ use std::sync::Arc;
 #[derive(Debug)]
 pub(crate) struct Verifier {
     algorithms: WebPkiSupportedAlgorithms,
-    /// `None` takes whoever answers.
+    /// The trusted certificates. `None` accepts any server.
     known: Option<Known>,
 }
 
@@ -23,8 +23,8 @@ impl Verifier {
     }
 }
 
-/// A certificate is known that a known authority has signed, or that is itself among the known ones: what
-/// `openssl req -x509` makes says of itself to be an authority, and is used for the server all the same.
+/// The trusted certificates. A server certificate is accepted if one of them signed it, or if it is itself one of them:
+/// `openssl req -x509` marks its output as a CA certificate, yet it is used as a server certificate.
 #[derive(Debug)]
 pub(crate) struct Known {
     signed: Arc<WebPkiServerVerifier>,
@@ -32,11 +32,13 @@ pub(crate) struct Known {
 }
 
 impl Known {
+    /// Creates a verifier that trusts `certificates`.
+    ///
     /// # Errors
-    /// There is no certificate.
+    /// There is no usable certificate.
     pub(crate) fn new(certificates: Vec<CertificateDer<'static>>, provider: &Arc<CryptoProvider>) -> Result<Self> {
         let mut roots = RootCertStore::empty();
-        // Machines have certificates that nobody can read; they sign nothing.
+        // System stores can contain unparsable certificates; skip them.
         roots.add_parsable_certificates(certificates.iter().cloned());
         let signed = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider.clone()).build();
         let signed = signed.map_err(|_| {
@@ -57,7 +59,7 @@ impl ServerCertVerifier for Verifier {
     ) -> std::result::Result<ServerCertVerified, rustls::Error> {
         let Some(known) = &self.known else { return Ok(ServerCertVerified::assertion()) };
         let outcome = known.signed.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now);
-        // Another authority of the same name makes it a bad signature.
+        // A different CA with the same name results in `BadSignature`.
         let is_unsigned = matches!(
             outcome,
             Err(rustls::Error::InvalidCertificate(
@@ -67,7 +69,7 @@ impl ServerCertVerifier for Verifier {
         if !is_unsigned || !known.certificates.iter().any(|known| known == end_entity) {
             return outcome;
         }
-        // Its life span was looked at before its issuer.
+        // The validity period was already checked, before the issuer.
         verify_server_name(&ParsedCertificate::try_from(end_entity)?, server_name)?;
         Ok(ServerCertVerified::assertion())
     }

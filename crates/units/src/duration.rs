@@ -1,24 +1,24 @@
-//! Durations as Go's package `time` reads and prints them, and as Docker's tables word them.
+//! Parses and formats durations like Go's `time` package and Docker's tables.
 
 use std::time::Duration;
 
 const SECOND: u64 = 1_000_000_000;
 const MINUTE: u64 = 60 * SECOND;
 const HOUR: u64 = 60 * MINUTE;
-/// Digits of a fraction that can change the nanoseconds of a week.
+/// Maximum number of fractional digits that can affect the result, for units up to a week.
 const FRACTION_DIGITS_MAX: usize = 18;
 
-/// Parses `1h2m3.5s`, `100ms` or `0`. Refuses a sign, and more than Go's 292 years.
+/// Parses `1h2m3.5s`, `100ms` or `0`. Rejects a sign, and durations beyond Go's limit of 292 years.
 pub fn parse(text: &str) -> Option<Duration> {
     parse_ns(text).map(|nanoseconds| Duration::from_nanos(nanoseconds.unsigned_abs()))
 }
 
-/// Parses like [`parse`], into the nanoseconds of the Engine API.
+/// Parses a duration like [`parse`], but returns nanoseconds, as the Engine API uses.
 pub fn parse_ns(text: &str) -> Option<i64> {
     sum(text, go_unit)
 }
 
-/// Parses like [`parse_ns`], with the days (`d`) and weeks (`w`) of compose files.
+/// Parses a duration like [`parse_ns`], and also accepts the days (`d`) and weeks (`w`) of Compose files.
 pub fn parse_ns_with_days(text: &str) -> Option<i64> {
     sum(text, |name| match name {
         "d" => Some(24 * HOUR),
@@ -57,7 +57,7 @@ fn sum(text: &str, unit_of: fn(&str) -> Option<u64>) -> Option<i64> {
     }
 }
 
-/// Multiplies in integers: in floating point `4.35s` comes out a nanosecond short.
+/// Multiplies a decimal number by a unit in integer arithmetic. In floating point, `4.35s` would be a nanosecond short.
 fn multiply(number: &str, unit: u64) -> Option<i64> {
     let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
     let fraction = &fraction[..fraction.len().min(FRACTION_DIGITS_MAX)];
@@ -65,7 +65,7 @@ fn multiply(number: &str, unit: u64) -> Option<i64> {
     (digits.checked_mul(unit.into())? / 10_u128.pow(fraction.len() as u32)).try_into().ok()
 }
 
-/// Prints nanoseconds as Go does: `1h0m0s`, `1.5s`, `-500ms`.
+/// Formats nanoseconds as Go does: `1h0m0s`, `1.5s`, `-500ms`.
 pub fn text(nanoseconds: i64) -> String {
     let sign = if nanoseconds < 0 { "-" } else { "" };
     let length = nanoseconds.unsigned_abs();
@@ -79,10 +79,10 @@ pub fn text(nanoseconds: i64) -> String {
     }
 }
 
-/// Words a duration as `docker ps` does: `5 minutes`, `About an hour`.
+/// Formats a duration as `docker ps` does: `5 minutes`, `About an hour`.
 pub fn human(duration: Duration) -> String {
     let seconds = duration.as_secs();
-    // Hours are rounded, the other units cut off.
+    // Hours are rounded; the other units are truncated.
     let hours = seconds.saturating_add(1800) / 3600;
     match (seconds, hours / 24) {
         (0, _) => "Less than a second".into(),

@@ -1,4 +1,4 @@
-//! Sizes in bytes, as Docker's flags take them and its tables show them.
+//! Parses and formats byte sizes as in Docker's flags and tables.
 
 const DECIMAL: [&str; 7] = ["B", "kB", "MB", "GB", "TB", "PB", "EB"];
 const BINARY: [&str; 7] = ["B", "KiB", "MiB", "GiB", "TiB", "PiB", "EiB"];
@@ -13,17 +13,17 @@ pub fn parse(text: &str) -> Option<i64> {
     (0.0..=i64::MAX as f64).contains(&size).then_some(size as i64)
 }
 
-/// Prints decimal units with three significant digits: `4.86MB`.
+/// Formats a size in decimal units with three significant digits: `4.86MB`.
 pub fn decimal(bytes: f64) -> String {
     scaled(bytes, 1000.0, DECIMAL, 3)
 }
 
-/// Prints decimal units with four significant digits: `4.862MB`.
+/// Formats a size in decimal units with four significant digits: `4.862MB`.
 pub fn precise(bytes: f64) -> String {
     scaled(bytes, 1000.0, DECIMAL, 4)
 }
 
-/// Prints binary units with four significant digits: `23.54GiB`.
+/// Formats a size in binary units with four significant digits: `23.54GiB`.
 pub fn binary(bytes: f64) -> String {
     scaled(bytes, 1024.0, BINARY, 4)
 }

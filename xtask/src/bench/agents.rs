@@ -1,5 +1,5 @@
-//! A leader and very many agents: the leader is the real daemon on a core of its own, the
-//! agents are many sessions of one process on the other cores.
+//! Benchmarks a leader with thousands of agents. The leader is the real daemon on a dedicated core; the agents are
+//! sessions of a single process on the other cores.
 
 use super::api::{Api, service};
 use super::engine::Skep;
@@ -15,11 +15,11 @@ use std::path::Path;
 use std::process::{Child, ChildStdout, Command, Stdio};
 use std::time::{Duration, Instant};
 
-/// Sessions at once.
+/// The numbers of concurrent agent sessions to measure.
 const SIZES: [u64; 3] = [1_000, 3_000, 10_000];
-/// How long the leader is watched while nothing happens but heartbeats.
+/// How long the leader is measured while it handles only heartbeats.
 const IDLE_WINDOW: Duration = Duration::from_secs(20);
-/// Room for every node's address in the routing mesh.
+/// The `swarm init` command, with an address pool large enough for every node in the routing mesh.
 const SWARM: [&str; 9] = [
     "swarm",
     "init",
@@ -32,9 +32,9 @@ const SWARM: [&str; 9] = [
     "12",
 ];
 const TASKS_DEADLINE: Duration = Duration::from_secs(600);
-/// To answer, the leader looks at every task: it is not asked more often than a person would.
+/// Interval for polling the tasks. Each request makes the leader scan all tasks, so poll no faster than a person would.
 const TASKS_POLL: Duration = Duration::from_millis(500);
-/// The kernel's unit for processor time.
+/// Clock ticks per second, the kernel's unit of CPU time.
 const TICKS_PER_SECOND: f64 = 100.0;
 
 /// The report of the example `many_agents` once the agents have their sessions.
@@ -161,7 +161,7 @@ fn table(rows: &[Row]) -> String {
     plain(&head.map(str::to_owned), &lines)
 }
 
-/// The daemon's process, as the kernel accounts for it.
+/// The leader daemon's process, for reading its resource usage from `/proc`.
 struct Leader {
     pid: u32,
 }
@@ -169,7 +169,7 @@ struct Leader {
 impl Leader {
     fn cpu_secs(&self) -> Result<f64> {
         let stat = fs::read_to_string(format!("/proc/{}/stat", self.pid))?;
-        // Behind the name, which may contain anything: state is field 3, times are 14 and 15.
+        // Parse after the command name, which may contain anything. The state is field 3; CPU times are 14 and 15.
         let (_, fields) = stat.rsplit_once(')').context("/proc/PID/stat")?;
         let fields: Vec<&str> = fields.split_whitespace().collect();
         let ticks = |at: usize| fields.get(at - 3).and_then(|field| field.parse::<f64>().ok()).context("times");
@@ -183,7 +183,7 @@ impl Leader {
     }
 }
 
-/// The process that plays all agents.
+/// The process that simulates all agents.
 struct Agents {
     process: Child,
     lines: Lines<BufReader<ChildStdout>>,
@@ -201,7 +201,7 @@ impl Agents {
         Ok(Self { process, lines })
     }
 
-    /// Answers once so many agents have a session.
+    /// Adds agents, and returns once `size` of them have a session.
     fn grow(&mut self, size: u64) -> Result<Ready> {
         let input = self.process.stdin.as_mut().context("a piped input")?;
         writeln!(input, "{size}")?;

@@ -1,4 +1,4 @@
-//! The Docker API on an engine's socket, without a command line in between.
+//! A Docker API client that uses an engine's socket directly, without the CLI.
 
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
@@ -16,10 +16,10 @@ use tokio::runtime::{Builder, Runtime};
 /// An API version that both engines speak.
 pub(super) const VERSION: &str = "v1.41";
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
-/// Engines close a connection that was idle for a while; one idle for less is still there.
+/// Maximum idle time for reusing a connection. Engines close connections that stay idle for longer.
 const KEPT_FOR: Duration = Duration::from_secs(2);
 
-/// One connection, kept between calls that follow each other and made again after a failure.
+/// An API client with one connection, reused for consecutive calls and reopened after a failure.
 pub(crate) struct Api {
     runtime: Runtime,
     socket: PathBuf,
@@ -32,7 +32,7 @@ impl Api {
         Ok(Self { runtime, socket: socket.to_owned(), sender: None })
     }
 
-    /// Status and body of the answer.
+    /// Sends a request and returns the response's status and body.
     pub(crate) fn call(&mut self, method: &str, path: &str, body: Option<&Value>) -> Result<(u16, Bytes)> {
         let socket = self.socket.clone();
         let kept = self.sender.take().filter(|(_, used_at)| used_at.elapsed() < KEPT_FOR);
@@ -65,14 +65,14 @@ impl Api {
         Ok((status, body))
     }
 
-    /// A GET whose answer is JSON.
+    /// Sends a GET request and parses the JSON response.
     pub(crate) fn get(&mut self, path: &str) -> Result<Value> {
         let (status, body) = self.call("GET", path, None)?;
         ensure!(status == 200, "GET {path}: {status} {}", String::from_utf8_lossy(&body));
         Ok(serde_json::from_slice(&body)?)
     }
 
-    /// Creates a service that no node runs.
+    /// Creates a service with zero replicas.
     pub(crate) fn create_idle_service(&mut self, name: &str) -> Result<()> {
         let (status, body) = self.call("POST", "/services/create", Some(&service(name, 0)))?;
         ensure!(status == 201, "create {name}: {status} {}", String::from_utf8_lossy(&body));
@@ -80,7 +80,7 @@ impl Api {
     }
 }
 
-/// A replicated service of an image that need not exist.
+/// Returns the spec of a replicated service whose image need not exist.
 pub(crate) fn service(name: &str, replicas: u64) -> Value {
     serde_json::json!({
         "Name": name,

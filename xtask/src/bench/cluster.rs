@@ -1,4 +1,4 @@
-//! Managers that agree: what a write costs, how many there can be, and what a lost leader costs.
+//! Benchmarks a cluster of managers: write latency, write throughput, and leader failover time.
 
 use super::api::Api;
 use super::engine::Engine;
@@ -30,15 +30,15 @@ const WRITES_TO_WARM_UP: usize = 20;
 const RATE_WINDOW: Duration = Duration::from_secs(4);
 const RATES: usize = 3;
 const FAILOVERS: usize = 11;
-/// An election of Docker's takes 10 to 25 seconds; as many as one can wait for.
+/// Number of failovers measured for Docker. Kept low because each of its elections takes 10 to 25 seconds.
 const FAILOVERS_OF_DOCKER: usize = 5;
 const FAILOVER_MAX: Duration = Duration::from_secs(120);
 const RETRY: Duration = Duration::from_millis(5);
 
-/// Names that no two writes share.
+/// Counter that gives each write a unique name.
 static NEXT: AtomicU64 = AtomicU64::new(0);
 
-/// Measures one engine; what fails is left out and said.
+/// Measures one engine. A failed measurement is reported and omitted.
 pub(crate) fn measure(engine: &dyn Engine, cli: &Path) -> Result<Column> {
     let mut values = Vec::new();
     let mut machines = Machines::up(engine, cli, MANAGERS)?;
@@ -68,7 +68,7 @@ fn fresh_name() -> String {
     format!("w{}", NEXT.fetch_add(1, Ordering::Relaxed))
 }
 
-/// One write after the other.
+/// Measures the latency of sequential writes.
 fn latency(machines: &Machines<'_>, number: usize) -> Result<Measured> {
     let mut api = machines.api(number)?;
     let mut values = Vec::new();
@@ -89,7 +89,7 @@ fn rate(machines: &Machines<'_>, number: usize) -> Result<Measured> {
     Measured::median(rates?, "/s")
 }
 
-/// Writes a second of clients that do not wait for each other.
+/// Measures writes per second from concurrent clients.
 fn one_rate(machines: &Machines<'_>, number: usize) -> Result<f64> {
     let begin = Instant::now();
     let client = || -> Result<u64> {
@@ -107,7 +107,7 @@ fn one_rate(machines: &Machines<'_>, number: usize) -> Result<f64> {
     Ok(rate)
 }
 
-/// Runs `work` for every client at once.
+/// Runs `work` for all clients concurrently.
 fn in_parallel<T: Send>(work: impl Fn(usize) -> Result<T> + Sync) -> Result<Vec<T>> {
     std::thread::scope(|scope| {
         let work = &work;
@@ -136,7 +136,7 @@ fn clear(machines: &Machines<'_>, number: usize) -> Result<()> {
     .map(drop)
 }
 
-/// Kills one leader after the other; a survivor is asked to write all the time.
+/// Measures failover time by repeatedly killing the leader while continuously sending writes to a surviving manager.
 fn failover(machines: &mut Machines<'_>, rounds: usize) -> Result<Measured> {
     let mut gaps = Vec::new();
     for _ in 0..rounds {

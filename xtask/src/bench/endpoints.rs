@@ -1,4 +1,4 @@
-//! netd's cost of one changed endpoint among thousands.
+//! Measures netd's cost of changing one endpoint among thousands.
 
 use super::table::{exponent, number, plain};
 use crate::sh::{cmd, output, run, say, target};

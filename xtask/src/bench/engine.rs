@@ -1,4 +1,4 @@
-//! The engines that are measured, each started in a network namespace of the bench's.
+//! The engines under test, each started in its own network namespace.
 
 use crate::sh::{cmd, output, run, say, target};
 use anyhow::{Context, Result};
@@ -6,20 +6,21 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-/// Something that serves the Docker API.
+/// A container engine that serves the Docker API.
 pub(crate) trait Engine: Sync {
     fn label(&self) -> &'static str;
-    /// Starts it (it may fork helpers) with its state below `state` and its socket at `socket`.
+    /// Returns the command that starts the engine, with its state in `state` and its socket at `socket`. The engine may
+    /// fork helpers.
     fn command(&self, state: &Path, run_folder: &Path, socket: &str) -> Result<Command>;
-    /// Helper processes to start before it; they end with the bench's namespace.
+    /// Returns the helper processes to start before the engine. They stop with the benchmark's namespace.
     fn helpers(&self, state: &Path, run_folder: &Path) -> Result<Vec<Command>>;
-    /// Whether a command line belongs to it (daemon, helpers, shims; not the containers).
+    /// Returns whether a command line belongs to the engine's daemon, helpers or shims. Containers do not count.
     fn owns(&self, command_line: &str, run_folder: &str) -> bool;
 }
 
 pub(crate) struct Skep {
     pub(crate) program: PathBuf,
-    /// The only core that it may use.
+    /// The CPU core that the daemon is pinned to, if any.
     pub(crate) core: Option<usize>,
 }
 
@@ -52,7 +53,7 @@ impl Engine for Skep {
     }
 }
 
-/// Debian's Docker, unpacked and not installed.
+/// Debian's Docker, unpacked but not installed.
 pub(crate) struct Docker {
     tools: PathBuf,
 }
@@ -79,7 +80,7 @@ impl Docker {
         Ok(Self { tools })
     }
 
-    /// Where its programs are.
+    /// Returns the directory that contains Docker's binaries.
     pub(crate) fn folder(&self) -> &Path {
         &self.tools
     }

@@ -1,4 +1,5 @@
-//! The HTTPS proxy beside nginx, an image from node to node beside one pull from a registry, and the cost of metrics.
+//! Benchmarks the HTTPS proxy against nginx, node-to-node image transfer against a registry pull, and the cost of
+//! metrics.
 
 use super::network::{by_turns, lab};
 use super::table::{Measured, number, plain};
@@ -13,12 +14,12 @@ use std::time::{Duration, Instant};
 
 const TOOLS: [(&str, &str); 2] = [("nginx-light", "/usr/sbin/nginx"), ("nghttp2-client", "/usr/bin/h2load")];
 const RECEIVERS: usize = 10;
-/// Layers of 100 MB.
+/// Number of 100 MB layers in the test image.
 const LAYERS: usize = 5;
-/// Prometheus' in the example.
+/// The scrape interval of the example Prometheus configuration.
 const SCRAPE_PERIOD: Duration = Duration::from_secs(15);
 const SPREAD_MAX: Duration = Duration::from_secs(600);
-/// Does what the proxy does, and no more: no access log, kept connections to the task, the same headers.
+/// An nginx configuration equivalent to the proxy: no access log, keep-alive connections to the task, the same headers.
 const NGINX: &str = "daemon off; worker_processes auto; pid /run/nginx.pid; error_log stderr; events {}
 http { access_log off; keepalive_requests 1000000;
   upstream task { server TASK:80; keepalive 256; keepalive_requests 1000000; }
@@ -85,7 +86,7 @@ fn proxy(lab: &Lab) -> Result<Rows> {
     Ok(rows)
 }
 
-/// Measures requests a second from the outside machine.
+/// Measures requests per second from the external host.
 fn requests(lab: &Lab, options: &str) -> Result<f64> {
     let report = lab.outside_ok(&["sh", "-c", &format!("h2load --duration 3 {options} https://app.test/bench")])?;
     ensure!(
@@ -125,7 +126,7 @@ fn spread(lab: &Lab) -> Result<Rows> {
     ])
 }
 
-/// Measures a pull of `large`, and leaves that image as it was built.
+/// Measures a pull of the image `large`, and leaves the image as it was built.
 fn pull(node: &Node) -> Result<Measured> {
     let storage = json!({"filesystem": {"rootdirectory": "/var/lib/registry"}});
     let config = json!({"version": "0.1", "storage": storage, "http": {"addr": "127.0.0.1:5000"}});
@@ -155,7 +156,7 @@ fn peak_memory(node: &Node) -> Result<Measured> {
     Ok(Measured::once(shell(node, script)?.parse()?, "MiB"))
 }
 
-/// Measures the whole daemon's processor time over two scrapes.
+/// Measures the daemon's total CPU time over two scrapes.
 fn metrics(lab: &Lab) -> Result<Vec<String>> {
     say("an idle manager that is asked for its metrics");
     let node = lab.node(1);

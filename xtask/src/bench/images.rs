@@ -30,7 +30,7 @@ const PORTS: usize = 20;
 const FIRST_PORT: usize = 20_000;
 const REGISTRY: &str = "127.0.0.1:5000";
 const REGISTRY_DEADLINE: Duration = Duration::from_secs(20);
-/// Sizes of the image's layers in MB: a base, and what is copied onto it.
+/// Sizes of the image's layers in MB: the base, and the layers copied on top.
 const BASE_MB: usize = 74;
 const LAYERS_MB: [usize; 3] = [25, 25, 25];
 const DOCKERFILE: &str = "FROM busybox
@@ -57,7 +57,7 @@ fn ps_of_50(bed: &mut Bed<'_>) -> Result<Measured> {
     Measured::median((0..20).map(|_| bed.timed(&["ps"])).collect::<Result<_>>()?, "ms")
 }
 
-/// The engine's own part of `ps`, without the start of the command line.
+/// Measures the API call behind `ps`, excluding the CLI's startup time.
 fn list_of_50(bed: &mut Bed<'_>) -> Result<Measured> {
     run_many(bed)?;
     let mut api = Api::new(Path::new(&bed.socket()))?;
@@ -144,7 +144,7 @@ fn load(bed: &mut Bed<'_>) -> Result<Measured> {
 fn first_push(bed: &mut Bed<'_>) -> Result<Measured> {
     let _registry = Registry::start(bed)?;
     let mut values = Vec::new();
-    // Of images that share nothing, so that each push is a first one.
+    // Use images without shared layers, so that each push uploads everything.
     for seed in 2..5 {
         let image = make_image(bed, seed)?;
         let name = format!("{REGISTRY}/{image}");
@@ -180,7 +180,7 @@ fn port_memory(bed: &mut Bed<'_>) -> Result<Measured> {
         args.extend(["busybox", "sleep", "1000"]);
         bed.docker(&args).map(drop)
     };
-    // The first ones make the daemon grow for good, which is not what a port costs.
+    // The first containers grow the daemon permanently, which must not count as the cost of a port.
     (0..PORTS).try_for_each(|_| container(None))?;
     let before = bed.memory_mib()?;
     (0..PORTS).try_for_each(|_| container(None))?;
@@ -190,7 +190,7 @@ fn port_memory(bed: &mut Bed<'_>) -> Result<Measured> {
     Ok(Measured::once(((published - plain) - (plain - before)) / PORTS as f64, "MiB"))
 }
 
-/// An image of four layers, about half of which can be compressed; gives its name.
+/// Builds an image of four layers, about half compressible, and returns its name.
 fn make_image(bed: &Bed<'_>, seed: u64) -> Result<String> {
     let (base, image) = (format!("base{seed}"), format!("image{seed}"));
     let mut noise = Noise(seed);
@@ -227,7 +227,7 @@ fn write_half_noise(path: &Path, size_mb: usize, noise: &mut Noise) -> Result<()
     Ok(file.flush()?)
 }
 
-/// Bytes that cannot be compressed, the same in every run.
+/// A deterministic generator of incompressible bytes.
 struct Noise(u64);
 
 impl Noise {
@@ -245,7 +245,7 @@ impl Noise {
     }
 }
 
-/// Debian's registry on the bed's loopback; ended, with what it keeps, when dropped.
+/// Debian's registry on the test bed's loopback interface. Dropping it stops it and deletes its data.
 struct Registry {
     process: Child,
     folder: PathBuf,

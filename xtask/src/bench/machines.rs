@@ -1,5 +1,4 @@
-//! Several machines for one kind of engine: a network namespace each, a private `/run`, and
-//! a switch between them.
+//! Simulated hosts for one engine, each with its own network namespace and `/run`, connected by a switch.
 
 use super::api::Api;
 use super::engine::Engine;
@@ -14,10 +13,10 @@ use std::time::{Duration, Instant};
 
 const START_DEADLINE: Duration = Duration::from_secs(60);
 const POLL: Duration = Duration::from_millis(20);
-/// Where a machine's own folder is seen from inside.
+/// The path at which a host's private directory is mounted inside the host.
 const RUN_INSIDE: &str = "/run";
 
-/// A machine; its processes end with it.
+/// A simulated host. Its processes stop with it.
 struct Machine {
     namespace: String,
     address: String,
@@ -28,7 +27,7 @@ struct Machine {
     daemon: Option<Child>,
 }
 
-/// All machines of one engine.
+/// All simulated hosts of one engine.
 pub(crate) struct Machines<'a> {
     engine: &'a dyn Engine,
     cli: &'a Path,
@@ -37,7 +36,7 @@ pub(crate) struct Machines<'a> {
 }
 
 impl<'a> Machines<'a> {
-    /// Brings up `count` machines with a daemon each.
+    /// Starts `count` hosts, each with a daemon.
     pub(crate) fn up(engine: &'a dyn Engine, cli: &'a Path, count: usize) -> Result<Self> {
         let mut all = Self { engine, cli, name: format!("skc{}", std::process::id()), machines: Vec::new() };
         let switch = all.switch();
@@ -73,7 +72,7 @@ impl<'a> Machines<'a> {
         let run_folder = PathBuf::from(format!("/run/{}/{number}", self.name));
         fs::create_dir_all(&state)?;
         fs::create_dir_all(&run_folder)?;
-        // A resolver that refuses at once; nobody asks it anything that matters.
+        // A resolver that fails immediately; no lookup matters here.
         fs::write(run_folder.join("resolv.conf"), "nameserver 127.0.0.1\noptions timeout:1 attempts:1\n")?;
         let script = format!(
             "hostname m{number}; mount --bind {} /etc/resolv.conf; mount --bind {} {RUN_INSIDE}; echo ready; exec sleep infinity",
@@ -119,7 +118,7 @@ impl<'a> Machines<'a> {
             .with_context(|| self.machines[number].log())
     }
 
-    /// The API of machine `number`, counted from 0.
+    /// Returns an API client for host `number`, counted from 0.
     pub(crate) fn api(&self, number: usize) -> Result<Api> {
         Api::new(&self.socket(number))
     }
@@ -134,12 +133,12 @@ impl<'a> Machines<'a> {
         output(&mut command)
     }
 
-    /// Founds a swarm on the first machine.
+    /// Initializes a swarm on the first host.
     pub(crate) fn found(&self) -> Result<()> {
         self.docker(0, &["swarm", "init", "--advertise-addr", &self.machines[0].address]).map(drop)
     }
 
-    /// All other machines join as managers.
+    /// Joins all other hosts as managers.
     pub(crate) fn join_all(&self) -> Result<()> {
         let token = self.docker(0, &["swarm", "join-token", "--quiet", "manager"])?;
         let remote = format!("{}:2377", self.machines[0].address);
@@ -150,7 +149,7 @@ impl<'a> Machines<'a> {
         self.wait_for_managers()
     }
 
-    /// Waits until every machine is a manager that the first one which answers can reach.
+    /// Waits until the first responding host reports all hosts as reachable managers.
     pub(crate) fn wait_for_managers(&self) -> Result<()> {
         let wanted = self.machines.len();
         until(START_DEADLINE, "the managers do not find each other", || {
@@ -167,7 +166,7 @@ impl<'a> Machines<'a> {
         Ok(self.api(number)?.get("/nodes")?.as_array().cloned().unwrap_or_default())
     }
 
-    /// Number of the machine that leads, as the first one sees it.
+    /// Returns the number of the leader's host, according to the first host.
     pub(crate) fn leader(&self) -> Result<usize> {
         let nodes = self.nodes(0)?;
         let leader = nodes.iter().find(|node| node["ManagerStatus"]["Leader"] == true).context("nobody leads")?;
@@ -176,7 +175,7 @@ impl<'a> Machines<'a> {
         self.machines.iter().position(|machine| machine.address == host).context("an unknown leader")
     }
 
-    /// Ends a daemon as a crash would.
+    /// Kills a daemon to simulate a crash.
     pub(crate) fn kill_daemon(&mut self, number: usize) -> Result<()> {
         let mut daemon = self.machines[number].daemon.take().context("no daemon")?;
         daemon.kill()?;
@@ -191,7 +190,7 @@ impl<'a> Machines<'a> {
 }
 
 impl Machine {
-    /// Starts a program inside; what is returned is the program itself.
+    /// Starts a command inside the host. The returned child is the command itself, not a wrapper.
     fn spawn(&self, command: &Command) -> Result<Child> {
         let log = File::options().create(true).append(true).open(self.log_path())?;
         let mut inside = Command::new("nsenter");
@@ -220,7 +219,7 @@ impl Drop for Machines<'_> {
                 let _ = child.kill();
                 let _ = child.wait();
             }
-            // Those that the daemon started; all of a machine are in its network.
+            // Kill the processes that the daemon started. All of a host's processes are in its network namespace.
             let pids = Command::new("ip").args(["netns", "pids", &machine.namespace]).output();
             let pids = pids.map(|output| String::from_utf8_lossy(&output.stdout).into_owned()).unwrap_or_default();
             for pid in pids.split_whitespace() {
@@ -235,12 +234,12 @@ impl Drop for Machines<'_> {
     }
 }
 
-/// Looks again until it is so.
+/// Polls `check` until it returns `true`. Fails with `otherwise` after `deadline`.
 pub(crate) fn until(deadline: Duration, otherwise: &str, check: impl FnMut() -> Result<bool>) -> Result<()> {
     until_every(POLL, deadline, otherwise, check)
 }
 
-/// The same for questions that cost much to answer.
+/// Polls like [`until`], but at a custom interval, for expensive checks.
 pub(crate) fn until_every(
     poll: Duration,
     deadline: Duration,

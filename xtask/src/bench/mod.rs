@@ -1,5 +1,5 @@
-//! `cargo xtask bench`: the same scenarios, by the same clients, against skep and against
-//! Debian's Docker, in one run on one machine; and what only skep can be asked.
+//! `cargo xtask bench`: runs the same scenarios with the same clients against skep and Debian's Docker, in one run on
+//! one host, plus benchmarks that apply only to skep.
 
 mod agents;
 mod api;
@@ -31,15 +31,15 @@ pub(crate) enum Group {
     Engine,
     /// Builds, images, many containers
     Images,
-    /// Managers that agree
+    /// Writes and failover in a cluster of managers
     Cluster,
     /// The planner alone
     Plan,
     /// A leader with thousands of agents
     Agents,
-    /// The swarm's network beside the same made by hand
+    /// Swarm networking compared with a manual setup
     Network,
-    /// The HTTPS proxy beside nginx, and images between nodes beside a registry
+    /// The HTTPS proxy compared with nginx, and image transfer between nodes compared with a registry
     Everyday,
 }
 
@@ -47,7 +47,7 @@ impl Group {
     const ALL: [Self; 7] =
         [Self::Engine, Self::Images, Self::Cluster, Self::Plan, Self::Agents, Self::Network, Self::Everyday];
 
-    /// Name of its table in the document.
+    /// Returns the name of the group's table in the benchmark document.
     fn mark(self) -> &'static str {
         match self {
             Self::Engine => "engine",
@@ -63,15 +63,15 @@ impl Group {
 
 #[derive(clap::Args)]
 pub(crate) struct Options {
-    /// Scenarios of the groups engine and images to run; all when none is named
+    /// Scenarios of the engine and images groups to run; all by default
     scenarios: Vec<String>,
-    /// Groups to run; all when none is named
+    /// Groups to run; all by default
     #[arg(long, value_enum, value_delimiter = ',')]
     only: Vec<Group>,
-    /// Use what is built already, in release, instead of building
+    /// Use the existing release build instead of building
     #[arg(long)]
     no_build: bool,
-    /// Leave Docker out
+    /// Do not measure Docker
     #[arg(long)]
     no_docker: bool,
     /// Write the tables into docs/benchmarks.md
@@ -79,7 +79,7 @@ pub(crate) struct Options {
     write: bool,
 }
 
-/// Runs the wanted groups and prints a table of each.
+/// Runs the selected groups and prints a table for each.
 pub(crate) fn run(options: &Options) -> Result<()> {
     setup::packages()?;
     let groups: Vec<Group> = match options.only.as_slice() {
@@ -106,7 +106,7 @@ struct Run<'a> {
     options: &'a Options,
     cli: PathBuf,
     skep: Skep,
-    /// Where it can run.
+    /// Docker, if it can run on this host.
     docker: Option<Docker>,
 }
 

@@ -1,4 +1,4 @@
-//! The swarm's network beside the same made by hand, on the same machines in the same run.
+//! Compares swarm networking with an equivalent manual setup, on the same hosts in the same run.
 
 use super::machines::until_every;
 use super::table::{Measured, number, plain};
@@ -14,13 +14,13 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 const MACHINES: usize = 5;
 const TOOLS: [(&str, &str); 2] = [("iperf3", "/usr/bin/iperf3"), ("wrk", "/usr/bin/wrk")];
-/// Each pair of values is measured so often, by turns.
+/// Number of rounds. Each round measures both sides of a comparison in turn.
 const ROUNDS: usize = 5;
 const SECONDS: &str = "2";
 const FIRST_ANSWERS: u16 = 50;
 const DEADLINE: Duration = Duration::from_secs(60);
 
-/// Measures skep's network against what an administrator would make by hand.
+/// Compares skep's network with an equivalent manual setup.
 pub(crate) fn measure(skep: &Path) -> Result<String> {
     setup::install(&TOOLS)?;
     let lab = lab(skep, MACHINES)?;
@@ -62,7 +62,7 @@ pub(crate) fn measure(skep: &Path) -> Result<String> {
     Ok(plain(&["scenario", "skep", "beside it", "ratio", "must"].map(str::to_owned), &rows))
 }
 
-/// Starts so many machines on one switch.
+/// Starts a lab with the given number of hosts on one switch.
 pub(crate) fn lab(skep: &Path, machines: usize) -> Result<Lab> {
     Lab::up(&Options {
         name: format!("skl-n{}", std::process::id()),
@@ -76,17 +76,17 @@ pub(crate) fn lab(skep: &Path, machines: usize) -> Result<Lab> {
     })
 }
 
-/// Requests on connections that stay open, and each on a new one.
+/// The request modes: keep-alive connections, or a new connection per request.
 const KINDS: [(&str, &str); 2] = [("requests", "Connection: keep-alive"), ("new connections", "Connection: close")];
 
-/// Where the load comes from and goes to.
+/// The containers that generate and serve the load.
 struct Tasks {
-    /// Process of a container on the first machine, in the service's network.
+    /// Pid of a client container on the first host, in the service's network.
     client: String,
-    /// Another there, whose own rules translate: they have the kernel track all that it sends, which
-    /// would be at the cost of the virtual address if it had the same client.
+    /// Pid of a second client container on that host, with manual DNAT rules. The rules make conntrack track all its
+    /// traffic, which would penalize the virtual IP if both used the same client.
     client_by_hand: String,
-    /// Process of a container on the second, beside the service's one task.
+    /// Pid of a container on the second host, next to the service's only task.
     serving: String,
     vip: String,
     server: String,
@@ -102,8 +102,8 @@ impl Tasks {
         }
         let web = ["web", "--constraint", "node.hostname==h2", "-p", "8080:80", "whoami"];
         manager.ok(&[&create[..], &web].concat())?;
-        // What is measured beside it has a server of its own: one and the same would still remember
-        // the other's connections by the client's ports.
+        // The baseline gets its own server: a shared one would still remember the other side's connections by client
+        // port.
         manager.ok(&[&create[..], &["direct", "--constraint", "node.hostname==h2", "whoami"]].concat())?;
         let container = |node: &Node, name: &str| {
             wait::until("the task", || {
@@ -128,7 +128,7 @@ impl Tasks {
         Ok(Self { client, client_by_hand, serving: serving.to_owned(), vip, server })
     }
 
-    /// An address that nobody has, translated where the client is.
+    /// Sets up DNAT from an unused address to the server in the client's namespace, and returns that address.
     fn address_by_hand(&self, lab: &Lab) -> Result<String> {
         let free = format!("{}.250", self.vip.rsplit_once('.').context("an address")?.0);
         let rules = format!(
@@ -139,7 +139,7 @@ impl Tasks {
         Ok(format!("{free}:80"))
     }
 
-    /// Requests a second from a client's network.
+    /// Measures requests per second from a client's network namespace.
     fn ask(lab: &Lab, client: &str, target: &str, header: &str) -> Result<f64> {
         let inside = ["nsenter", "-t", client, "-n"].map(str::to_owned);
         let command: Vec<String> = inside.into_iter().chain(wrk(target, header)).collect();
@@ -147,7 +147,7 @@ impl Tasks {
     }
 }
 
-/// Ours and the other, measured one after the other in each round.
+/// Measures skep and the baseline alternately in each round.
 pub(super) fn by_turns(
     ours: impl Fn() -> Result<f64>,
     other: impl Fn() -> Result<f64>,
@@ -156,8 +156,8 @@ pub(super) fn by_turns(
     Ok(rounds.into_iter().unzip())
 }
 
-/// Gbit/s through the overlay, and through a bridge and a tunnel of the same kind. That bridge has a namespace of its
-/// own, as the overlay's has: in the machine's, its frames would pass the machine's packet filter.
+/// Measures Gbit/s through the overlay and through an equivalent manual bridge and tunnel. Like the overlay's, that
+/// bridge has its own namespace; in the host's, its frames would pass through the host's packet filter.
 fn throughput(lab: &Lab, tasks: &Tasks) -> Result<(Vec<f64>, Vec<f64>)> {
     let (client, server) = (lab.node(1), lab.node(2));
     for (node, other) in [(client, server), (server, client)] {
@@ -182,7 +182,7 @@ fn throughput(lab: &Lab, tasks: &Tasks) -> Result<(Vec<f64>, Vec<f64>)> {
     )
 }
 
-/// The same beside the machines' own link.
+/// Measures Gbit/s through the overlay and over the hosts' direct link.
 fn beside_no_tunnel(lab: &Lab, tasks: &Tasks) -> Result<(Vec<f64>, Vec<f64>)> {
     let (client, server) = (lab.node(1), lab.node(2));
     let own = "--net=/proc/self/ns/net";
@@ -194,12 +194,13 @@ fn overlay_throughput(lab: &Lab, tasks: &Tasks) -> Result<f64> {
     iperf([lab.node(2), lab.node(1)], inside, tasks.server.trim_end_matches(":80"))
 }
 
-/// Gbit/s from the second machine to the first, each in a network namespace as nsenter names it.
+/// Measures Gbit/s from the second host to the first. `to` and `from` are the nsenter arguments that select the network
+/// namespaces.
 fn iperf([server, client]: [&Node; 2], [to, from]: [&[&str]; 2], address: &str) -> Result<f64> {
     let listen = ["iperf3", "--server", "--one-off"];
     let _server = Ending(server.spawn_inside(&[&["nsenter"], to, &listen].concat())?);
     let send = ["iperf3", "--json", "--time", SECONDS, "--client", address];
-    // Where nobody listens yet it ends well, with an error in its report.
+    // If the server is not listening yet, iperf3 exits successfully with an error in its report.
     wait::until("iperf3 to answer", || {
         let report: Value = serde_json::from_str(&client.inside_ok(&[&["nsenter"], from, &send].concat())?)?;
         let rate = report["end"]["sum_received"]["bits_per_second"].as_f64();
@@ -207,7 +208,7 @@ fn iperf([server, client]: [&Node; 2], [to, from]: [&[&str]; 2], address: &str) 
     })
 }
 
-/// Forwards a port to the task as an administrator would: by DNAT alone.
+/// Forwards a port to the task manually, with DNAT only.
 fn forward_by_hand(lab: &Lab, tasks: &Tasks) -> Result<()> {
     let node = lab.node(2);
     let legs = node.inside_ok(&["nsenter", "-t", &tasks.serving, "-n", "ip", "-4", "-o", "address"])?;
@@ -226,7 +227,7 @@ fn wrk(target: &str, header: &str) -> Vec<String> {
     words.map(str::to_owned).into()
 }
 
-/// Requests a second from the outside machine.
+/// Measures requests per second from the external host.
 fn outside(lab: &Lab, target: &str, header: &str) -> Result<f64> {
     let command = wrk(target, header);
     rate(&lab.outside_ok(&command.iter().map(String::as_str).collect::<Vec<_>>())?)
@@ -238,7 +239,7 @@ fn rate(report: &str) -> Result<f64> {
     Ok(rate.with_context(|| report.to_owned())?.trim().parse()?)
 }
 
-/// Median, and what 99 of 100 do not exceed.
+/// Measures the time to a new service's first response. Returns the median and the 99th percentile.
 fn first_answers(lab: &Lab) -> Result<(String, String)> {
     let manager = lab.node(1);
     let mut values = Vec::new();
@@ -254,7 +255,7 @@ fn first_answers(lab: &Lab) -> Result<(String, String)> {
         });
         let (status, body) = manager.request("POST", "/services/create", Some(&spec), DEADLINE)?;
         ensure!(status == 201, "{body}");
-        // By a machine that neither leads nor runs it.
+        // Go through a host that is not the leader and does not run the task.
         let asked = lab.node(3 + usize::from(port) % (MACHINES - 2));
         let target: SocketAddr = format!("{}:{port}", asked.address()).parse()?;
         let answered = match lab.thread_outside(move || first_answer(target))?.join() {
@@ -272,7 +273,7 @@ fn first_answers(lab: &Lab) -> Result<(String, String)> {
     Ok((Measured::median(values, "ms")?.show(), format!("{} ms", number(worst))))
 }
 
-/// When an address gave its first whole answer, since 1970.
+/// Returns the time of the first complete response from `target`, since the Unix epoch.
 fn first_answer(target: SocketAddr) -> Result<Duration> {
     let ask = || -> Result<bool> {
         let mut stream = TcpStream::connect_timeout(&target, Duration::from_millis(50))?;

@@ -1,4 +1,4 @@
-//! The planner alone: no Raft, no network, one core.
+//! Benchmarks the planner in isolation: no Raft, no network, one core.
 
 use super::table::{exponent, number, plain};
 use crate::sh::{cmd, output, run, say, target};
@@ -17,7 +17,7 @@ struct Planned {
     memory_bytes_per_task: f64,
 }
 
-/// Placements a second at least.
+/// Minimum acceptable number of placements per second.
 const FLOOR: f64 = 100_000.0;
 
 pub(crate) fn measure(build: bool) -> Result<String> {

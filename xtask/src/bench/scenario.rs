@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-/// A line of the comparison and how it is measured.
+/// A row of the comparison table and the function that measures it.
 pub(crate) struct Scenario {
     pub(crate) line: Line,
     pub(crate) run: fn(&mut Bed<'_>) -> Result<Measured>,
@@ -38,13 +38,13 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
     Scenario::new("service100", "100 replicas: create to all running", ["0.4", "0.12"], replicas_100),
 ];
 
-/// Images, made without any registry.
+/// Inputs for the test images, which are built without a registry.
 pub(crate) struct Inputs {
     pub(crate) busybox_tar: PathBuf,
     pub(crate) whoami_context: PathBuf,
 }
 
-/// A running engine in a network namespace of its own.
+/// A test bed: a running engine in its own network namespace.
 pub(crate) struct Bed<'a> {
     engine: &'a dyn Engine,
     cli: &'a Path,
@@ -81,7 +81,7 @@ impl<'a> Bed<'a> {
         Ok(bed)
     }
 
-    /// A folder that goes with the bed.
+    /// Returns a scratch directory that is removed with the test bed.
     pub(crate) fn scratch(&self) -> &Path {
         &self.state
     }
@@ -90,14 +90,14 @@ impl<'a> Bed<'a> {
         self.run_folder.join("api.sock").to_string_lossy().into_owned()
     }
 
-    /// Starts a command inside the namespace; the last started is the daemon.
+    /// Starts a command inside the namespace. The last one started is the daemon.
     fn spawn(&mut self, command: Command) -> Result<()> {
         let log = File::options().create(true).append(true).open(self.state.join("log"))?;
         self.processes.push(self.inside(&command).stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).spawn()?);
         Ok(())
     }
 
-    /// The same command, inside the namespace; what is started is the program itself.
+    /// Wraps a command so that it runs inside the namespace. The spawned process is the command itself, not a wrapper.
     pub(crate) fn inside(&self, command: &Command) -> Command {
         let mut inside = Command::new("nsenter");
         inside.arg(format!("--net=/run/netns/{}", self.namespace)).arg("--").arg(command.get_program());
@@ -150,7 +150,7 @@ impl<'a> Bed<'a> {
         timed(&mut self.command(args))
     }
 
-    /// The same with what BuildKit can do instead of the classic builder.
+    /// Times a CLI command with BuildKit instead of the classic builder.
     pub(crate) fn timed_by_buildkit(&self, args: &[&str]) -> Result<f64> {
         timed(self.command(args).env("DOCKER_BUILDKIT", "1"))
     }
@@ -166,7 +166,7 @@ impl<'a> Bed<'a> {
         Ok(())
     }
 
-    /// Proportional set size of the engine's own processes, MiB.
+    /// Returns the proportional set size of the engine's own processes, in MiB.
     pub(crate) fn memory_mib(&self) -> Result<f64> {
         let run_folder = self.run_folder.to_string_lossy().into_owned();
         let mut kib = 0;
@@ -185,7 +185,7 @@ impl<'a> Bed<'a> {
     }
 }
 
-/// Milliseconds that a command takes.
+/// Runs a command and returns its duration in milliseconds.
 fn timed(command: &mut Command) -> Result<f64> {
     let begin = Instant::now();
     output(command)?;
@@ -275,7 +275,7 @@ fn replicas_100(bed: &mut Bed<'_>) -> Result<Measured> {
     Ok(Measured::once(until_running(bed, "big", 100)?, "s"))
 }
 
-/// Creates a service and waits until the engine itself says that all replicas run.
+/// Creates a service and waits until the engine reports all replicas as running.
 fn until_running(bed: &Bed<'_>, name: &str, replicas: u32) -> Result<f64> {
     let wanted = format!("{replicas}/{replicas}");
     let begin = Instant::now();

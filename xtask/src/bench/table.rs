@@ -1,4 +1,4 @@
-//! Results as tables.
+//! Formats benchmark results as tables.
 
 use anyhow::{Result, ensure};
 use std::fmt::Write as _;
@@ -27,7 +27,7 @@ impl Measured {
     }
 }
 
-/// With as many digits as mean something.
+/// Formats a value with only its significant digits.
 pub(crate) fn number(value: f64) -> String {
     match value.abs() {
         size if size >= 100.0 => format!("{value:.0}"),
@@ -36,13 +36,13 @@ pub(crate) fn number(value: f64) -> String {
     }
 }
 
-/// The power of the size with which a value grows between two sizes.
+/// Returns the scaling exponent between two `(size, value)` points: 1 means linear growth.
 pub(crate) fn exponent(before: (f64, f64), after: (f64, f64)) -> String {
     let exponent = (after.1 / before.1).ln() / (after.0 / before.0).ln();
     if exponent.is_finite() { format!("{exponent:.2}") } else { "-".into() }
 }
 
-/// Name of one line of a comparison, with its floor and aim as a ratio to Docker.
+/// A row of a comparison table, with its minimum and target as ratios to Docker.
 #[derive(Clone, Copy)]
 pub(crate) struct Line {
     pub(crate) name: &'static str,
@@ -51,7 +51,7 @@ pub(crate) struct Line {
     pub(crate) aim: &'static str,
 }
 
-/// One engine's results, by the names of lines.
+/// One engine's results, by row name.
 pub(crate) struct Column {
     pub(crate) label: &'static str,
     pub(crate) values: Vec<(&'static str, Measured)>,
@@ -63,7 +63,7 @@ impl Column {
     }
 }
 
-/// Engines side by side; lines that nobody measured are left out.
+/// Formats the engines' results side by side, omitting rows without measurements.
 pub(crate) fn comparison(lines: &[Line], columns: &[Column]) -> String {
     let labels = columns.iter().map(|column| column.label.to_owned());
     let head: Vec<String> = std::iter::once("scenario".to_owned())
@@ -87,7 +87,7 @@ pub(crate) fn comparison(lines: &[Line], columns: &[Column]) -> String {
     plain(&head, &rows)
 }
 
-/// A table in Markdown.
+/// Formats a Markdown table.
 pub(crate) fn plain(head: &[String], rows: &[Vec<String>]) -> String {
     let mut text = String::new();
     let mut line = |cells: &[String]| {
@@ -100,7 +100,7 @@ pub(crate) fn plain(head: &[String], rows: &[Vec<String>]) -> String {
     text
 }
 
-/// Puts a table between its marks; at the end, with marks, where there are none.
+/// Replaces the table between a group's markers. If the markers are missing, appends them with the table.
 pub(crate) fn replace(text: &str, group: &str, table: &str) -> String {
     let (begin, end) = (format!("<!-- {group}: begin -->"), format!("<!-- {group}: end -->"));
     let parts = text.split_once(&begin).and_then(|(head, rest)| Some((head, rest.split_once(&end)?.1)));

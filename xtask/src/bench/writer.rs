@@ -1,5 +1,5 @@
-//! A client that does next to nothing but wait: sixteen of them share two cores with the engine whose
-//! speed is measured.
+//! A minimal HTTP client that uses almost no CPU, because sixteen of them share two cores with the engine being
+//! measured.
 
 use super::api::{VERSION, service};
 use anyhow::{Context, Result, ensure};
@@ -14,7 +14,7 @@ impl Writer {
         Ok(Self(BufReader::new(UnixStream::connect(socket)?)))
     }
 
-    /// Creates a service that no node runs.
+    /// Creates a service with zero replicas.
     pub(crate) fn create_idle_service(&mut self, name: &str) -> Result<()> {
         let body = service(name, 0).to_string();
         let head = format!("POST /{VERSION}/services/create HTTP/1.1\r\nHost: engine\r\n");
@@ -25,7 +25,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Status and body. Both engines say how long a short answer is.
+    /// Reads a response's status and body. Both engines send `Content-Length` for short responses.
     fn answer(&mut self) -> Result<(String, Vec<u8>)> {
         let mut line = String::new();
         self.0.read_line(&mut line)?;

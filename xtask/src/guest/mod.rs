@@ -1,4 +1,4 @@
-//! The disk image of the emulated Debian 13 server, which [`skep_lab::Guest`] boots.
+//! Builds the disk image of the emulated Debian 13 server, which [`skep_lab::Guest`] boots.
 
 use crate::sh::{cmd, output, say, target};
 use crate::times::Skipped;
@@ -15,10 +15,10 @@ const PACKAGES: [(&str, &str); 4] = [
 ];
 const RECIPE: &str = include_str!("image.sh");
 
-/// Returns the directory of the image, after making the image if it is missing or its recipe has changed.
+/// Returns the image's directory, building the image first if it is missing or its recipe has changed.
 ///
 /// # Errors
-/// [`Skipped`] on another architecture than x86-64; otherwise when a package cannot be had.
+/// [`Skipped`] on architectures other than x86-64; otherwise, a package cannot be obtained.
 pub(crate) fn image() -> Result<PathBuf> {
     if !cfg!(target_arch = "x86_64") {
         return Err(Skipped("the emulated Debian 13 runs x86-64 programs only").into());
@@ -33,7 +33,7 @@ pub(crate) fn image() -> Result<PathBuf> {
     let partial = tempfile::tempdir_in(target())?;
     let made = partial.path().join("image");
     fs::create_dir(&made)?;
-    // In a mount namespace, so that nothing stays mounted when it is interrupted.
+    // Use a mount namespace, so that nothing stays mounted after an interruption.
     let mut make = cmd("unshare", ["--mount", "sh", "xtask/src/guest/image.sh"]);
     output(make.arg(&made).arg(unpack::mirror()?))?;
     fs::write(made.join("recipe"), RECIPE)?;

@@ -1,17 +1,18 @@
-//! Refuses files that import each other in a circle, and folders that do. A module and the files below it are one
-//! unit: they may use each other, as a type and the parts of its `impl` must.
+//! Rejects import cycles between files and between directories. A module and its submodules count as one unit and may
+//! use each other, as a type and the parts of its `impl` must.
 
 use super::imports::{self, Imports, Segments};
 use anyhow::Result;
 use std::path::Path;
 
-/// Describes each circle of the crate in `src`, with the items that it hangs on.
+/// Describes each import cycle of the crate in `src`, with the items that cause it.
 pub(super) fn problems(src: &Path) -> Result<Vec<String>> {
     let circles = circles(&between_siblings(&imports::read(src)?));
     Ok(circles.into_iter().map(|circle| format!("{}: a circle of imports:{circle}", src.display())).collect())
 }
 
-/// Counts an import for the two modules at which the paths part: `a::x` using `b::y` is `a` using `b`.
+/// Attributes each import to the sibling modules where the two paths diverge: `a::x` using `b::y` counts as `a` using
+/// `b`.
 fn between_siblings(files: &Imports) -> Imports {
     let mut lifted = Imports::new();
     for ((from, to), items) in files {

@@ -1,12 +1,12 @@
-//! Refuses a stored or sent field without a default: a new version could not read what an older one wrote.
+//! Rejects serialized fields without a default, because a new version could not read data written by an older one.
 
 use anyhow::Result;
 use quote::ToTokens;
 use syn::{Attribute, Fields, Item};
 
-/// Sources whose `Deserialize` types skep itself writes.
+/// The crates whose `Deserialize` types are written by skep itself.
 const STORING: [&str; 7] = ["model", "cluster", "manager", "agent", "daemon", "netd", "engine"];
-/// Types with the fields that every writer has known, a line each.
+/// The fields that every version has written and that need no default, one type per line.
 const REQUIRED: &str = include_str!("required.txt");
 
 /// Lists a file's fields that have no default and are not in `required.txt`.

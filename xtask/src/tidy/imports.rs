@@ -1,5 +1,5 @@
-//! Finds which module of a crate names items of which other one. Re-exports are followed to the defining module;
-//! code under `#[cfg(test)]` and method calls do not count.
+//! Finds the imports between the modules of a crate. Re-exports are followed to the defining module; code under
+//! `#[cfg(test)]` and method calls do not count.
 
 use anyhow::{Context, Result};
 use proc_macro2::{Spacing, TokenStream, TokenTree};
@@ -10,15 +10,15 @@ use syn::{Item, UseTree};
 
 /// Segments of a path; for a module, from the crate's root.
 pub(super) type Segments = Vec<String>;
-/// The named items, by importing and defining module.
+/// The imported items, keyed by importing and defining module.
 pub(super) type Imports = BTreeMap<(Segments, Segments), BTreeSet<String>>;
 
-/// Ends `use x::x`, which would resolve to itself.
+/// Maximum number of re-exports to follow. Stops the recursion on `use x::x`, which resolves to itself.
 const REEXPORTS_MAX: usize = 8;
 
 #[derive(Default)]
 struct Module {
-    /// Paths by the name that `use` gives them.
+    /// Imported paths, keyed by the name that `use` binds.
     aliases: BTreeMap<String, Segments>,
     named: BTreeSet<Segments>,
 }
@@ -62,7 +62,7 @@ impl Crate {
         Ok(())
     }
 
-    /// Returns the module in which `path` ends, with the item's name there; nothing for a path to a module.
+    /// Resolves `path` to the defining module and the item's name there. Returns `None` for a path to a module.
     fn resolve(&self, from: &[String], path: &[String], hops: usize) -> Option<(Segments, String)> {
         let (first, rest) = path.split_first()?;
         let child = joined(from, first);

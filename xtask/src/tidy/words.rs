@@ -1,8 +1,8 @@
-//! Refuses comments that circumscribe their subject instead of naming it.
+//! Rejects comments that paraphrase their subject instead of naming it.
 
 const RIDDLES: [&str; 8] = ["What", "Who", "Whom", "Whose", "Whoever", "Whatever", "Those", "Of"];
 
-/// Lists the doc comments of a file that begin like a riddle.
+/// Lists the doc comments in a file that begin with a vague word instead of their subject.
 pub(super) fn problems(shown: &str, text: &str) -> Vec<String> {
     let mut problems = Vec::new();
     let mut inside = false;

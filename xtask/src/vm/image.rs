@@ -1,5 +1,5 @@
-//! The boot files: Debian's kernel for clouds, unpacked and not installed, and a first file system that finds this
-//! machine's files.
+//! The virtual machine's boot files: Debian's cloud kernel, unpacked but not installed, and an initramfs that mounts
+//! the host's files.
 
 use crate::sh::{cmd, output, run, say, target};
 use anyhow::{Context, Result};
@@ -8,18 +8,18 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 const META_PACKAGE: &str = "linux-image-cloud-amd64";
-/// Loaded before any file of the host can be seen, with what they depend on.
+/// Kernel modules that are loaded, with their dependencies, before the host's files are mounted.
 const EARLY_MODULES: [&str; 3] = ["virtio_pci", "virtiofs", "overlay"];
 
-/// Paths of the parts.
+/// Paths of the boot files.
 pub(crate) struct Image {
     pub(crate) kernel: PathBuf,
     pub(crate) initramfs: PathBuf,
-    /// As `/lib/modules`.
+    /// The directory that the guest sees as `/lib/modules`.
     pub(crate) modules: PathBuf,
 }
 
-/// Makes what is missing.
+/// Returns the boot files, creating those that are missing.
 pub(crate) fn prepare() -> Result<Image> {
     let folder = target().join("tools/vm");
     let unpacked = folder.join("kernel");
@@ -29,7 +29,7 @@ pub(crate) fn prepare() -> Result<Image> {
     let modules = unpacked.join("lib/modules");
     let version = only_entry(&modules)?;
     let initramfs = folder.join("initramfs.gz");
-    // Made each time: it takes a tenth of a second and holds our own script.
+    // Always rebuilt: it takes a tenth of a second and contains the project's own script.
     make_initramfs(&modules.join(&version), &initramfs)?;
     Ok(Image { kernel: unpacked.join(format!("boot/vmlinuz-{version}")), initramfs, modules })
 }
@@ -85,8 +85,8 @@ fn make_initramfs(modules: &Path, initramfs: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Files to insert, each after those it needs, from the lines of `modules.dep`. A name
-/// that is not there is built into the kernel.
+/// Returns the module files to load in dependency order, from the contents of `modules.dep`. A module that is not
+/// listed is built into the kernel.
 fn load_order(dependencies: &str, wanted: &[&str]) -> Result<Vec<String>> {
     let lines: BTreeMap<&str, Vec<&str>> = dependencies
         .lines()

@@ -1,7 +1,6 @@
-//! `cargo xtask vm -- COMMAND`: runs a command of this machine on Debian's stock kernel,
-//! in an emulated virtual machine. The guest sees this machine's files, copied on write,
-//! and nothing of its processes, network or control groups. That is how cgroup v2, an
-//! older kernel and IPVS are tested wherever the tests run.
+//! `cargo xtask vm -- COMMAND`: runs a host command on Debian's stock kernel, in an emulated virtual machine. The guest
+//! sees the host's files copy-on-write, but none of its processes, network or cgroups. This allows testing cgroup v2,
+//! an older kernel and IPVS on any host.
 
 mod image;
 
@@ -17,48 +16,48 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
-/// The emulator and what it needs; the second one only to look at the balancer.
+/// The emulator and the packages it needs. `ipvsadm` is only used to inspect the load balancer.
 const PACKAGES: [(&str, &str); 3] = [
     ("qemu-system-x86", "/usr/bin/qemu-system-x86_64"),
     ("ipvsadm", "/usr/sbin/ipvsadm"),
     ("busybox-static", "/bin/busybox"),
 ];
 const FILE_SERVER: &str = "/usr/lib/qemu/virtiofsd";
-/// A file server makes its socket before it does anything else.
+/// How long to wait for a virtiofs server's socket, which the server creates first.
 const SOCKET_DEADLINE: Duration = Duration::from_secs(10);
 const POLL: Duration = Duration::from_millis(10);
-/// The kernel would not trust the emulated processors' counters and ask an emulated device for the
-/// time instead, at which every program is several times slower; the others save a little more.
+/// The guest's kernel command line. Without `tsc=reliable`, the kernel reads the time from an emulated device, which
+/// makes every program several times slower. The other options save a little more.
 const KERNEL_OPTIONS: &str = "console=ttyS0 quiet panic=-1 tsc=reliable mitigations=off init_on_alloc=0";
-/// In the machine: a file system of its own in memory, on which programs may mount overlays.
+/// A separate in-memory filesystem in the guest, on which overlays can be mounted.
 pub(crate) const SCRATCH: &str = "/mnt";
-/// Lines of the console that an error shows.
+/// Number of console lines included in an error.
 const CONSOLE_LINES: usize = 30;
 
-/// A command and the machine to run it on.
+/// A command and the settings of the virtual machine that runs it.
 pub(crate) struct Job<'a> {
     /// Program and arguments, as they would be run here from the workspace's root.
     pub(crate) command: &'a [String],
-    /// Set for the command besides its path.
+    /// Environment variables for the command, in addition to `PATH`.
     pub(crate) environment: &'a [(String, String)],
     pub(crate) memory_mib: u32,
     pub(crate) processors: u32,
     pub(crate) timeout: Duration,
 }
 
-/// Runs a command, shows its output while it comes, and gives its exit code.
+/// Runs a command in a virtual machine, streams its output, and returns its exit code.
 ///
 /// # Errors
-/// When the machine cannot be had, dies, or takes too long.
+/// The virtual machine cannot be started, crashes, or times out.
 pub(crate) fn run(job: &Job<'_>) -> Result<u8> {
     let image = prepare()?;
     Machine::start(&image, job)?.finish(job.timeout)
 }
 
-/// Installs the emulator and unpacks the kernel, unless that was done before.
+/// Installs the emulator and unpacks the kernel, unless already done.
 ///
 /// # Errors
-/// When the packages cannot be had.
+/// The packages cannot be obtained.
 pub(crate) fn prepare() -> Result<Image> {
     if !cfg!(target_arch = "x86_64") {
         return Err(Skipped("the virtual machine runs x86-64 programs only").into());
@@ -67,7 +66,7 @@ pub(crate) fn prepare() -> Result<Image> {
     image::prepare()
 }
 
-/// A running machine. Dropping it ends it.
+/// A running virtual machine. Dropping it stops it.
 struct Machine {
     folder: TempDir,
     emulator: Child,
@@ -97,7 +96,7 @@ impl Machine {
         let begin = Instant::now();
         let mut output = File::open(shared.join("output"))?;
         loop {
-            // Looked at before the output, so that none is missed after the end.
+            // Read the exit code before the output, so that no final output is missed.
             let code = fs::read_to_string(shared.join("code")).ok();
             let ended = self.emulator.try_wait()?;
             pass_on(&mut output)?;
@@ -140,7 +139,7 @@ fn pass_on(output: &mut File) -> Result<()> {
     Ok(())
 }
 
-/// The command with its surroundings, for the guest's shell.
+/// Returns the script for the guest's shell: the command with its working directory and environment.
 fn script(job: &Job<'_>) -> String {
     let mut text = format!("cd {}\n", quoted(&root().to_string_lossy()));
     let path = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
@@ -161,7 +160,7 @@ fn serve_files(folder: &Path, socket: &Path, cache: &str) -> Result<Child> {
     let mut child = Command::new(FILE_SERVER)
         .arg(format!("--socket-path={}", socket.display()))
         .args(["-o", &format!("source={}", folder.display()), "-o", &format!("cache={cache}")])
-        // Its limit of open files stays as it is: raising it takes a right that root may lack.
+        // Leave the open file limit unchanged: raising it needs a capability that root may lack.
         .args(["-o", "sandbox=chroot", "--rlimit-nofile=0"])
         .stdin(Stdio::null())
         .stdout(Stdio::null())
@@ -181,8 +180,8 @@ fn serve_files(folder: &Path, socket: &Path, cache: &str) -> Result<Child> {
     Ok(child)
 }
 
-/// Full emulation: a machine that is virtual itself often has a `/dev/kvm` on which a
-/// stock kernel never finishes booting.
+/// Returns the QEMU command. Uses full emulation, because a virtualized host often has a `/dev/kvm` on which a stock
+/// kernel never finishes booting.
 fn emulator(image: &Image, job: &Job<'_>, folder: &Path) -> Command {
     let mut command = Command::new("qemu-system-x86_64");
     let memory = format!("memory-backend-memfd,id=memory,size={}M,share=on", job.memory_mib);

@@ -3,10 +3,10 @@
 use skep_model::{Error, ErrorKind};
 use std::path::{Path, PathBuf};
 
-/// Result inside the image store.
+/// The result type of the image store's internals.
 pub(crate) type ImageResult<T> = std::result::Result<T, ImageError>;
 
-/// An error of the image store, of archives and of registries.
+/// An error from the image store, an archive or a registry.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ImageError {
     #[error("{what} {}: {source}", path.display())]
@@ -40,12 +40,12 @@ pub(crate) enum ImageError {
 }
 
 impl ImageError {
-    /// For `map_err` around file operations.
+    /// Returns a `map_err` closure that adds an operation and a path to an I/O error.
     pub(crate) fn file<'a>(what: &'static str, path: &'a Path) -> impl FnOnce(std::io::Error) -> Self + 'a {
         move |source| Self::File { what, path: path.to_owned(), source }
     }
 
-    /// For `map_err` around calls that have no path.
+    /// Returns a `map_err` closure that adds an operation to an I/O error without a path.
     pub(crate) fn io<E: Into<std::io::Error>>(what: &'static str) -> impl FnOnce(E) -> Self {
         move |source| Self::Io { what, source: source.into() }
     }

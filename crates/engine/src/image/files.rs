@@ -1,4 +1,4 @@
-//! An image's files, as its containers see them.
+//! Access to an image's merged file system, as its containers see it.
 
 use super::ImageStore;
 use super::archive_stream::{ArchiveStream, stream};
@@ -10,24 +10,24 @@ use rustix::fs::OFlags;
 use skep_model::Result;
 use std::path::PathBuf;
 
-/// All layers as one tree, of one image or of several beside each other. They are nowhere but here, and end with
-/// this value.
+/// The merged file systems of one or more images. The mounts are private to this value and disappear when it is
+/// dropped.
 #[derive(Debug)]
 pub struct ImageFiles(Vec<Part>);
 
 #[derive(Debug)]
 struct Part {
-    /// The folder for one of several, as `linux_arm64`; empty for one alone.
+    /// The subdirectory for this platform, such as `linux_arm64`; empty if there is only one image.
     folder: String,
     _tree: Tree,
     root: OwnedFd,
 }
 
 impl ImageStore {
-    /// The files of an image, or of several for as many platforms. Blocking, shortly.
+    /// Mounts the files of one image, or of one image per platform. Blocks briefly.
     ///
     /// # Errors
-    /// There is no such image, or its layers cannot be mounted.
+    /// An image does not exist, or its layers cannot be mounted.
     pub fn files(&self, images: &[String]) -> Result<ImageFiles> {
         let part = |image: &String| {
             let platform = Platform::of(&self.store.index().find(image)?.config);
@@ -43,15 +43,16 @@ impl ImageStore {
 }
 
 impl ImageFiles {
-    /// Folders and the paths of what is in them, valid in this process for as long as this lives.
+    /// Returns each image's subdirectory name and root path. The paths are valid in this process until `self` is
+    /// dropped.
     pub fn roots(&self) -> impl Iterator<Item = (&str, PathBuf)> {
         self.0.iter().map(|part| (part.folder.as_str(), format!("/proc/self/fd/{}/.", part.root.as_raw_fd()).into()))
     }
 
-    /// All of them as a tar.
+    /// Streams all files as a tar archive.
     ///
     /// # Errors
-    /// No thread can be started.
+    /// The packing thread cannot be started.
     pub fn tar(self) -> Result<ArchiveStream> {
         stream(move |writer| {
             let files = |part: &Part| Files {

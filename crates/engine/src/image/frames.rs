@@ -1,5 +1,5 @@
-//! Frames between two nodes: four bytes of length in network order, then as many bytes. A stream of unknown
-//! length is a series of frames that ends with an empty one.
+//! Length-prefixed framing between nodes: a four-byte big-endian length, then the payload. A stream of unknown length
+//! is a series of frames that ends with an empty one.
 
 use std::io::{self, Read, Write};
 
@@ -25,7 +25,7 @@ pub(crate) fn read_number(from: &mut impl Read) -> io::Result<u32> {
     Ok(u32::from_be_bytes(number))
 }
 
-/// Writes each piece as a frame; the caller writes the empty one.
+/// Writes each buffer as one frame. The caller writes the final empty frame.
 pub(crate) struct Writer<W>(pub(crate) W);
 
 impl<W: Write> Write for Writer<W> {
@@ -41,10 +41,10 @@ impl<W: Write> Write for Writer<W> {
     }
 }
 
-/// Reads frames up to the empty one. A stream that ends before it is an error.
+/// Reads frames up to the final empty one. EOF before that frame is an error.
 pub(crate) struct Reader<R> {
     from: R,
-    /// Bytes left of the present frame; `None` after the empty one.
+    /// Bytes left in the current frame; `None` after the final frame.
     left: Option<u32>,
 }
 

@@ -1,4 +1,4 @@
-//! Writes a layer's compressed blob, and hashes it on the way.
+//! Writes a layer's gzip blob and hashes it at the same time.
 
 use super::digest::Hashing;
 use super::error::{ImageError, ImageResult};
@@ -7,7 +7,7 @@ use std::fs::File;
 use std::io::BufWriter;
 use std::path::Path;
 
-/// Fast rather than small: layers are compressed while somebody waits.
+/// The gzip level for layers. It favours speed, because a user is waiting.
 pub(crate) const GZIP_LEVEL: u32 = 1;
 
 /// A gzip file being written, hashed as it goes.

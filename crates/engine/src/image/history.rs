@@ -1,4 +1,4 @@
-//! `docker history`: pure.
+//! Computes the output of `docker history`. Pure.
 
 use super::config;
 use super::index::{Image, Index};
@@ -6,8 +6,8 @@ use skep_model::image::{HistoryEntry, Reference};
 
 const UNKNOWN_ID: &str = "<missing>";
 
-/// Newest entry first. An entry whose image is known here (its own, then the parents' of
-/// local builds) carries that image's id and names.
+/// Returns an image's history, newest first. Entries for the image itself and for its locally built parents include
+/// their ID and tags.
 pub(crate) fn history(index: &Index, image: &Image) -> Vec<HistoryEntry> {
     let mut sizes = image.chain.iter().map(|id| index.layer(id).map_or(0, |layer| layer.size));
     let entries = image.config.history.iter().map(|entry| HistoryEntry {

@@ -1,5 +1,5 @@
-//! The store's index in memory: images, their names and layers. Pure; the store
-//! swaps a changed copy in after writing it to disk.
+//! The image store's in-memory index of images, names and layers. Pure; the store swaps in a modified copy after
+//! writing it to disk.
 
 use super::config::{self, ImageConfig};
 use super::digest::{self, Digest};
@@ -10,26 +10,26 @@ use skep_model::{Error, Result, Timestamp};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
-/// The file's format; another number is refused.
+/// The format version of the index file. Other versions are rejected.
 const FILE_VERSION: u32 = 1;
 
-/// An unpacked layer, as `layer.json` beside it says.
+/// The metadata of an unpacked layer, stored in its `layer.json`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct LayerRecord {
     pub(crate) chain_id: Digest,
     pub(crate) diff_id: Digest,
-    /// Content bytes of regular files.
+    /// Total size of the layer's regular files, in bytes.
     pub(crate) size: u64,
-    /// Bytes of the uncompressed tar.
+    /// Size of the uncompressed tar, in bytes.
     pub(crate) tar_size: u64,
-    /// The compressed tar; `None` when it can be made again from the directory.
+    /// The compressed tar; `None` if it can be rebuilt from the directory.
     pub(crate) blob: Option<BlobRecord>,
     /// Whether a tar-split file beside the directory allows rebuilding the tar.
     #[serde(default)]
     pub(crate) tar_split: bool,
 }
 
-/// A compressed layer among the blobs.
+/// The digest, size and compression of a layer's blob.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct BlobRecord {
     pub(crate) digest: Digest,
@@ -44,17 +44,17 @@ pub(crate) struct ImageRecord {
     /// The image a build step or commit started from.
     pub(crate) parent: Option<Digest>,
     pub(crate) last_tag_time: Timestamp,
-    /// The tags, in familiar form, that it got before `last_tag_time`.
+    /// When each older tag (in familiar form) was added, if before `last_tag_time`.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) tagged_at: BTreeMap<String, Timestamp>,
     /// Time of its last pull, load, import or commit, with or without a tag.
     pub(crate) added_at: Timestamp,
-    /// Blobs that prove to another node that a registry's digest means this image.
+    /// Digests of the manifest blobs that prove to another node that a registry digest refers to this image.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) manifests: BTreeSet<Digest>,
 }
 
-/// An image, ready to be asked about.
+/// An image in the index, with its parsed config and its names.
 #[derive(Debug, Clone)]
 pub(crate) struct Image {
     pub(crate) id: Digest,
@@ -62,18 +62,18 @@ pub(crate) struct Image {
     pub(crate) config: Arc<ImageConfig>,
     /// Chain ids of its layers, bottom first.
     pub(crate) chain: Arc<Vec<Digest>>,
-    /// Names that point here, tags before digests.
+    /// The references to this image, tags before digests.
     pub(crate) names: Vec<Reference>,
-    /// Its config cannot be read, so nobody knows its layers.
+    /// Whether the config is unreadable, in which case the image's layers are unknown.
     pub(crate) is_unreadable: bool,
 }
 
-/// `repositories.json`.
+/// The content of `repositories.json`.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct IndexFile {
     version: u32,
     images: BTreeMap<Digest, ImageRecord>,
-    /// Canonical reference, with a tag or a digest, to image id.
+    /// Image IDs by canonical reference (with a tag or a digest).
     references: BTreeMap<String, Digest>,
 }
 
@@ -90,8 +90,7 @@ impl IndexFile {
         &self.images
     }
 
-    /// In the place of a damaged file: images that were found otherwise, and their names as far as
-    /// the lines that hold them are whole.
+    /// Rebuilds a damaged index file from rediscovered images, recovering names from the lines that are still intact.
     pub(crate) fn found(images: Vec<(Digest, ImageRecord)>, damaged: &[u8]) -> Self {
         let images: BTreeMap<Digest, ImageRecord> = images.into_iter().collect();
         let mut references = BTreeMap::new();
@@ -110,17 +109,17 @@ impl IndexFile {
     }
 }
 
-/// All that is known.
+/// The in-memory index of all images, references and layers.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Index {
     images: BTreeMap<Digest, Arc<Image>>,
     references: BTreeMap<Reference, Digest>,
-    /// By chain id.
+    /// Layers by chain ID.
     layers: HashMap<Digest, Arc<LayerRecord>>,
 }
 
 impl Index {
-    /// Takes over the names of a file whose images were added before; others are dropped.
+    /// Adds the references from an index file. References to images that are not in the index are dropped.
     pub(crate) fn add_references(&mut self, file: &IndexFile) {
         for (name, id) in &file.references {
             match Reference::of_canonical(name) {
@@ -151,7 +150,7 @@ impl Index {
         self.layers.get(chain_id)
     }
 
-    /// The layers of one content, on top of whatever.
+    /// Returns the layers with this diff ID, regardless of their parent.
     pub(crate) fn layers_of(&self, diff_id: &Digest) -> impl Iterator<Item = &Arc<LayerRecord>> {
         self.layers.values().filter(move |layer| layer.diff_id == *diff_id)
     }
@@ -160,8 +159,8 @@ impl Index {
         self.layers.insert(layer.chain_id.clone(), Arc::new(layer));
     }
 
-    /// Takes out the layers that no image uses and `keep` does not hold, topmost first. An image
-    /// whose config cannot be read may use any of them.
+    /// Removes and returns the layers that no image uses and `keep` does not retain. Removes nothing while an image's
+    /// config is unreadable, since it may use any layer.
     pub(crate) fn take_unused_layers(&mut self, keep: impl Fn(&Digest) -> bool) -> Vec<Arc<LayerRecord>> {
         if self.has_unreadable() {
             return Vec::new();
@@ -171,7 +170,7 @@ impl Index {
         unused.iter().filter_map(|id| self.layers.remove(id)).collect()
     }
 
-    /// Every blob something refers to: configs, manifests and compressed layers.
+    /// Returns all referenced blobs: configs, manifests and compressed layers.
     pub(crate) fn used_blobs(&self) -> BTreeSet<Digest> {
         let layers = self.layers.values().filter_map(|layer| layer.blob.as_ref()).map(|blob| blob.digest.clone());
         let manifests = self.images.values().flat_map(|image| &image.record.manifests);
@@ -184,7 +183,7 @@ impl Index {
         self.images.get(id)
     }
 
-    /// One that containers can be made of.
+    /// Returns the image if its config is readable and all its layers are present.
     pub(crate) fn whole_image(&self, id: &Digest) -> Option<&Arc<Image>> {
         self.images.get(id).filter(|image| self.is_whole(image))
     }
@@ -197,7 +196,7 @@ impl Index {
         self.images.values().any(|image| image.is_unreadable)
     }
 
-    /// Says which images lack a layer.
+    /// Logs an error for each image that is missing a layer.
     pub(crate) fn tell_incomplete(&self) {
         for image in self.images.values().filter(|image| !image.is_unreadable && !self.is_whole(image)) {
             tracing::error!(image = %image.id, names = ?image.names, "an image lacks a layer: pull or load it again");
@@ -212,7 +211,8 @@ impl Index {
         })
     }
 
-    /// Keeps the place and the names of an image until it is brought again, or removed.
+    /// Adds a placeholder for an image with an unreadable config, preserving its names until it is pulled again or
+    /// removed.
     pub(crate) fn add_unreadable(&mut self, id: &Digest, record: ImageRecord) {
         self.add_image(id, Arc::default(), record);
         if let Some(image) = self.images.get_mut(id) {
@@ -224,7 +224,7 @@ impl Index {
         self.images.values()
     }
 
-    /// Adds an image, or gives a known one the record's parent if it has none.
+    /// Adds an image. If it already exists, sets its parent from `record` unless it has one.
     pub(crate) fn add_image(&mut self, id: &Digest, config: Arc<ImageConfig>, record: ImageRecord) {
         let chain = Arc::new(digest::chain_ids(&config.rootfs.diff_ids));
         if let Some(known) = self.images.get_mut(id) {
@@ -260,13 +260,14 @@ impl Index {
         self.images.values().any(|image| image.record.parent.as_ref() == Some(id))
     }
 
-    /// As [`Index::find_any`]. A damaged image is as good as none: clients pull it again.
+    /// Finds a usable image like [`Index::find_any`]. A damaged image is reported as missing, so that clients pull it
+    /// again.
     pub(crate) fn find(&self, name: &str) -> Result<&Arc<Image>> {
         let image = self.find_any(name)?;
         if self.is_whole(image) { Ok(image) } else { Err(Error::not_found(format!("No such image: {name}"))) }
     }
 
-    /// Finds by reference, id, `sha256:id` or unique id prefix.
+    /// Finds an image by reference, ID, `sha256:id` or unique ID prefix, even if it is damaged.
     pub(crate) fn find_any(&self, name: &str) -> Result<&Arc<Image>> {
         let missing = || Error::not_found(format!("No such image: {name}"));
         if let Ok(id) = Digest::parse(name) {
@@ -278,14 +279,14 @@ impl Index {
         let prefix = name.strip_prefix("sha256:").unwrap_or(name);
         let is_hex = !prefix.is_empty() && prefix.bytes().all(|b| matches!(b, b'0'..=b'9' | b'a'..=b'f'));
         if !is_hex {
-            // A client pulls what is missing, but not nonsense.
+            // Clients pull on "not found", so report an invalid name as such.
             let is_name = name.is_empty() || name.starts_with("sha256:");
             return Err(if is_name { missing() } else { Reference::parse(name).err().unwrap_or_else(missing) });
         }
         let mut matches = self.images.values().filter(|image| image.id.hex().starts_with(prefix));
         match (matches.next(), matches.next()) {
             (Some(image), None) => Ok(image),
-            // It may still be the name of an image elsewhere.
+            // Report "not found", because this may also be the name of a remote image.
             (Some(_), Some(_)) => Err(Error::not_found(format!("No such image: {name} (several ids begin with it)"))),
             (None, _) => Err(missing()),
         }
@@ -296,7 +297,7 @@ impl Index {
         self.images.get(self.references.get(&reference)?)
     }
 
-    /// Whether `name` names the image by (a prefix of) its id.
+    /// Whether `name` is the image's ID or a prefix of it.
     pub(crate) fn is_id_prefix(image: &Image, name: &str) -> bool {
         let text = image.id.to_string();
         text.starts_with(name) || image.id.hex().starts_with(name)
@@ -308,13 +309,13 @@ impl Index {
         self.references.get(reference)
     }
 
-    /// Points a tag or digest reference at an image, taking it from another if need be.
+    /// Points a tag or digest reference at an image, moving it from another image if necessary.
     pub(crate) fn set_reference(&mut self, reference: Reference, id: &Digest, now: Timestamp) {
         if reference.digest.is_none()
             && let Some(image) = self.images.get_mut(id)
         {
             let image = Arc::make_mut(image);
-            // The other tags keep their times, or one more tag would make an old build the newest under all of them.
+            // Keep the other tags' times; otherwise adding a tag would make an old build the newest under all of them.
             let record = &mut image.record;
             let others = image.names.iter().filter(|name| name.digest.is_none() && **name != reference);
             let with_time = |name: String| {
@@ -374,7 +375,7 @@ impl Index {
     }
 }
 
-/// The form a reference is stored under: a digest makes the tag irrelevant, neither means `latest`.
+/// Normalizes a reference for storage: a digest drops the tag, and a bare name gets `latest`.
 pub(crate) fn stored_form(reference: Reference) -> Reference {
     let mut reference = reference.with_default_tag();
     if reference.digest.is_some() {
@@ -383,7 +384,7 @@ pub(crate) fn stored_form(reference: Reference) -> Reference {
     reference
 }
 
-/// Registry, repository and tag or digest, nothing left out.
+/// Formats a reference in full, with registry, repository and tag or digest.
 pub(crate) fn canonical(reference: &Reference) -> String {
     let mut text = format!("{}/{}", reference.registry, reference.repository);
     if let Some(tag) = &reference.tag {
@@ -441,7 +442,7 @@ mod tests {
         for n in 0..40_u8 {
             index.add_image(&Digest::of(&[n]), Arc::default(), ImageRecord::default());
         }
-        // Forty ids and sixteen digits: some digit starts two of them.
+        // With forty IDs and sixteen digits, two IDs must share a first digit.
         let ambiguous = "0123456789abcdef"
             .chars()
             .any(|c| index.find(&c.to_string()).is_err_and(|e| e.message.contains("several ids begin with it")));

@@ -1,4 +1,4 @@
-//! A tar becomes a layer: hashed, unpacked and, where needed, compressed, in one pass.
+//! Creates a layer from a tar stream, hashing, unpacking and optionally compressing it in one pass.
 
 use super::compress::{self, Compression};
 use super::digest::{Digest, Hashing};
@@ -17,19 +17,19 @@ use std::thread::ScopedJoinHandle;
 
 const PIPE_BUFFER_BYTES: usize = 64 * 1024;
 
-/// The data to keep of a layer besides its unpacked content.
+/// How a layer's original tar is preserved alongside its unpacked content.
 pub(crate) enum Keep {
-    /// Nothing: packing the directory again gives the same tar.
+    /// Store nothing extra: repacking the directory gives the same tar.
     Directory,
-    /// The compressed tar is among the blobs already.
+    /// The compressed tar is already in the blob store.
     Blob(BlobRecord),
-    /// Compress the tar while it passes: a foreign tar cannot be made again from the directory.
+    /// Compress the tar while reading it, because a foreign tar cannot be rebuilt from the directory.
     Compress,
-    /// The tar-split data, which rebuilds the tar from the directory.
+    /// Store tar-split data, which rebuilds the tar from the directory.
     Split,
 }
 
-/// A tar that is unpacked already, while it is not known yet on top of what. Goes when dropped.
+/// An unpacked layer whose parent is not known yet. Its files are removed on drop.
 pub(crate) struct Unpacked {
     directory: Temporary,
     pub(crate) diff_id: Digest,
@@ -42,15 +42,15 @@ pub(crate) struct Unpacked {
 enum Kept {
     Directory,
     Split,
-    /// A blob of the store.
+    /// A blob in the store.
     Blob(BlobRecord),
-    /// In the layer's own directory still.
+    /// A compressed copy that is still in the layer's own directory.
     Whole(BlobRecord),
 }
 
 impl Store {
-    /// Unpacks an uncompressed tar on top of `parent`. `expected` is its diff id, if known.
-    /// The pin keeps the layer until an image uses it. Blocking.
+    /// Unpacks an uncompressed tar as a layer on top of `parent`. `expected` is its diff ID, if known. The pin keeps
+    /// the layer until an image uses it. Blocking.
     pub(crate) fn add_tar(
         self: &Arc<Self>,
         tar: impl Read,
@@ -86,7 +86,7 @@ impl Store {
         Ok(Unpacked { directory, diff_id, tar_size, size: unpacked.size, kept })
     }
 
-    /// Makes an unpacked tar the layer on top of `parent`; see [`Store::add_tar`]. Blocking.
+    /// Adds an unpacked tar to the store as the layer on top of `parent`; see [`Store::add_tar`]. Blocking.
     pub(crate) fn place(
         self: &Arc<Self>,
         unpacked: Unpacked,
@@ -117,7 +117,7 @@ impl Store {
         layer.map(|layer| (layer, pin)).ok_or_else(|| ImageError::Config(format!("layer {chain_id} disappeared")))
     }
 
-    /// [`Store::add_tar`] of a tar of which neither the compression nor the digest is known.
+    /// Adds a layer from a tar stream of unknown compression and digest; see [`Store::add_tar`].
     pub(crate) fn add_foreign_tar(
         self: &Arc<Self>,
         stream: impl Read,
@@ -128,7 +128,7 @@ impl Store {
         self.add_tar(compress::decoder(compression, stream)?, parent, expected, Keep::Compress)
     }
 
-    /// Unpacks a compressed layer that is among the blobs; `content` reads the blob. Blocking.
+    /// Unpacks a compressed layer from the blob store. `content` reads the blob. Blocking.
     pub(crate) fn add_blob_layer(
         self: &Arc<Self>,
         content: impl Read,
@@ -146,7 +146,7 @@ impl Store {
         self.add_tar(compress::decoder(compression, stream)?, parent, Some(expected), keep)
     }
 
-    /// Copies an overlay upper directory as a layer on top of `parent`, but for some paths. Blocking.
+    /// Copies an overlay upper directory to a new layer on top of `parent`, excluding the paths in `without`. Blocking.
     pub(crate) fn add_directory(
         self: &Arc<Self>,
         upper: &Path,
@@ -159,18 +159,18 @@ impl Store {
         )
     }
 
-    /// A layer of this content on top of whatever, pinned with its blob.
+    /// Finds a layer with this diff ID on any parent, and pins it and its blob.
     pub(crate) fn find_content(self: &Arc<Self>, diff_id: &Digest) -> Option<(Arc<LayerRecord>, Vec<Pin>)> {
         self.index().layers_of(diff_id).find_map(|layer| {
             let mut pins = vec![self.pin(&layer.chain_id)];
-            // It may have gone before it was pinned.
+            // The layer may have been removed before it was pinned.
             let layer = self.index().layer(&layer.chain_id).cloned()?;
             pins.extend(layer.blob.as_ref().map(|blob| self.pin(&blob.digest)));
             Some((layer, pins))
         })
     }
 
-    /// Copies a layer that is there on top of another parent. Blocking.
+    /// Copies an existing layer onto another parent. Blocking.
     pub(crate) fn copy_layer(
         self: &Arc<Self>,
         layer: &LayerRecord,
@@ -184,7 +184,7 @@ impl Store {
         piped(|out| self.write_tar(layer, out), |tar| self.add_tar(tar, parent, Some(&layer.diff_id), keep))
     }
 
-    /// The compressed tar of a layer, made and remembered if there is none yet. Blocking.
+    /// Returns a layer's compressed blob, creating and storing it if needed. Blocking.
     pub(crate) fn compressed(self: &Arc<Self>, layer: &LayerRecord) -> ImageResult<(BlobRecord, Pin)> {
         if let Some(blob) = &layer.blob {
             return Ok((blob.clone(), self.pin(&blob.digest)));
@@ -199,13 +199,13 @@ impl Store {
         Ok((blob, pin))
     }
 
-    /// Writes the uncompressed tar of a layer: `tar_size` bytes. Blocking.
+    /// Writes a layer's uncompressed tar (`tar_size` bytes) and verifies its digest. Blocking.
     pub(crate) fn write_tar(&self, layer: &LayerRecord, out: impl Write) -> ImageResult<()> {
         let (_, diff_id, _) = self.write_unchecked_tar(layer, Hashing::new(out))?.finish();
         check_unchanged(layer, diff_id)
     }
 
-    /// [`Store::write_tar`] for a reader that checks the digest itself. Blocking.
+    /// Writes a layer's uncompressed tar for a reader that verifies the digest itself. Blocking.
     pub(crate) fn write_unchecked_tar<W: Write>(&self, layer: &LayerRecord, mut out: W) -> ImageResult<W> {
         match &layer.blob {
             _ if layer.tar_split => {
@@ -225,7 +225,7 @@ impl Store {
     }
 }
 
-/// Ends a compressed file.
+/// Finishes a gzip file and returns its blob record.
 fn end_blob(encoder: Gzip, path: &Path) -> ImageResult<BlobRecord> {
     let (mut file, digest, size) = encoder.finish().map_err(ImageError::file("compressing", path))?.finish();
     file.flush().map_err(ImageError::file("compressing", path))?;
@@ -239,7 +239,7 @@ fn check_unchanged(layer: &LayerRecord, actual: Digest) -> ImageResult<()> {
     Err(ImageError::DigestMismatch { expected: layer.diff_id.to_string(), actual: actual.to_string() })
 }
 
-/// Gives a reader what another thread writes meanwhile.
+/// Runs `write` on another thread and pipes its output to `read`.
 fn piped<T>(
     write: impl FnOnce(&mut BufWriter<io::PipeWriter>) -> ImageResult<()> + Send,
     read: impl FnOnce(&mut dyn Read) -> ImageResult<T>,
@@ -254,12 +254,12 @@ fn piped<T>(
         let tar = Packed { pipe: reader, packer: Some(packer), failure: None };
         let mut tar = io::BufReader::with_capacity(PIPE_BUFFER_BYTES, tar);
         let outcome = read(&mut tar);
-        // What went wrong while packing explains what the unpacker saw.
+        // Prefer the packer's error, which is the cause of the reader's.
         tar.into_inner().failure.map_or(outcome, Err)
     })
 }
 
-/// A tar that another thread packs. Its end is only believed once the packer succeeded.
+/// Reads a tar that another thread is packing. Reports EOF only if the packer succeeded.
 struct Packed<'scope> {
     pipe: io::PipeReader,
     packer: Option<ScopedJoinHandle<'scope, ImageResult<()>>>,

@@ -1,9 +1,8 @@
-//! `docker load`: an archive becomes images. Reads docker archives (`manifest.json`) and
-//! OCI layouts (`index.json`).
+//! Implements `docker load` for Docker archives (`manifest.json`) and OCI layouts (`index.json`).
 //!
-//! Entries come in any order, layers usually before what says where they belong. So layers
-//! are unpacked while they come and find their place in the end; the rest is spread into
-//! numbered files of a temporary directory. Names in the archive are only ever keys of a map.
+//! Entries arrive in any order, usually layers before the manifest. Layers are therefore unpacked as they arrive and
+//! attached to their parents at the end; other entries go to numbered temporary files. Names in the archive are used
+//! only as map keys, never as paths.
 
 use super::compress::{self, Compression};
 use super::config::ImageConfig;
@@ -27,23 +26,23 @@ use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
 use tokio::sync::mpsc::error::TrySendError;
 
-/// Entries of an archive: a few per layer and image.
+/// Maximum number of entries in an archive, which needs a few per layer and image.
 const ENTRIES_MAX: usize = 100_000;
-/// Links from name to name in an archive.
+/// Maximum length of a chain of links in an archive.
 const LINKS_MAX: usize = 16;
-/// Indexes inside indexes.
+/// Maximum nesting depth of OCI indexes.
 const NESTING_MAX: usize = 4;
-/// Where an archive keeps what is named by its digest.
+/// The archive directory that holds blobs by digest.
 const BLOBS: &str = "blobs/sha256";
 const TAR_HEADER_BYTES: usize = 512;
-/// By which a tar is told from a document and from a compressed layer.
+/// The magic bytes that distinguish a tar from a JSON document or a compressed layer.
 const TAR_MAGIC: &[u8] = b"ustar";
 const TAR_MAGIC_AT: usize = 257;
 
-/// A layer of the store, and what keeps it there.
+/// A stored layer and the pin that protects it from garbage collection.
 type Added = (Arc<LayerRecord>, Pin);
 
-/// Loads all images of an archive; gives their names, or ids where they have none. Blocking.
+/// Loads all images of an archive. Returns their names, or the IDs of unnamed ones. Blocking.
 pub(crate) fn load(
     store: &Arc<Store>,
     stream: impl Read,
@@ -60,16 +59,16 @@ pub(crate) fn load(
         })
     });
     drop(work);
-    // It pins layers too.
+    // The archive also pins layers.
     drop(archive);
     // Images loaded so far stay; layers and blobs of an image that failed do not.
     store.collect()?;
     outcome.map(|()| loaded)
 }
 
-/// An archive spread into files.
+/// An image archive extracted to temporary files.
 struct Archive {
-    /// Cleaned name to content.
+    /// Entries by normalized name.
     files: HashMap<PathBuf, Stored>,
     _directory: Temporary,
 }
@@ -84,19 +83,19 @@ enum Content {
         path: PathBuf,
         digest: Digest,
     },
-    /// The tar of a layer, until an image takes it.
+    /// An unpacked layer that no image has claimed yet.
     Layer {
         diff_id: Digest,
         unpacked: Cell<Option<Unpacked>>,
     },
-    /// The tar of a layer that the store has, on top of whatever.
+    /// A layer whose content is already in the store, on any parent.
     Known {
         diff_id: Digest,
         _pins: Vec<Pin>,
     },
 }
 
-/// One image of an archive, in whichever format it was.
+/// One image of an archive, independent of the archive's format.
 struct Wanted {
     config: PathBuf,
     layers: Vec<PathBuf>,
@@ -199,7 +198,7 @@ impl Archive {
         }))
     }
 
-    /// Follows indexes to the manifest for this machine; `None` if what is found is no image.
+    /// Follows indexes to the manifest for the host's platform. Returns `None` if that is not an image.
     fn oci_manifest(&self, descriptor: &Descriptor) -> ImageResult<Option<Manifest>> {
         let mut at = descriptor.clone();
         for _ in 0..NESTING_MAX {
@@ -214,7 +213,7 @@ impl Archive {
         Err(ImageError::Archive("indexes inside indexes".into()))
     }
 
-    /// Prefers this machine's platform among the manifests that are really in the archive.
+    /// Chooses among the manifests present in the archive, preferring the host's platform.
     fn choose<'a>(&self, list: &'a ImageList) -> ImageResult<Option<&'a Descriptor>> {
         let here = Platform::parse("").map_err(ImageError::Model)?;
         let present = |descriptor: &&Descriptor| self.files.contains_key(&blob_name(&descriptor.digest));
@@ -223,7 +222,7 @@ impl Archive {
     }
 }
 
-/// Attestations and other artifacts use manifests too; their config is not an image's.
+/// Whether a manifest describes an image rather than an attestation or another artifact.
 fn is_image(manifest: &Manifest) -> bool {
     matches!(manifest.config.media_type.as_str(), "" | manifest::OCI_CONFIG | manifest::DOCKER_CONFIG)
 }
@@ -241,7 +240,7 @@ fn blob_name(digest: &Digest) -> PathBuf {
     Path::new(BLOBS).join(digest.hex())
 }
 
-/// A name without `.` and `..`.
+/// Normalizes an entry's name by resolving `.` and `..`.
 fn key(name: &Path) -> ImageResult<PathBuf> {
     let mut clean = PathBuf::new();
     for component in name.components() {
@@ -254,10 +253,9 @@ fn key(name: &Path) -> ImageResult<PathBuf> {
     Ok(clean)
 }
 
-/// A layer that need not be unpacked, for the store has one of the digest that is its name.
+/// Finds a stored layer whose diff ID is the entry's name, so that the entry need not be unpacked.
 ///
-/// Finds a stored layer by its name in the archive, whose own content is then ignored: an archive that lies
-/// gets the layer that it names.
+/// The entry's content is ignored: an archive with a wrong name gets the layer that it names.
 fn known(store: &Arc<Store>, name: &Path) -> Option<Content> {
     let hex = name.strip_prefix(BLOBS).ok()?.to_str()?;
     let diff_id = Digest::parse(&format!("sha256:{hex}")).ok()?;
@@ -293,7 +291,7 @@ fn store_file(mut stream: impl Read, path: PathBuf) -> ImageResult<(Content, u64
     Ok((Content::File { path, digest }, count))
 }
 
-/// Loading one archive into the store.
+/// Loads the images of one archive into the store.
 struct Work<'a> {
     store: &'a Arc<Store>,
     archive: &'a Archive,
@@ -303,7 +301,7 @@ struct Work<'a> {
 }
 
 impl Work<'_> {
-    /// Gives the names of the image, or its id.
+    /// Loads one image and returns its names, or its ID if it has none.
     fn image(&mut self, wanted: &Wanted) -> ImageResult<Vec<String>> {
         let blob = self.archive.json(&wanted.config)?;
         let config = ImageConfig::parse(&blob)?;
@@ -355,7 +353,7 @@ impl Work<'_> {
         self.hint(diff_id, layer.tar_size, layer.tar_size)
     }
 
-    /// A layer that another program compressed, or a tar of a kind that was not recognised.
+    /// Adds a layer from a temporary file: a compressed tar, or a tar format that was not recognised.
     fn file(&mut self, path: &Path, digest: &Digest, diff_id: &Digest, parent: Option<&Digest>) -> ImageResult<Added> {
         let open = || File::open(path).map_err(ImageError::file("opening", path));
         let file = open()?;
@@ -370,7 +368,7 @@ impl Work<'_> {
         self.store.add_blob_layer(open()?, digest, total, parent, diff_id)
     }
 
-    /// A layer that the store has on top of other layers.
+    /// Copies a layer that the store already has on a different parent.
     fn copy(&self, actual: &Digest, expected: &Digest, parent: Option<&Digest>) -> ImageResult<Added> {
         if actual != expected {
             return Err(ImageError::DigestMismatch { expected: expected.to_string(), actual: actual.to_string() });
@@ -380,7 +378,7 @@ impl Work<'_> {
         self.store.copy_layer(&layer, parent)
     }
 
-    /// A second name for the spread file: another image of the archive may need it too.
+    /// Hard-links the file into the blob store, because another image of the archive may still need it.
     fn keep_compressed(&self, path: &Path, digest: &Digest) -> ImageResult<()> {
         if self.store.has_blob(digest) {
             return Ok(());
@@ -403,7 +401,7 @@ impl Work<'_> {
         Ok(())
     }
 
-    /// Others may wait for the layer we are working on; a client that does not read must not hold them up.
+    /// Reports progress without blocking, so that a slow client does not delay others waiting for this layer.
     fn hint(&self, diff_id: &Digest, current: u64, total: u64) -> ImageResult<()> {
         let id = Some(diff_id.short().to_owned());
         let status = Progress::Status { id, status: "Loading layer".into(), current, total };

@@ -100,7 +100,7 @@ fn an_oci_layout_with_an_index_inside_the_index() {
     assert_eq!(scratch.load(&files).unwrap(), ["oci:2"]);
 }
 
-/// An archive as `docker save` makes it, of one image for each name, with its layers.
+/// Builds an archive in the format of `docker save`, with one image and its layers per name.
 fn saved(images: &[(&str, &[&[u8]])], content: impl Fn(&Digest, &[u8]) -> Vec<u8>) -> Vec<u8> {
     let name = |digest: &Digest| format!("blobs/sha256/{}", digest.hex());
     let mut files = std::collections::BTreeMap::new();
@@ -147,7 +147,7 @@ fn a_layer_that_is_there_is_taken_from_the_store_whatever_the_archive_has() {
     let index = scratch.store.index();
     let file = scratch.store.diff_path(&index.find("b:1").unwrap().chain[1]).join("one");
     assert_eq!(std::fs::read_to_string(file).unwrap(), "1");
-    // Where the store does not have it, the same lie is found out.
+    // If the store lacks the layer, the wrong name is detected.
     let error = Scratch::new().load_bytes(&archive).unwrap_err();
     assert!(error.contains("does not match its digest"), "{error}");
 }

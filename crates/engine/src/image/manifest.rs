@@ -1,4 +1,4 @@
-//! Manifests and archive indexes: the JSON between registries, archives and us.
+//! JSON types for image manifests, indexes and archive manifests.
 
 use super::config::{ImageConfig, null_is_default};
 use super::digest::Digest;
@@ -19,15 +19,15 @@ pub(crate) const OCI_LAYER: &str = "application/vnd.oci.image.layer.v1.tar";
 pub(crate) const OCI_LAYER_GZIP: &str = "application/vnd.oci.image.layer.v1.tar+gzip";
 pub(crate) const OCI_LAYER_ZSTD: &str = "application/vnd.oci.image.layer.v1.tar+zstd";
 
-/// Every manifest kind we read, as an `Accept` header.
+/// All supported manifest media types, for the `Accept` header.
 pub(crate) const ACCEPTED_MANIFESTS: [&str; 4] = [DOCKER_MANIFEST, DOCKER_LIST, OCI_MANIFEST, OCI_INDEX];
 
-/// The annotation with the whole name of an image in an OCI layout.
+/// The annotation that holds an image's full name in an OCI layout.
 pub(crate) const NAME_ANNOTATION: &str = "io.containerd.image.name";
-/// The annotation that by its specification holds a tag, in practice often a whole name.
+/// The annotation that should hold a tag but in practice often holds a full name.
 pub(crate) const REF_NAME_ANNOTATION: &str = "org.opencontainers.image.ref.name";
 
-/// Points at a blob.
+/// An OCI content descriptor: the media type, digest and size of a blob.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Descriptor {
@@ -41,7 +41,7 @@ pub(crate) struct Descriptor {
     pub(crate) annotations: BTreeMap<String, String>,
 }
 
-/// Points at a blob of no special platform.
+/// Creates a descriptor without a platform or annotations.
 pub(crate) fn descriptor(media_type: &str, digest: &Digest, size: u64) -> Descriptor {
     let (platform, annotations) = (None, BTreeMap::new());
     Descriptor { media_type: media_type.to_owned(), digest: digest.clone(), size, platform, annotations }
@@ -57,7 +57,7 @@ pub(crate) struct Platform {
     pub(crate) variant: String,
 }
 
-/// One image.
+/// An image manifest, which lists the config and layers of one image.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Manifest {
@@ -69,7 +69,7 @@ pub(crate) struct Manifest {
     pub(crate) layers: Vec<Descriptor>,
 }
 
-/// Images for several platforms, or the content of an OCI layout.
+/// A manifest list or OCI index: images for several platforms, or the content of an OCI layout.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct ImageList {
@@ -87,7 +87,7 @@ pub(crate) enum Document {
     List(ImageList),
 }
 
-/// Reads a manifest or a list of manifests, told apart by their fields.
+/// Parses a manifest or a manifest list, distinguishing them by their fields.
 pub(crate) fn parse(body: &[u8]) -> ImageResult<Document> {
     #[derive(Deserialize)]
     #[serde(rename_all = "camelCase")]
@@ -111,7 +111,7 @@ pub(crate) fn parse(body: &[u8]) -> ImageResult<Document> {
 }
 
 impl ImageList {
-    /// The manifest for a platform: of those that run there, the one made for the most of it.
+    /// Returns the manifest that best matches a platform: the highest variant that runs on it.
     pub(crate) fn choose(&self, wanted: &Platform) -> Option<&Descriptor> {
         let runs = wanted.variants_that_run();
         let rank = |descriptor: &Descriptor| {
@@ -124,7 +124,7 @@ impl ImageList {
     }
 }
 
-/// Names of architectures that others use, with ours and the variant they mean.
+/// Architecture aliases, as (alias, canonical name, implied variant).
 const ALIASES: [(&str, &str, &str); 8] = [
     ("x86_64", "amd64", ""),
     ("x86-64", "amd64", ""),
@@ -135,7 +135,7 @@ const ALIASES: [(&str, &str, &str); 8] = [
     ("i486", "386", ""),
     ("i686", "386", ""),
 ];
-/// Architectures whose name may stand alone.
+/// Architectures that are recognised without an `os/` prefix.
 const ARCHITECTURES: [&str; 9] = ["amd64", "arm64", "arm", "386", "ppc64le", "s390x", "riscv64", "loong64", "mips64le"];
 
 impl Platform {
@@ -145,8 +145,7 @@ impl Platform {
         Self { architecture, os, variant: config.variant.clone() }
     }
 
-    /// The same platform in the one form that can be compared: the least variant of 64 bits has no name, and `arm`
-    /// alone means v7.
+    /// Normalizes the platform for comparison: the baseline 64-bit variant is omitted, and plain `arm` means v7.
     fn normal(mut self) -> Self {
         self.architecture.make_ascii_lowercase();
         self.variant.make_ascii_lowercase();
@@ -167,7 +166,7 @@ impl Platform {
         self
     }
 
-    /// Variants whose programs run on this one, the best first.
+    /// Returns the variants whose binaries run on this platform, best first.
     fn variants_that_run(&self) -> Vec<String> {
         let Some(highest) = self.variant.strip_prefix('v').and_then(|number| number.parse::<u32>().ok()) else {
             return vec![self.variant.clone()];
@@ -182,7 +181,7 @@ impl Platform {
         named.map(|number| Self { variant: format!("v{number}"), ..self.clone() }.normal().variant).collect()
     }
 
-    /// Parses `os[/architecture[/variant]]` or `architecture[/variant]`; empty is this machine's.
+    /// Parses `os[/architecture[/variant]]` or `architecture[/variant]`. Empty text means the host's platform.
     pub(crate) fn parse(text: &str) -> Result<Self, skep_model::Error> {
         let here = skep_model::image::host_architecture();
         let mut parts = text.split('/').filter(|part| !part.is_empty()).peekable();
@@ -212,13 +211,13 @@ impl fmt::Display for Platform {
     }
 }
 
-/// The platform that a text means, in one form for all its names; empty is this machine's.
+/// Normalizes a platform string. Returns an empty string for the host's platform.
 pub(crate) fn foreign_platform(text: &str) -> Result<String, skep_model::Error> {
     let (wanted, here) = (Platform::parse(text)?, Platform::parse("")?);
     Ok(if wanted == here { String::new() } else { wanted.to_string() })
 }
 
-/// Whether the image is what a client means by `os/architecture`.
+/// Whether the image matches the platform `os/architecture`.
 #[must_use]
 pub fn is_for(image: &ImageInfo, platform: &str) -> bool {
     let (architecture, os, variant) = (image.architecture.clone(), image.os.clone(), image.variant.clone());
@@ -230,7 +229,7 @@ pub fn is_for(image: &ImageInfo, platform: &str) -> bool {
     })
 }
 
-/// `manifest.json` of a docker archive: one per image.
+/// One image's entry in the `manifest.json` of a Docker archive.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub(crate) struct ArchiveImage {

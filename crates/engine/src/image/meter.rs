@@ -1,45 +1,44 @@
-//! A tar reader's input under watch: a limit on the metadata of one entry, which the
-//! `tar` crate holds in memory without a limit of its own, and a copy of that metadata,
-//! since the crate splits extended headers at newlines and so breaks binary values. An archive that
-//! ends with its last file's content, as Docker's client sends it, is whole.
+//! Wraps a tar reader's input to limit and record each entry's metadata. The `tar` crate buffers metadata without a
+//! limit, and splits pax headers at newlines, which breaks binary values. Also accepts an archive that ends right after
+//! its last file's content, as Docker's client sends it.
 
 use std::cell::{Cell, RefCell};
 use std::io::{self, Read};
 use std::rc::Rc;
 use tar::{EntryType, Header};
 
-/// Headers, long names and extended attributes of one entry; read into memory.
+/// Maximum size of one entry's headers, long names and extended attributes, which are read into memory.
 const ENTRY_METADATA_BYTES_MAX: usize = 1024 * 1024;
 const BLOCK: usize = 512;
 
-/// The other end of a [`Metered`] stream.
+/// Controls a [`Metered`] stream and holds its recorded metadata.
 #[derive(Default)]
 pub(crate) struct Meter {
     /// Bytes read so far.
     position: Cell<u64>,
     /// Where the recorded metadata starts.
     start: Cell<u64>,
-    /// `None` while content is read.
+    /// The metadata recorded so far; `None` while file content is being read.
     metadata: RefCell<Option<Vec<u8>>>,
 }
 
 impl Meter {
-    /// From here on the stream is headers: limited and recorded.
+    /// Marks the start of an entry's headers, which are then limited and recorded.
     pub(crate) fn expect_metadata(&self) {
         self.start.set(self.position.get());
         self.metadata.replace(Some(Vec::new()));
     }
 
-    /// From here on the stream is content. Gives the extended header of the entry just read.
+    /// Marks the start of an entry's content. Returns the pax records of that entry.
     pub(crate) fn expect_content(&self) -> Vec<(Vec<u8>, Vec<u8>)> {
         let metadata = self.metadata.take().unwrap_or_default();
-        // What stands before the first block boundary is padding of the entry before.
+        // Bytes before the first block boundary are the previous entry's padding.
         let padding = (self.start.get() as usize).wrapping_neg() % BLOCK;
         extended_header(metadata.get(padding..).unwrap_or_default())
     }
 }
 
-/// The stream to give to the tar reader.
+/// The input stream for a tar reader, limited and recorded by a [`Meter`].
 pub(crate) struct Metered<R> {
     inner: R,
     meter: Rc<Meter>,
@@ -62,7 +61,7 @@ impl<R: Read> Read for Metered<R> {
         let most = buffer.len().min(left);
         let mut count = self.inner.read(&mut buffer[..most])?;
         if count == 0 && metadata.is_some() {
-            // Some leave out what fills up the last block. Content that is missing stays missing.
+            // Some writers omit the last block's padding, so supply it. Missing content is not filled in.
             count = most.min(self.meter.position.get().wrapping_neg() as usize % BLOCK);
             buffer[..count].fill(0);
         }
@@ -74,7 +73,7 @@ impl<R: Read> Read for Metered<R> {
     }
 }
 
-/// Finds the extended header among the blocks that precede an entry's own header.
+/// Finds the pax extended header among the blocks that precede an entry's own header.
 fn extended_header(mut blocks: &[u8]) -> Vec<(Vec<u8>, Vec<u8>)> {
     while let Some((block, rest)) = blocks.split_at_checked(BLOCK) {
         let header = Header::from_byte_slice(block);
@@ -90,7 +89,8 @@ fn extended_header(mut blocks: &[u8]) -> Vec<(Vec<u8>, Vec<u8>)> {
     Vec::new()
 }
 
-/// `<length> <key>=<value>\n`, the length counting the whole record. Stops where that does not hold.
+/// Parses pax records, `<length> <key>=<value>\n`, where the length covers the whole record. Stops at the first
+/// malformed one.
 fn records(mut data: &[u8]) -> Vec<(Vec<u8>, Vec<u8>)> {
     let mut records = Vec::new();
     while let Some((record, rest)) = next_record(data) {

@@ -1,9 +1,12 @@
-//! Content-addressed images: blobs, layers, references, registries, archives.
+//! The content-addressed image store: blobs, layers, references, registries and archives.
 //!
-//! Below `<data root>/image`: `blobs/sha256/<hex>` (configs, manifests, compressed
-//! layers as pulled), `layers/<chain id>/diff` (unpacked, shared by images, read-only) with
-//! `tar-split.zst` beside it (what else is in the tar of a loaded layer), `tmp/` (never
-//! referenced, emptied at start), `repositories.json`.
+//! Layout below `<data root>/image`:
+//!
+//! * `blobs/sha256/<hex>`: configs, manifests and compressed layers as pulled
+//! * `layers/<chain id>/diff`: unpacked read-only layers, shared by images
+//! * `layers/<chain id>/tar-split.zst`: the rest of a loaded layer's tar
+//! * `tmp/`: unreferenced files, emptied at startup
+//! * `repositories.json`: the index
 
 pub(crate) mod archive_stream;
 pub(crate) mod attributes;
@@ -63,7 +66,7 @@ pub(crate) use store::Temporary;
 use tokio::io::AsyncRead;
 use tokio_util::io::SyncIoBridge;
 
-/// Marks the images that managed plugins run from. They are not for containers of users.
+/// The image comment that marks a managed plugin's root file system. Such images are not for user containers.
 pub(crate) const PLUGIN_COMMENT: &str = "root filesystem of a managed plugin";
 
 /// Credentials for one registry.
@@ -80,29 +83,29 @@ impl std::fmt::Debug for RegistryAuth {
     }
 }
 
-/// One effect of `rmi`.
+/// One result of removing an image: an untagged name or a deleted ID.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Removed {
     Untagged(String),
     Deleted(String),
 }
 
-/// A layer made here: by the builder or by commit.
+/// A layer created locally by the builder or by `commit`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NewLayer {
-    /// `sha256:` of the uncompressed tar.
+    /// The `sha256:` digest of the uncompressed tar.
     pub diff_id: String,
     pub size: u64,
 }
 
-/// A change to an image config that makes a new image on top of a parent.
+/// Describes a new image as a change on top of a parent.
 #[derive(Debug, Clone)]
 pub struct NewImage {
-    /// Image id to build on; `None` is scratch.
+    /// The parent image's ID; `None` for `scratch`.
     pub parent: Option<String>,
-    /// The platform of an image without a parent, as `os/architecture`; empty is this machine's.
+    /// The platform of an image without a parent, as `os/architecture`; empty for the host's.
     pub platform: String,
-    /// `None` for a step that changes only the config.
+    /// The new layer; `None` for a step that changes only the config.
     pub layer: Option<NewLayer>,
     pub config: ContainerConfig,
     pub created: Timestamp,
@@ -119,7 +122,7 @@ pub struct ImageStore {
 }
 
 impl ImageStore {
-    /// Opens or makes the store; drops half-made blobs and layers.
+    /// Opens or creates the store and removes incomplete blobs and layers.
     pub async fn open(config: &EngineConfig) -> Result<Self> {
         let root = config.data_root.join("image");
         let store = blocking(move || {
@@ -136,9 +139,8 @@ impl ImageStore {
         Ok(Self { store: Arc::new(store), registries: Arc::new(Mutex::new(Arc::new(registries))) })
     }
 
-    /// From now on `insecure` registries may show any certificate or none, and `mirrors` are asked before
-    /// Docker's.
-    /// What is on its way goes on as it began.
+    /// Replaces the lists of insecure registries (no valid certificate required) and Docker Hub mirrors. Running
+    /// transfers keep the previous settings.
     pub fn set_registries(&self, insecure: &[String], mirrors: &[String]) {
         let mut present = self.registries.lock().unwrap_or_else(PoisonError::into_inner);
         let (insecure, mirrors) = (insecure.to_vec(), mirrors.to_vec());
@@ -149,23 +151,23 @@ impl ImageStore {
         self.registries.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// A name in `tmp/`, to be made a file or directory; removed with the handle.
+    /// Returns a unique path in `tmp/` for a file or directory, which is removed when the handle is dropped.
     pub(crate) fn temporary(&self) -> Temporary {
         self.store.temporary()
     }
 
-    /// Where the store lives.
+    /// Returns the store's root directory.
     pub fn root(&self) -> &Path {
         self.store.root()
     }
 
-    /// By reference, id, `sha256:id` or unique id prefix. `No such image: x` otherwise.
+    /// Finds an image by reference, ID, `sha256:id` or unique ID prefix. Fails with `No such image: x`.
     pub fn resolve(&self, name: &str) -> Result<ImageInfo> {
         let index = self.store.index();
         index.find(name).map(|image| index.info(image))
     }
 
-    /// All images, newest first, without those of plugins.
+    /// Lists all images except those of plugins, newest first.
     pub fn list(&self) -> Vec<ImageInfo> {
         let index = self.store.index();
         let images = index.images().filter(|image| image.config.comment != PLUGIN_COMMENT);
@@ -174,27 +176,27 @@ impl ImageStore {
         images
     }
 
-    /// Ids of the images that plugins run from.
+    /// Returns the IDs of the images that plugins run from.
     pub(crate) fn of_plugins(&self) -> Vec<String> {
         let index = self.store.index();
         let images = index.images().filter(|image| image.config.comment == PLUGIN_COMMENT);
         images.map(|image| image.id.to_string()).collect()
     }
 
-    /// Bytes of all layers of all images, each counted once.
+    /// Returns the total size of all images' layers, counting shared layers once.
     pub(crate) fn layer_bytes(&self) -> u64 {
         let index = self.store.index();
         let chains: std::collections::BTreeSet<_> = index.images().flat_map(|image| image.chain.iter()).collect();
         chains.into_iter().filter_map(|chain_id| index.layer(chain_id)).map(|layer| layer.size).sum()
     }
 
-    /// Newest entry first.
+    /// Returns an image's history, newest entry first.
     pub fn history(&self, name: &str) -> Result<Vec<HistoryEntry>> {
         let index = self.store.index();
         index.find(name).map(|image| history::history(&index, image))
     }
 
-    /// Unpacked layer directories, topmost first: overlayfs's `lowerdir` order.
+    /// Returns an image's unpacked layer directories, topmost first, as overlayfs expects for `lowerdir`.
     pub fn layer_dirs(&self, image_id: &str) -> Result<Vec<PathBuf>> {
         let index = self.store.index();
         let image = index.find(image_id)?;
@@ -204,7 +206,7 @@ impl ImageStore {
         Ok(image.chain.iter().rev().map(|chain_id| self.store.diff_path(chain_id)).collect())
     }
 
-    /// Pulls and returns the image. Neither tag nor digest means `latest`.
+    /// Pulls and returns an image. A reference without a tag or digest means `latest`.
     ///
     /// # Errors
     /// `manifest for x not found: ...` and `pull access denied for x, ...` are not-found errors.
@@ -218,7 +220,7 @@ impl ImageStore {
         self.pull_as(reference, platform, true, None, auth, progress).await
     }
 
-    /// [`ImageStore::pull`], of only those layers that `nearer` does not bring.
+    /// Pulls an image, downloading only the layers that `nearer` does not provide.
     pub async fn pull_rest(
         &self,
         reference: &str,
@@ -229,7 +231,7 @@ impl ImageStore {
         self.pull_as(reference, None, true, nearer, auth, progress).await
     }
 
-    /// [`ImageStore::pull`]; unless `is_named`, the reference stays with the image that has it here.
+    /// Pulls an image with all options. Unless `is_named`, the reference keeps pointing to its current local image.
     pub(crate) async fn pull_as(
         &self,
         reference: &str,
@@ -254,12 +256,12 @@ impl ImageStore {
         self.resolve(&id.to_string())
     }
 
-    /// Pushes a tag; layers made here are compressed first, once.
+    /// Pushes a tagged image. Locally created layers are compressed first, and only once.
     pub async fn push(&self, reference: &str, auth: Option<RegistryAuth>, progress: ProgressSender) -> Result<()> {
         self.push_images(reference, &[], auth, progress).await
     }
 
-    /// [`ImageStore::push`]; `images`, one for each platform, become a list that the tag names in the registry.
+    /// Pushes a tag. If `images` is not empty, pushes them as a manifest list with one image per platform.
     pub async fn push_images(
         &self,
         reference: &str,
@@ -272,7 +274,7 @@ impl ImageStore {
         registry::push(&self.store, &self.registries(), what, auth.as_ref(), &progress, now()).await
     }
 
-    /// The `config.json` of a plugin in a registry.
+    /// Fetches a plugin's `config.json` from a registry.
     pub(crate) async fn plugin_config(&self, reference: &Reference, auth: Option<&RegistryAuth>) -> Result<Vec<u8>> {
         registry::plugin::config(&self.registries(), reference, auth).await
     }
@@ -286,7 +288,7 @@ impl ImageStore {
         registry::plugin::pull(&self.store, &self.registries(), reference, auth, progress, now()).await
     }
 
-    /// `plugin` is the image it runs from, and its `config.json`.
+    /// Pushes a plugin. `plugin` is its image and its `config.json`.
     pub(crate) async fn push_plugin(
         &self,
         reference: &Reference,
@@ -297,26 +299,26 @@ impl ImageStore {
         registry::push_plugin(&self.store, &self.registries(), reference, plugin, auth, progress).await
     }
 
-    /// Whether a registry (`host[:port]` or URL) takes the credentials.
+    /// Verifies credentials against a registry (`host[:port]` or URL).
     ///
     /// # Errors
-    /// `Unauthenticated` when it does not; others when it cannot be asked.
+    /// `Unauthenticated` if they are rejected; other kinds if the registry cannot be queried.
     pub async fn login(&self, server: &str, auth: &RegistryAuth) -> Result<()> {
         registry::login(&self.registries(), server, auth).await
     }
 
-    /// Digest and platforms (os, architecture) of a remote reference, without pulling.
+    /// Fetches the digest and platforms of a remote reference without pulling it.
     pub async fn remote_digest(&self, reference: &str, auth: Option<RegistryAuth>) -> Result<RemoteDescriptor> {
         let reference = Reference::parse(reference)?.with_default_tag();
         registry::remote_digest(&self.registries(), &reference, auth.as_ref()).await
     }
 
-    /// All tags that a registry has of a repository.
+    /// Lists a repository's tags in its registry.
     pub async fn remote_tags(&self, repository: &str, auth: Option<RegistryAuth>) -> Result<Vec<String>> {
         registry::remote_tags(&self.registries(), &Reference::parse(repository)?, auth.as_ref()).await
     }
 
-    /// `docker import`: a root filesystem tar becomes a one-layer image. Returns its id.
+    /// Creates a single-layer image from a root file system tar (`docker import`) and returns its ID.
     pub async fn import(
         &self,
         tar: impl AsyncRead + Send + Unpin + 'static,
@@ -334,8 +336,8 @@ impl ImageStore {
         for_client(move || create::import(&store, reader, name, message, (&config, &platform), created, now())).await
     }
 
-    /// `docker load`: a docker archive or an OCI layout. Reports Docker's `Loaded image: x`
-    /// lines itself; gives the names, or ids of images without one.
+    /// Loads a Docker archive or an OCI layout (`docker load`) and reports `Loaded image: x` lines. Returns the names,
+    /// or the IDs of unnamed images.
     pub async fn load(
         &self,
         tar: impl AsyncRead + Send + Unpin + 'static,
@@ -346,15 +348,15 @@ impl ImageStore {
         for_client(move || load::load(&store, reader, &progress, now())).await
     }
 
-    /// `docker save`: an archive that is both a docker archive and an OCI layout.
-    /// A failure on the way is an error of the reading.
+    /// Streams an archive that is both a Docker archive and an OCI layout (`docker save`). Later failures surface as
+    /// read errors.
     pub async fn save(&self, names: &[String]) -> Result<Box<dyn AsyncRead + Send + Unpin>> {
         let plan = save::plan(&self.store, names)?;
         Ok(save::stream(Arc::clone(&self.store), plan))
     }
 
-    /// [`ImageStore::save`] of one image under other names than it has here. Several images are one for as many
-    /// platforms.
+    /// Saves an image under the given `names` instead of its local ones. Several images are saved as one multi-platform
+    /// image.
     pub async fn save_as(&self, images: &[String], names: &[String]) -> Result<Box<dyn AsyncRead + Send + Unpin>> {
         let names = names.iter().map(|name| create::tag_name(name)).collect::<Result<_>>()?;
         let plan = save::plan(&self.store, images)?;
@@ -362,7 +364,7 @@ impl ImageStore {
         Ok(save::stream(Arc::clone(&self.store), plan))
     }
 
-    /// Gives an image one more name, taking the name from another image if need be. Blocking, shortly.
+    /// Adds a tag to an image, moving it from another image if necessary. Blocks briefly.
     pub fn tag(&self, name: &str, target: &str) -> Result<()> {
         let target = create::tag_name(target)?;
         self.store.change(|index| {
@@ -372,7 +374,8 @@ impl ImageStore {
         })
     }
 
-    /// `in_use` answers which containers (id, running) use an image id. Blocking: removes files.
+    /// Removes or untags an image. `in_use` returns the containers (ID, is running) that use an image ID. Blocks while
+    /// files are deleted.
     pub fn remove(
         &self,
         name: &str,
@@ -382,12 +385,12 @@ impl ImageStore {
         remove::remove(&self.store, name, force, in_use)
     }
 
-    /// [`ImageStore::remove`] that leaves the untagged images below.
+    /// Removes an image like [`ImageStore::remove`], but keeps its untagged parents.
     pub(crate) fn remove_alone(&self, name: &str, force: bool, in_use: InUse<'_>) -> Result<Vec<Removed>> {
         remove::remove_alone(&self.store, name, force, in_use)
     }
 
-    /// Removes all of these that nothing stands against.
+    /// Removes the named images, skipping those that cannot be removed.
     pub(crate) fn prune(&self, names: &[String], in_use: InUse<'_>) -> Result<Vec<Removed>> {
         remove::prune(&self.store, names, in_use)
     }
@@ -397,7 +400,8 @@ impl ImageStore {
         self.commit_without(parent_image, upper, BTreeSet::new()).await
     }
 
-    /// [`ImageStore::commit_dir`] that leaves out some paths, relative to `upper`.
+    /// Stores a directory as a layer like [`ImageStore::commit_dir`], excluding the paths in `without` (relative to
+    /// `upper`).
     pub(crate) async fn commit_without(
         &self,
         parent_image: Option<&str>,
@@ -412,33 +416,33 @@ impl ImageStore {
         let upper = upper.to_owned();
         blocking(move || {
             let (layer, _pin) = store.add_directory(&upper, without, parent.as_ref())?;
-            // Until `commit_image`, which lets go of it, or the next start.
+            // Pin the layer until `commit_image` releases it or the daemon restarts.
             store.hold(&layer.chain_id);
             Ok(NewLayer { diff_id: layer.diff_id.to_string(), size: layer.size })
         })
         .await
     }
 
-    /// A layer of another image for [`ImageStore::commit_image`], on top of the same layers.
+    /// Reuses another image's layer, which has the same parent layers, for [`ImageStore::commit_image`].
     pub(crate) fn reuse_layer(&self, parent_image: Option<&str>, diff_id: &str) -> Result<NewLayer> {
         create::reuse_layer(&self.store, parent_image, diff_id)
     }
 
-    /// Makes an image of a parent and a change. Returns its id (`sha256:...`).
+    /// Creates an image from a parent and a change. Returns its ID (`sha256:...`).
     pub async fn commit_image(&self, image: NewImage) -> Result<String> {
         let store = Arc::clone(&self.store);
         blocking(move || create::commit(&store, &image)).await
     }
 
-    /// Makes images of changes to the config alone, each on top of the one before and the
-    /// first on its own parent. All or none. Returns their ids in order.
+    /// Atomically creates a chain of images from config-only changes, each based on the previous one and the first on
+    /// its own parent. Returns their IDs in order.
     pub async fn commit_chain(&self, images: Vec<NewImage>) -> Result<Vec<String>> {
         let store = Arc::clone(&self.store);
         blocking(move || create::commit_chain(&store, &images)).await
     }
 }
 
-/// Runs work on what a client sends.
+/// Runs store work that reads from a client on a dedicated thread.
 async fn for_client<T: Send + 'static>(work: impl FnOnce() -> ImageResult<T> + Send + 'static) -> Result<T> {
     match own_thread::start("image", work)?.await {
         Ok(outcome) => outcome.map_err(Error::from),
@@ -446,7 +450,7 @@ async fn for_client<T: Send + 'static>(work: impl FnOnce() -> ImageResult<T> + S
     }
 }
 
-/// Runs file work where it may block.
+/// Runs file work on the blocking thread pool.
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> ImageResult<T> + Send + 'static) -> Result<T> {
     match tokio::task::spawn_blocking(work).await {
         Ok(outcome) => outcome.map_err(Error::from),
@@ -460,7 +464,7 @@ pub struct RemoteDescriptor {
     pub media_type: String,
     pub digest: String,
     pub size: u64,
-    /// (architecture, os)
+    /// The supported platforms, as (architecture, os).
     pub platforms: Vec<(String, String)>,
 }
 
@@ -487,7 +491,7 @@ pub(crate) fn fuzz_layer(bytes: &[u8]) {
     if let Ok((compression, stream)) = compress::detect(bytes)
         && let Ok(content) = compress::decoder(compression, stream)
     {
-        // What compresses well would fill memory with nothing.
+        // Limit the input, because highly compressible data would fill memory.
         let _ = unpack::unpack(std::io::Read::take(content, 1 << 20), &root);
     }
     let beside = std::fs::read_dir(place.path()).expect("the folder is there").count();

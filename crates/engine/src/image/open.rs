@@ -1,8 +1,7 @@
-//! Finds the images at a start, whatever state their files are in.
+//! Opens the image store at startup and repairs damaged files.
 //!
-//! The content of a damaged file is recovered as far as possible: a list of images in the configs
-//! that lie there, the record of a layer in its content and its image. While something is not
-//! certain, nothing counts as unused.
+//! A damaged index is rebuilt from the stored configs, and a damaged layer record from the layer's content and its
+//! image. While any doubt remains, nothing is treated as unused.
 
 use super::compress::{self, Compression};
 use super::config::ImageConfig;
@@ -19,7 +18,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 impl Store {
-    /// Opens or makes the store below `root`; drops what nothing refers to. Blocking.
+    /// Opens or creates the store below `root` and removes unreferenced content. Blocking.
     pub(crate) fn open(root: PathBuf) -> ImageResult<Self> {
         if let Err(error) = tree::remove_path(&root.join("tmp")) {
             tracing::warn!(%error, "temporary files of the image store stay");
@@ -46,7 +45,8 @@ impl Store {
         Ok(store)
     }
 
-    /// Returns the folders whose record cannot be read, and whether all folders were seen.
+    /// Loads the layer records. Returns the directories with an unreadable record, and whether the listing was
+    /// complete.
     fn load_layers(&self, index: &mut Index) -> (Vec<PathBuf>, bool) {
         let (folders, complete) = children(&self.root().join("layers"));
         let mut unreadable = Vec::new();
@@ -62,7 +62,7 @@ impl Store {
         (unreadable, complete)
     }
 
-    /// Returns whether the list of images is what was written last.
+    /// Loads the image index. Returns `false` if it had to be rebuilt, now or at an earlier start.
     fn load_images(&self, index: &mut Index) -> ImageResult<bool> {
         let path = self.index_path();
         let parse = |bytes: Vec<u8>| match IndexFile::parse(&bytes) {
@@ -106,7 +106,7 @@ impl Store {
         index.add_references(file);
     }
 
-    /// Lists the images anew after the list was damaged, and puts that aside.
+    /// Rebuilds a damaged image index from the stored configs and renames the damaged file aside.
     fn find_again(&self, index: &mut Index, error: &Unreadable) -> ImageResult<()> {
         let file = IndexFile::found(self.find_configs(index, &error.bytes), &error.bytes);
         self.add_listed(index, &file);
@@ -123,13 +123,13 @@ impl Store {
         let written = serde_json::to_vec_pretty(&index.to_file()).map_err(std::io::Error::from);
         let written = written.and_then(|bytes| state_file::replace_json(&error.path, &bytes, Durability::Durable));
         if let Err(error) = written {
-            // The next start finds them again.
+            // The next startup rebuilds the index again.
             tracing::error!(%error, "cannot write the list of images");
         }
         Ok(())
     }
 
-    /// Each config that lies there, and whose layers do, is an image.
+    /// Finds images by scanning the blobs for configs whose layers all exist.
     fn find_configs(&self, index: &Index, bytes: &[u8]) -> Vec<(Digest, ImageRecord)> {
         let mut known: Map<String, Value> = take(&mut state_file::fields(bytes), "images");
         let compressed = index.used_blobs();
@@ -147,7 +147,7 @@ impl Store {
         images.map(|id| (id.clone(), take(&mut known, &id.to_string()))).collect()
     }
 
-    /// Makes new records for layers that images use. What none uses was never finished.
+    /// Rebuilds the damaged records of layers that images use. Unused ones were never finished and are removed.
     fn mend_layers(&self, index: &mut Index, folders: Vec<PathBuf>, is_certain: bool) {
         for path in folders {
             let used = digest_of(&path).and_then(|chain_id| Some((index.content_of(&chain_id)?, chain_id)));
@@ -177,7 +177,7 @@ impl Store {
         if self.write_tar(&layer, &mut tar).is_err() {
             layer.blob = self.find_compressed(index, &layer.diff_id);
             tar = Hashing::new(std::io::sink());
-            // One that does not come out as it was serves containers all the same; a push will tell.
+            // A layer whose tar cannot be reproduced still works for containers; a push will report the mismatch.
             let _ = self.write_tar(&layer, &mut tar);
         }
         layer.tar_size = tar.bytes();
@@ -191,7 +191,7 @@ impl Store {
         Ok(layer)
     }
 
-    /// The blob that a layer was unpacked from, by its content: no other layer has it.
+    /// Finds the blob that a layer was unpacked from, by hashing the content of unreferenced blobs.
     fn find_compressed(&self, index: &Index, diff_id: &Digest) -> Option<BlobRecord> {
         let used = index.used_blobs();
         let content = |path: &Path| -> Option<(Digest, bool)> {
@@ -223,7 +223,7 @@ impl Store {
         }
     }
 
-    /// Keeps what seems unused from being collected with the next image that is removed.
+    /// Pins apparently unused content, so that the next image removal does not garbage-collect it.
     fn hold_unused(&self, index: &Index) {
         index.clone().take_unused_layers(|_| false).iter().for_each(|layer| self.hold(&layer.chain_id));
         let used = index.used_blobs();
@@ -232,12 +232,12 @@ impl Store {
     }
 }
 
-/// Blobs and layers are named after their digest.
+/// Returns the digest that a blob or layer path is named after.
 fn digest_of(path: &Path) -> Option<Digest> {
     Digest::parse(&format!("sha256:{}", path.file_name()?.to_str()?)).ok()
 }
 
-/// Lists a folder, and returns whether the list is complete.
+/// Lists a directory, and returns whether the list is complete.
 fn children(folder: &Path) -> (Vec<PathBuf>, bool) {
     let mut complete = true;
     let mut note = |error: std::io::Error| {

@@ -4,8 +4,7 @@ use std::fs;
 
 const LIST: &str = "image/repositories.json";
 
-/// Ways to damage a file: gone, empty, cut in half, with some random bytes, with a word from the
-/// future, unreadable.
+/// Ways to damage a file: deleted, empty, truncated, corrupted, written by a newer version, unreadable.
 fn damages() -> [fn(&Path); 6] {
     [
         |path| fs::remove_file(path).unwrap(),
@@ -69,7 +68,7 @@ fn names_in_whole_lines_are_found_again() {
 fn nothing_counts_as_unused_while_a_damaged_list_is_there() {
     let dir = tempfile::tempdir().unwrap();
     import(&open(&dir), "a", "1").unwrap();
-    // As of an image whose config went with the list.
+    // Simulates a layer whose image config was lost along with the index.
     let store = open(&dir);
     drop(store.add_foreign_tar(&super::super::store::tests::tar_of(&[("x", "y")])[..], None, None).unwrap());
     fs::write(dir.path().join(LIST), "{").unwrap();

@@ -1,12 +1,11 @@
-//! A directory becomes a tar: the same bytes for the same content, wherever it lies.
+//! Packs a directory into a reproducible tar: equal content gives equal bytes, wherever it is stored.
 //!
-//! Order, owners, modes, whole seconds of the modification time, hard links and extended
-//! attributes are kept; what differs between two copies of the same content is not.
-//! The directory may belong to a running container, so it is not trusted: everything
-//! goes through directory descriptors and no link is followed.
+//! Order, owners, modes, modification times in whole seconds, hard links and extended attributes are kept; anything
+//! that differs between copies of the same content is not. The directory may belong to a running container and is
+//! untrusted, so all access goes through directory descriptors and no symlink is followed.
 //!
-//! A layer is whole or an error. In a container others work meanwhile: what they remove is left out,
-//! and what they write is cut at the length it was announced with.
+//! A layer is packed completely or not at all. A container's files may change meanwhile: removed files are skipped, and
+//! growing files are cut at the size in their header.
 
 use super::error::{ImageError, ImageResult};
 use super::pack_header::{described, fill, header, time_of};
@@ -27,13 +26,14 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use tar::{EntryType, Header};
 
-/// Longer names and link targets go into an entry of their own.
+/// Maximum length of a name or link target in a tar header. Longer ones get a separate GNU entry.
 const HEADER_NAME_BYTES_MAX: usize = 100;
-/// The kernel's limits for one attribute and for the list of names.
+/// The kernel's size limit for one xattr value and for the list of xattr names.
 const XATTR_BYTES_MAX: usize = 64 * 1024;
 /// The extended attribute that holds file capabilities.
 const CAPABILITY_XATTR: &str = "security.capability";
-/// From `linux/magic.h`: proc, sysfs, cgroup, cgroup2, devpts, mqueue, debugfs, tracefs, securityfs, bpf.
+/// Magic numbers of kernel file systems, from `linux/magic.h`: proc, sysfs, cgroup, cgroup2, devpts, mqueue, debugfs,
+/// tracefs, securityfs, bpf.
 const KERNEL_FILESYSTEMS: [u32; 10] = [
     0x9fa0,
     0x6265_6572,
@@ -51,7 +51,7 @@ type LeavesOut = Box<dyn FnMut(&Path, &Stat) -> bool>;
 
 /// How a volume is packed.
 pub(crate) struct VolumeOptions {
-    /// Is asked about each regular file of one name, before it is read.
+    /// Called for each regular file with a single link before it is read. Returning `true` skips the file.
     pub(crate) leaves_out: LeavesOut,
     /// Total size of the files that may be written as sparse entries. The holes of further ones are written as zeros.
     pub(crate) sparse_bytes_max: u64,
@@ -65,34 +65,34 @@ impl Default for VolumeOptions {
 
 /// The kind of directory being packed.
 pub(crate) enum Content {
-    /// Its marks of overlayfs, deleted names and opaque directories, become `.wh.` names.
+    /// An image layer. Overlayfs whiteouts and opaque directories become `.wh.` entries.
     Layer {
-        /// Paths that are left out.
+        /// Paths to exclude.
         without: BTreeSet<PathBuf>,
     },
     Container(Files),
-    /// Packed with all attributes and exact times; a file that cannot be read is an error.
+    /// A volume, packed with all attributes and exact times. An unreadable file is an error.
     Volume(VolumeOptions),
 }
 
-/// Files of a container.
+/// Options for packing files from a container.
 pub(crate) struct Files {
     /// The name of the directory itself in the archive.
     pub(crate) name: PathBuf,
-    /// Where the container has it.
+    /// The directory's path inside the container.
     pub(crate) place: PathBuf,
-    /// Packs each mount point as an empty file or directory.
+    /// Whether to pack each mount point as an empty file or directory.
     pub(crate) without_mounts: bool,
-    /// They are seen from outside of a container that has users of its own.
+    /// The container's user namespace range, if host owners must be translated to container IDs.
     pub(crate) users: Option<UserRange>,
 }
 
-/// Writes all below `directory`, but not the directory itself, to `out`; gives `out` back.
+/// Packs the content of `directory`, without the directory itself, into `out` and returns `out`.
 pub(crate) fn pack<W: Write>(directory: &Path, out: W) -> ImageResult<W> {
     pack_without(directory, BTreeSet::new(), out)
 }
 
-/// [`pack`] that leaves out some paths, relative to `directory`.
+/// Packs a directory like [`pack`], excluding the paths in `without` (relative to `directory`).
 pub(crate) fn pack_without<W: Write>(directory: &Path, without: BTreeSet<PathBuf>, out: W) -> ImageResult<W> {
     let root = tree::open_root(directory)?;
     let mut packer = Packer::new(Content::Layer { without }, out);
@@ -100,12 +100,12 @@ pub(crate) fn pack_without<W: Write>(directory: &Path, without: BTreeSet<PathBuf
     packer.finish()
 }
 
-/// Writes a directory of a container and all below it. Without a name, only what is below it.
+/// Packs a container's directory and its content. If `files.name` is empty, packs only the content.
 pub(crate) fn pack_files<W: Write>(directory: &OwnedFd, files: Files, out: W) -> ImageResult<W> {
     pack_trees([(directory, files)].into_iter(), out)
 }
 
-/// [`pack_files`] for several directories.
+/// Packs several directories into one archive, each like [`pack_files`].
 pub(crate) fn pack_trees<'a, W: Write>(trees: impl Iterator<Item = (&'a OwnedFd, Files)>, out: W) -> ImageResult<W> {
     let mut packer = Packer::new(Content::Layer { without: BTreeSet::new() }, out);
     for (directory, files) in trees {
@@ -122,7 +122,7 @@ pub(crate) fn pack_trees<'a, W: Write>(trees: impl Iterator<Item = (&'a OwnedFd,
     packer.finish()
 }
 
-/// Writes a volume: its own directory as `./`, and all below it.
+/// Packs a volume: its root directory as `./`, then its content.
 pub(crate) fn pack_volume<W: Write>(directory: &Path, options: VolumeOptions, out: W) -> ImageResult<W> {
     let root = tree::open_root(directory)?;
     let (name, parent) = (OsStr::new("."), root.as_fd());
@@ -133,7 +133,7 @@ pub(crate) fn pack_volume<W: Write>(directory: &Path, options: VolumeOptions, ou
     packer.finish()
 }
 
-/// Writes one file of a container that is no directory.
+/// Packs a single non-directory file of a container.
 pub(crate) fn pack_file<W: Write>(parent: &OwnedFd, base: &OsStr, files: Files, out: W) -> ImageResult<W> {
     let stat = rustix::fs::statat(parent, base, AtFlags::SYMLINK_NOFOLLOW);
     let stat = stat.map_err(|e| ImageError::file("reading", &files.place)(e.into()))?;
@@ -145,7 +145,7 @@ pub(crate) fn pack_file<W: Write>(parent: &OwnedFd, base: &OsStr, files: Files, 
 struct Packer<W: Write> {
     builder: tar::Builder<Breakable<W>>,
     content: Content,
-    /// Device and inode of files with several names, to the first of them.
+    /// The first archive name of each hard-linked file, by device and inode.
     seen: HashMap<(u64, u64), PathBuf>,
 }
 
@@ -169,12 +169,12 @@ impl<W: Write> Packer<W> {
             |path, fd| packer.borrow_mut().enter(path, fd),
             |node| packer.borrow_mut().node(node),
         );
-        // The builder would write an end behind what is not whole.
+        // Stop the builder from writing an end marker after an incomplete archive.
         self.builder.get_mut().is_broken = walked.is_err();
         walked
     }
 
-    /// Whether the directory's content belongs into the archive.
+    /// Called before descending into a directory. Returns whether to pack its content.
     fn enter(&mut self, path: &Path, directory: BorrowedFd<'_>) -> ImageResult<bool> {
         match &self.content {
             Content::Layer { .. } if is_opaque(directory) => {
@@ -224,7 +224,7 @@ impl<W: Write> Packer<W> {
         self.entry(&self.name_of(node), header, None, &self.time(node), std::io::empty())
     }
 
-    /// A node's name in the archive.
+    /// Returns a node's name in the archive.
     fn name_of(&self, node: &Node<'_>) -> PathBuf {
         match &self.content {
             Content::Layer { .. } | Content::Volume(_) => node.path.to_owned(),
@@ -233,7 +233,8 @@ impl<W: Write> Packer<W> {
         }
     }
 
-    /// See [`time_of`]. The same layer must become the same bytes in every version.
+    /// Returns the pax `mtime` record for a node, if any (see [`time_of`]). Layers get none, because their bytes must
+    /// stay the same across versions.
     fn time(&self, node: &Node<'_>) -> Vec<(String, Vec<u8>)> {
         match (&self.content, node.stat.st_mtime, node.stat.st_mtime_nsec) {
             (Content::Layer { .. }, ..) => Vec::new(),
@@ -244,8 +245,7 @@ impl<W: Write> Packer<W> {
         }
     }
 
-    /// A name that means deletion. Only the name counts: owner and time of the mark differ
-    /// from one copy of a layer to the next.
+    /// Writes a whiteout entry. Owner and time are fixed, because they differ between copies of a layer.
     fn mark(&mut self, path: &Path) -> ImageResult<()> {
         let mut header = Header::new_gnu();
         header.set_entry_type(EntryType::Regular);
@@ -316,7 +316,7 @@ impl<W: Write> Packer<W> {
         self.entry(&name, header, None, &xattrs, &mut content)
     }
 
-    /// Writes a hard link if the archive has this inode under another name. Returns whether it did.
+    /// Writes a hard link if the archive already has this inode under another name. Returns whether it did.
     fn link(&mut self, name: &Path, stat: &Stat) -> ImageResult<bool> {
         if stat.st_nlink <= 1 {
             return Ok(false);
@@ -331,7 +331,7 @@ impl<W: Write> Packer<W> {
         Ok(true)
     }
 
-    /// Whether others may work in it meanwhile.
+    /// Whether the directory may be modified while it is packed.
     fn is_live(&self) -> bool {
         !matches!(self.content, Content::Layer { .. })
     }
@@ -340,9 +340,9 @@ impl<W: Write> Packer<W> {
         matches!(self.content, Content::Container(_))
     }
 
-    /// Opens a node for reading; `None` when it disappeared, or when nobody can read it in a container: a
-    /// file system of the user's making may refuse even root. With `OFlags::PATH` only a regular file is really
-    /// opened, because a device or pipe may have taken its place.
+    /// Opens a node for reading. Returns `None` if it has disappeared or, in a container, is unreadable (a user's file
+    /// system may refuse even root). With `OFlags::PATH`, only a regular file is reopened for reading, because a device
+    /// or pipe may have replaced it.
     fn open(&self, node: &Node<'_>, flags: OFlags) -> ImageResult<Option<OwnedFd>> {
         let flags = flags | OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
         let opened = rustix::fs::openat(node.parent, node.name, flags, Mode::empty());
@@ -359,11 +359,11 @@ impl<W: Write> Packer<W> {
         }
     }
 
-    /// Portable attributes, sorted by name.
+    /// Returns a node's pax records: its time if needed, then its portable xattrs sorted by name.
     fn xattrs(&self, node: &Node<'_>, fd: &OwnedFd) -> ImageResult<Vec<(String, Vec<u8>)>> {
         let mut buffer = vec![0_u8; XATTR_BYTES_MAX];
         if self.is_container() {
-            // The one that is part of a program. Who unpacks may not set others.
+            // Keep only file capabilities, which a binary needs. The unpacker may not be allowed to set others.
             let mut records = self.time(node);
             if let Ok(length) = rustix::fs::fgetxattr(fd, CAPABILITY_XATTR, &mut buffer[..]) {
                 records.push((format!("SCHILY.xattr.{CAPABILITY_XATTR}"), buffer[..length].to_vec()));
@@ -388,7 +388,7 @@ impl<W: Write> Packer<W> {
             if !(whiteout::is_portable_xattr(&name) || (self.is_live() && whiteout::is_overlay_xattr(&name))) {
                 continue;
             }
-            // A tar cannot hold a key that is not text, nor one with the character that ends it.
+            // A pax key must be UTF-8 and cannot contain `=`.
             let Ok(key) = String::from_utf8(name) else { continue };
             let length = match rustix::fs::fgetxattr(fd, key.as_str(), &mut buffer[..]) {
                 Ok(length) => length,
@@ -436,7 +436,7 @@ impl<W: Write> Packer<W> {
         write().map_err(|e| ImageError::Pack { name: path.display().to_string(), why: e.to_string() })
     }
 
-    /// Writes a name that does not fit into the header.
+    /// Writes a GNU long-name entry if `name` does not fit into the header.
     fn long(&mut self, kind: EntryType, name: &[u8]) -> std::io::Result<()> {
         if name.len() <= HEADER_NAME_BYTES_MAX {
             return Ok(());
@@ -458,8 +458,8 @@ fn failed(node: &Node<'_>, why: impl ToString) -> ImageError {
     ImageError::Pack { name: node.path.display().to_string(), why: why.to_string() }
 }
 
-/// Whether a directory is the kernel's or the runtime's, and not of the container's files. Asked for by its own
-/// name, `/dev` is shown.
+/// Whether a directory belongs to the kernel or the runtime rather than to the container's files. `/dev` is still
+/// packed when requested directly.
 fn is_kernels(place: &Path, directory: BorrowedFd<'_>) -> bool {
     if place == Path::new("/dev") {
         return is_mount(directory, Path::new("")).unwrap_or(false);
@@ -467,18 +467,18 @@ fn is_kernels(place: &Path, directory: BorrowedFd<'_>) -> bool {
     is_kernel_filesystem(directory)
 }
 
-/// Whether it shows something else than stored files.
+/// Whether a file is on a kernel pseudo file system such as procfs or sysfs.
 pub(crate) fn is_kernel_filesystem(file: impl AsFd) -> bool {
     rustix::fs::fstatfs(file).is_ok_and(|found| KERNEL_FILESYSTEMS.contains(&(found.f_type as u32)))
 }
 
-/// Whether a directory hides what the layers below have in it.
+/// Whether a directory is marked opaque, hiding its content in lower layers.
 pub(crate) fn is_opaque(directory: BorrowedFd<'_>) -> bool {
     let mut value = [0_u8; 4];
     rustix::fs::fgetxattr(directory, whiteout::OPAQUE_XATTR, &mut value[..]).is_ok_and(|n| value[..n] == *b"y")
 }
 
-/// Attributes that say "the content is elsewhere".
+/// Whether an overlayfs xattr (`redirect` or `metacopy`) says that the content is in a lower layer.
 fn is_partial(name: &[u8]) -> bool {
     let rest = name.strip_prefix(whiteout::OVERLAY_XATTR_PREFIX);
     rest.is_some_and(|rest| matches!(rest, b"redirect" | b"metacopy"))

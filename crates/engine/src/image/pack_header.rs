@@ -17,13 +17,13 @@ pub(super) fn described(mut header: Header, stat: &Stat, kind: EntryType) -> Hea
     header
 }
 
-/// Copies what fits; the rest stays zero.
+/// Copies as many bytes as fit into a header field. The rest of the field stays zero.
 pub(super) fn fill(field: &mut [u8], bytes: &[u8]) {
     let length = bytes.len().min(field.len());
     field[..length].copy_from_slice(&bytes[..length]);
 }
 
-/// A record for a time before 1970, which a header has no sign for.
+/// Returns a pax `mtime` record for a time before 1970, which a tar header cannot represent.
 pub(super) fn time_of(stat: &Stat) -> Vec<(String, Vec<u8>)> {
     if stat.st_mtime >= 0 { Vec::new() } else { vec![("mtime".to_owned(), stat.st_mtime.to_string().into_bytes())] }
 }

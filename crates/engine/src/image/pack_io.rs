@@ -3,11 +3,11 @@
 use std::fs::File;
 use std::io::{Read, Write};
 
-/// A file's content, as long as the header said.
+/// Reads exactly as many bytes from a file as its tar header announced.
 pub(super) struct Exactly {
     pub(super) file: File,
     pub(super) left: u64,
-    /// Then zeros take the place of what is gone.
+    /// Whether to pad a file that has shrunk with zeros instead of failing.
     pub(super) may_shrink: bool,
 }
 
@@ -25,7 +25,7 @@ impl Read for Exactly {
     }
 }
 
-/// Takes nothing more once it is broken.
+/// A writer that rejects all writes once it is marked as broken.
 pub(super) struct Breakable<W> {
     pub(super) inner: W,
     pub(super) is_broken: bool,

@@ -10,11 +10,11 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-/// The name in the entry's header, which a tar that does not know the format shows.
+/// The name in a sparse entry's header, shown by tar programs that do not support the format.
 pub(super) const PLACEHOLDER_NAME: &str = "GNUSparseFile.0/sparse";
-/// A file with fewer bytes in holes is written with zeros, which every tar can read.
+/// Minimum total size of holes for a sparse entry. Other files are written with zeros, which every tar can read.
 const HOLE_BYTES_MIN: u64 = 1 << 20;
-/// Pieces in the map of one file. The last one takes the rest of the file, with its holes.
+/// Maximum number of data ranges in one file's sparse map. The last range covers the rest of the file, including holes.
 const PIECES_MAX: usize = 1 << 20;
 const BLOCK_BYTES: usize = 512;
 
@@ -35,7 +35,7 @@ pub(super) fn data_ranges(file: &File, stat: &Stat) -> io::Result<Option<Vec<Ran
     }
     let pieces = find_data(file, size)?;
     rustix::fs::seek(file, SeekFrom::Start(0))?;
-    // A file system that compresses also allocates less than a file's size.
+    // Check again, because a compressing file system also allocates less than a file's size.
     let data_bytes: u64 = pieces.iter().map(|piece| piece.end - piece.start).sum();
     Ok((size - data_bytes >= HOLE_BYTES_MIN).then_some(pieces))
 }
@@ -54,7 +54,7 @@ fn find_data(file: &File, size: u64) -> io::Result<Vec<Range<u64>>> {
             Ok(_) | Err(Errno::NXIO) => size,
             Err(errno) => return Err(errno.into()),
         };
-        // GNU tar reads every piece but the last in whole blocks.
+        // GNU tar reads every range but the last in whole blocks.
         offset = end.next_multiple_of(BLOCK_BYTES as u64).min(size);
         pieces.push(start..offset);
     }
@@ -63,7 +63,7 @@ fn find_data(file: &File, size: u64) -> io::Result<Vec<Range<u64>>> {
 
 impl SparseContent {
     pub(super) fn new(file: File, size: u64, mut pieces: Vec<Range<u64>>) -> Self {
-        // GNU tar takes the size of the file from the end of the last piece.
+        // GNU tar takes the file's size from the end of the last range.
         if pieces.last().is_none_or(|last| last.end < size) {
             pieces.push(size..size);
         }

@@ -15,7 +15,7 @@ fn packed(directory: &Path) -> Vec<u8> {
     pack(directory, Vec::new()).unwrap()
 }
 
-/// The directory as files of a container.
+/// Packs a directory as a container's files.
 fn files(directory: &Path, name: &str) -> Vec<u8> {
     let files = Files { name: name.into(), place: "/there".into(), without_mounts: false, users: None };
     pack_files(&tree::open_root(directory).unwrap(), files, Vec::new()).unwrap()
@@ -31,7 +31,7 @@ fn whiteout_at(path: &Path) {
     rustix::fs::mknodat(rustix::fs::CWD, path, FileType::CharacterDevice, Mode::empty(), 0).unwrap();
 }
 
-/// A directory with one of everything.
+/// Creates a directory with every kind of file.
 fn zoo() -> tempfile::TempDir {
     let dir = tempfile::tempdir().unwrap();
     let at = |name: &str| dir.path().join(name);
@@ -47,7 +47,7 @@ fn zoo() -> tempfile::TempDir {
     symlink("t".repeat(300), at(&"l".repeat(200))).unwrap();
     std::fs::write(at(&format!("d/{}\n", "n".repeat(150))), "long").unwrap();
     whiteout_at(&at("d/gone"));
-    // user::rwx, user 1001: r-x, group::r-x, mask::r-x, other::---, for all that is made in it.
+    // Default ACL: user::rwx, user 1001: r-x, group::r-x, mask::r-x, other::---.
     let entry = |tag: u16, permissions: u16, id: u32| {
         [&tag.to_le_bytes()[..], &permissions.to_le_bytes(), &id.to_le_bytes()].concat()
     };
@@ -65,7 +65,7 @@ fn packing_the_unpacked_gives_the_same_bytes() {
     let zoo = zoo();
     let first = packed(zoo.path());
     let copy = unpacked(&first);
-    // A mark of deletion is older in one copy than in the other.
+    // A whiteout has different times in the two copies.
     let times = rustix::fs::Timestamps {
         last_access: rustix::fs::Timespec { tv_sec: 5, tv_nsec: 0 },
         last_modification: rustix::fs::Timespec { tv_sec: 5, tv_nsec: 0 },

@@ -1,5 +1,5 @@
-//! Downloads that were broken off, by a client that left or with the whole daemon: the next
-//! pull of the same blob goes on where they ended. What nobody wants is gone after a day.
+//! Partial blob downloads, left by a disconnected client or a stopped daemon. The next pull of the same blob resumes
+//! them. Unused ones are removed after a day.
 
 use super::digest::{Digest, Hashing};
 use super::error::{ImageError, ImageResult};
@@ -9,19 +9,19 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 const DIRECTORY: &str = "partial";
-/// How long the beginning of a blob is kept.
+/// How long a partial download is kept.
 const AGE_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 const BUFFER_BYTES: usize = 256 * 1024;
 
 /// Writes and hashes a blob during its download.
 pub(crate) type Writer = Hashing<BufWriter<File>>;
 
-/// Where the beginning of a blob is kept, below the store's root.
+/// Returns the path of a blob's partial download below the store's root.
 pub(crate) fn path(root: &Path, digest: &Digest) -> PathBuf {
     root.join(DIRECTORY).join(digest.hex())
 }
 
-/// Keeps a complete blob that no image uses yet: its pull was broken off with the daemon.
+/// Moves a complete but unreferenced blob to the partial downloads, so that an interrupted pull can reuse it.
 pub(crate) fn keep(root: &Path, blob: &Path) -> ImageResult<()> {
     let directory = root.join(DIRECTORY);
     std::fs::create_dir_all(&directory).map_err(ImageError::file("making", &directory))?;
@@ -29,7 +29,7 @@ pub(crate) fn keep(root: &Path, blob: &Path) -> ImageResult<()> {
     std::fs::rename(blob, directory.join(name)).map_err(ImageError::file("moving", blob))
 }
 
-/// Removes what is too old; what cannot be removed is tried again next time.
+/// Removes expired partial downloads. Failures are retried next time.
 pub(crate) fn purge(root: &Path, now: SystemTime) {
     for entry in std::fs::read_dir(root.join(DIRECTORY)).into_iter().flatten().flatten() {
         let modified = entry.metadata().and_then(|metadata| metadata.modified());
@@ -40,7 +40,7 @@ pub(crate) fn purge(root: &Path, now: SystemTime) {
     }
 }
 
-/// Opens the blob's beginning to go on after it, or begins; more than `size` bytes are none of it.
+/// Opens a partial download for resuming. Starts from scratch if there is none or it exceeds `size`.
 pub(crate) fn open(path: &Path, size: u64) -> ImageResult<Writer> {
     let failed = |step| ImageError::file(step, path);
     if let Some(directory) = path.parent() {
@@ -62,7 +62,7 @@ pub(crate) fn open(path: &Path, size: u64) -> ImageResult<Writer> {
     }
 }
 
-/// Begins anew.
+/// Starts a download from scratch, truncating any partial file.
 pub(crate) fn begin(path: &Path) -> ImageResult<Writer> {
     let file = File::create(path).map_err(ImageError::file("making", path))?;
     Ok(Hashing::new(BufWriter::with_capacity(BUFFER_BYTES, file)))

@@ -1,11 +1,11 @@
-//! Sends an image to another node, and receives one.
+//! Transfers images between nodes.
 //!
-//! The sender begins with the image's config and the manifests that it was pulled by. The receiver then asks for
-//! each layer that it lacks by its number, and gets it compressed. It believes nothing: the config must have the
-//! image's id, each layer the digest in the config, and the manifests must lead from a registry's digest to that id.
+//! The sender starts with the image's config and the manifests it was pulled with. The receiver then requests each
+//! missing layer by index and gets it compressed. The receiver verifies everything: the config against the image ID,
+//! each layer against the config, and the manifests as a path from a registry digest to that ID.
 //!
-//! A node that pulls an image takes the layers that another has as part of a different one. Then it is the receiver
-//! who begins with config and manifests, to prove that the layers belong to the image that it may have.
+//! A node that is pulling an image can also fetch layers that another node has as part of a different image. In that
+//! case the receiver sends the config and manifests first, to prove that the layers belong to an image it may have.
 
 use super::config::ImageConfig;
 use super::digest::{Digest, chain_ids};
@@ -26,12 +26,12 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
 
-/// Faster than most networks between nodes, and halves a usual layer.
+/// The zstd level for transfers: faster than most networks between nodes, and it halves a typical layer.
 const ZSTD_LEVEL: i32 = 1;
 const BUFFER_BYTES: usize = 256 * 1024;
-/// An image is pulled by a list and a manifest, under a few names.
+/// Maximum number of manifests per image. A pull uses one list and one manifest for each of a few names.
 const MANIFESTS_MAX: usize = 16;
-/// A sender reads its own disk, and has no reason to pause for longer.
+/// The receiver's idle timeout. A sender only reads its own disk, so it has no reason to pause longer.
 const SENDER_SILENCE_MAX: Duration = Duration::from_secs(15);
 
 /// A connection to another node.
@@ -43,21 +43,21 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> Duplex for T {}
 #[derive(Debug, Clone)]
 pub struct Offered {
     pub id: String,
-    /// The name by which it is wanted. A digest in it must be proven, unless the sender `is_trusted`.
+    /// The name under which the image is requested. A digest in it must be proven unless the sender `is_trusted`.
     pub name: String,
     pub is_trusted: bool,
 }
 
-/// The part of a store that another node may have.
+/// What another node is allowed to fetch from this store.
 #[derive(Debug, Clone, Copy)]
 pub enum Granted<'a> {
-    /// By its id.
+    /// A whole image, given by its ID.
     Image(&'a str),
-    /// By the image's digest in a registry.
+    /// The layers of the image with this registry digest.
     LayersOf(&'a str),
 }
 
-/// An image that is being pulled, as its registry describes it.
+/// The config, manifests and diff IDs of an image being pulled.
 #[derive(Debug, Clone)]
 pub struct Described {
     pub(super) config: Vec<u8>,
@@ -65,43 +65,44 @@ pub struct Described {
     pub(super) diff_ids: Vec<Digest>,
 }
 
-/// A source of layers that is nearer than the registry.
+/// A source of layers that is closer than the registry, such as another node.
 #[async_trait]
 pub trait LayerSource: Send + Sync {
-    /// Brings the layers that it can by [`ImageStore::receive_layers`]; the pull then downloads the rest.
+    /// Fetches as many layers as it can through [`ImageStore::receive_layers`]. The pull downloads the rest.
     async fn bring(&self, image: &Described);
 }
 
 impl ImageStore {
-    /// Lists all layers, those of pulls under way included.
+    /// Lists all layers, including those of pulls in progress.
     pub fn layer_keys(&self) -> Vec<LayerKey> {
         self.store.index().chain_ids().map(key).collect()
     }
 
-    /// Lists the layers of an image that are not here, bottom first.
+    /// Lists the layers of an image that are not in the store, bottom first.
     pub fn missing_layers(&self, image: &Described) -> Vec<LayerKey> {
         let index = self.store.index();
         chain_ids(&image.diff_ids).iter().filter(|chain_id| index.layer(chain_id).is_none()).map(key).collect()
     }
 
-    /// Lists the images that containers can be made of, as the swarm's leader is told them.
+    /// Lists the complete images in the store, in the form reported to the swarm's leader.
     pub fn inventory(&self) -> Vec<HeldImage> {
         let index = self.store.index();
         held(&index, index.images())
     }
 
-    /// Returns when an image was last pulled, loaded, imported or committed here; never for another node's copy.
+    /// Returns when an image was last pulled, loaded, imported or committed here. A copy from another node yields
+    /// `Timestamp::NEVER`.
     pub fn added_at(&self, id: &str) -> Timestamp {
         self.store.index().find_any(id).map_or(Timestamp::NEVER, |image| image.record.added_at)
     }
 
-    /// Returns the part of the [inventory](Self::inventory) that `name` means.
+    /// Returns the [inventory](Self::inventory) entry of the image named `name`, if any.
     pub fn inventory_of(&self, name: &str) -> Vec<HeldImage> {
         let index = self.store.index();
         held(&index, index.find_reference(name).into_iter())
     }
 
-    /// Serves what is granted, and nothing else, until the receiver ends the stream.
+    /// Serves the granted image or layers, and nothing else, until the receiver closes the stream.
     pub async fn send(&self, granted: Granted<'_>, stream: Box<dyn Duplex>) -> Result<()> {
         let (Granted::Image(digest) | Granted::LayersOf(digest)) = granted;
         let (store, digest) = (Arc::clone(&self.store), Digest::parse(digest)?);
@@ -116,8 +117,8 @@ impl ImageStore {
         .await
     }
 
-    /// Takes an image from [`ImageStore::send`]. Whole layers of a transfer that fails stay for the next sender,
-    /// until [`ImageStore::collect`].
+    /// Receives an image from [`ImageStore::send`]. If the transfer fails, complete layers are kept for the next sender
+    /// until [`ImageStore::collect`] runs.
     pub async fn receive(&self, offered: Offered, stream: Box<dyn Duplex>) -> Result<()> {
         let (store, mut stream) = (Arc::clone(&self.store), Patient::new(stream));
         stream.silence_max = SENDER_SILENCE_MAX;
@@ -125,7 +126,7 @@ impl ImageStore {
         for_client(move || receive(&store, &offered, stream)).await
     }
 
-    /// Takes the layers of an image up to `top` from [`ImageStore::send`].
+    /// Receives the layers of an image up to `top` from [`ImageStore::send`].
     pub async fn receive_layers(&self, image: &Described, top: LayerKey, stream: Box<dyn Duplex>) -> Result<()> {
         let (store, image, mut stream) = (Arc::clone(&self.store), image.clone(), Patient::new(stream));
         stream.silence_max = SENDER_SILENCE_MAX;
@@ -172,7 +173,7 @@ fn write_description(stream: &mut impl Write, config: &[u8], manifests: &[Vec<u8
     written.and_then(|()| frames::write(stream, &[])).and_then(|()| stream.flush()).map_err(broken)
 }
 
-/// Reads a config, and the manifests that lead to it; others are dropped.
+/// Reads a config and the manifests that resolve to it. Other manifests are dropped.
 fn read_description(stream: &mut impl Read) -> ImageResult<(Vec<u8>, Vec<Vec<u8>>)> {
     let config = frames::read(stream, JSON_BYTES_MAX).map_err(broken)?;
     let documents = std::iter::repeat_with(|| frames::read(stream, JSON_BYTES_MAX).map_err(broken));
@@ -181,7 +182,7 @@ fn read_description(stream: &mut impl Read) -> ImageResult<(Vec<u8>, Vec<Vec<u8>
     Ok((config, all.iter().filter(|body| leads_to(&all, &Digest::of(body), &id)).cloned().collect()))
 }
 
-/// Checks that `digest` is that of one of the manifests that [`read_description`] has left.
+/// Checks that `digest` matches one of the manifests returned by [`read_description`].
 fn prove(digest: &Digest, config: &[u8], manifests: &[Vec<u8>]) -> ImageResult<()> {
     if manifests.iter().any(|body| Digest::of(body) == *digest) {
         return Ok(());
@@ -207,7 +208,7 @@ fn send_layers_of(store: &Arc<Store>, digest: &Digest, stream: &mut (impl Read +
 
 fn serve_layers(store: &Store, chain: &[Digest], stream: &mut (impl Read + Write)) -> ImageResult<()> {
     let index = store.index();
-    // The stream's end is the receiver's way to say that it has all.
+    // The receiver closes the stream when it has all layers.
     while let Ok(number) = frames::read_number(stream) {
         let layer = chain.get(number as usize).and_then(|chain_id| index.layer(chain_id));
         let layer = layer.ok_or_else(|| ImageError::Config(format!("there is no layer {number}")))?;
@@ -247,7 +248,7 @@ fn receive(store: &Arc<Store>, offered: &Offered, mut stream: impl Read + Write)
     store.keep_manifests(&id, &manifests, |index| name_copy(index, &id, name))
 }
 
-/// The pull has pinned the layers.
+/// Receives an image's missing layers up to `top`. The calling pull has already pinned them.
 fn receive_layers(
     store: &Arc<Store>,
     image: &Described,
@@ -260,7 +261,7 @@ fn receive_layers(
     take_layers(store, &image.diff_ids[..=end], &mut stream)
 }
 
-/// Asks for each of these layers that is not here.
+/// Requests and stores each of these layers that is missing.
 fn take_layers(store: &Arc<Store>, diff_ids: &[Digest], stream: &mut (impl Read + Write)) -> ImageResult<()> {
     let chain = chain_ids(diff_ids);
     for (number, (chain_id, diff_id)) in chain.iter().zip(diff_ids).enumerate() {
@@ -278,7 +279,7 @@ fn take_layers(store: &Arc<Store>, diff_ids: &[Digest], stream: &mut (impl Read 
     Ok(())
 }
 
-/// Whether the manifest or list `top` means the image `id` on this machine.
+/// Whether the manifest or list `top` resolves to the image `id` on the host's platform.
 fn leads_to(manifests: &[Vec<u8>], top: &Digest, id: &Digest) -> bool {
     let find = |digest: &Digest| {
         manifests.iter().find(|body| Digest::of(body) == *digest).and_then(|body| manifest::parse(body).ok())
@@ -290,8 +291,8 @@ fn leads_to(manifests: &[Vec<u8>], top: &Digest, id: &Digest) -> bool {
     matches!(document, Some(Document::Image(manifest)) if manifest.config.digest == *id)
 }
 
-/// Names a copy. It takes no tag from an image that somebody built, loaded or pulled here, and gets no time of
-/// naming, by which the swarm tells copies from builds.
+/// Names an image copied from another node. It never takes a tag from an image built, loaded or pulled here, and gets
+/// no tag time, which is how the swarm distinguishes copies from builds.
 fn name_copy(index: &mut Index, id: &Digest, name: Reference) {
     let name = stored_form(name);
     let holder = index.reference(&name).and_then(|holder| index.image(holder));

@@ -1,11 +1,11 @@
-//! A receiver checks every byte of what a sender wrote.
+//! Tests that a receiver verifies every byte from the sender.
 
 use super::*;
 use crate::image::create;
 use crate::image::manifest::{Manifest, OCI_CONFIG, OCI_MANIFEST, descriptor};
 use std::io::Cursor;
 
-/// One side of a conversation whose other side was recorded.
+/// A stream that replays recorded input and captures output.
 struct Recorded {
     heard: Cursor<Vec<u8>>,
     said: Vec<u8>,
@@ -48,7 +48,7 @@ fn import(store: &Arc<Store>, text: &[u8]) -> Digest {
         .unwrap()
 }
 
-/// Returns an image's id, its digest in a registry, and all that its sender says.
+/// Returns an image's ID, its registry digest, and the bytes that its sender writes.
 fn sent() -> (Digest, Digest, Vec<u8>) {
     let (store, _folder) = store();
     let id = import(&store, b"content");
@@ -101,7 +101,7 @@ fn changed_or_missing_bytes_never_become_another_image() {
         assert!(receive(&store, &offered(&id, "web"), hearing(&said[..at])).is_err(), "cut at {at}");
         match receive(&store, &offered(&id, "web"), hearing(&changed)) {
             Err(_) => refused += 1,
-            // The byte was in a manifest, which is dropped then, or in a header of the compression.
+            // The changed byte was in a manifest, which is then dropped, or in a compression header.
             Ok(()) => {
                 let layer = store.diff_path(&store.index().find("web").unwrap().chain[0]);
                 assert_eq!(std::fs::read(layer.join("file")).unwrap(), b"content", "changed at {at}");

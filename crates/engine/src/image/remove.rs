@@ -1,6 +1,6 @@
-//! `docker rmi`: which names and images go, and what stands against it.
+//! Implements `docker rmi`: decides which names and images to remove and detects conflicts.
 //!
-//! The order of checks and the texts are Docker's; clients and users know them.
+//! The order of checks and the messages match Docker's, because clients and users rely on them.
 
 use super::Removed;
 use super::digest::Digest;
@@ -12,7 +12,7 @@ use skep_model::{Error, Result};
 use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 
-/// Which containers (id, running) use an image id.
+/// Returns the containers, as (ID, is running), that use an image ID.
 pub type InUse<'a> = &'a dyn Fn(&str) -> Vec<(String, bool)>;
 
 /// A removal, planned on a copy of the index and applied as one change.
@@ -20,41 +20,41 @@ struct Removal<'a> {
     index: &'a mut Index,
     in_use: InUse<'a>,
     done: Vec<Removed>,
-    /// Images that are gone, with the layers that may go with them.
+    /// The removed images, whose layers may now be unused.
     gone: Vec<Arc<Image>>,
-    /// Also removes untagged parent images.
+    /// Whether to also remove untagged parent images.
     with_parents: bool,
 }
 
-/// Which reasons to keep an image count.
+/// Which conflicts block a removal: remaining names, stopped containers, or both.
 #[derive(Clone, Copy)]
 struct Checks {
     names: bool,
     stopped: bool,
 }
 
-/// Why an image stays.
+/// The reason that an image cannot be removed.
 struct Conflict {
     message: String,
-    /// A container uses it.
+    /// Whether a container uses the image.
     used: bool,
 }
 
-/// Removes a name or an image, and then whatever nobody needs any more. Blocking.
+/// Removes a name or an image, along with unused parents and layers. Blocking.
 pub(crate) fn remove(store: &Store, name: &str, force: bool, in_use: InUse<'_>) -> Result<Vec<Removed>> {
     run(store, true, in_use, |removal| removal.run(name, force))
 }
 
-/// [`remove`] that leaves the untagged images below. Blocking.
+/// Removes a name or an image like [`remove`], but keeps untagged parents. Blocking.
 pub(crate) fn remove_alone(store: &Store, name: &str, force: bool, in_use: InUse<'_>) -> Result<Vec<Removed>> {
     run(store, false, in_use, |removal| removal.run(name, force))
 }
 
-/// Removes all that nothing stands against, as one change. Blocking.
+/// Removes the named images in one index change, skipping those with conflicts. Blocking.
 pub(crate) fn prune(store: &Store, names: &[String], in_use: InUse<'_>) -> Result<Vec<Removed>> {
     run(store, true, in_use, |removal| {
         for name in names {
-            // What others build on stays, and is no failure of the prune.
+            // An image that others depend on stays; that is not an error.
             let _ = removal.run(name, false);
         }
         Ok(())
@@ -76,7 +76,7 @@ fn run(
     Ok(done)
 }
 
-/// Removes the content of images that are gone; says which layers went, topmost first.
+/// Garbage-collects the content of removed images. Returns the deleted layers, topmost first.
 fn collect(store: &Store, gone: &[Arc<Image>]) -> ImageResult<Vec<Removed>> {
     let removed: HashSet<Digest> = store.collect()?.into_iter().collect();
     let mut told = HashSet::new();
@@ -100,7 +100,7 @@ impl Removal<'_> {
         self.remove_name(&image, name, force)
     }
 
-    /// Takes one name away; the image goes with its last name.
+    /// Removes one name, and the image too if that was its last name.
     fn remove_name(&mut self, image: &Arc<Image>, name: &str, force: bool) -> Result<()> {
         if !force
             && is_one_repository(&image.names)
@@ -120,7 +120,7 @@ impl Removal<'_> {
         let mut left: Vec<Reference> = image.names.iter().filter(|other| **other != reference).cloned().collect();
         let tags_left = left.iter().filter(same_repository).any(|other| other.digest.is_none());
         if reference.digest.is_none() && !tags_left {
-            // The digest of a repository without tags means nothing to the user.
+            // Remove the repository's digest references along with its last tag.
             let (digests, others): (Vec<_>, Vec<_>) = left.into_iter().partition(|other| same_repository(&other));
             for digest in &digests {
                 self.untag(digest);
@@ -135,8 +135,8 @@ impl Removal<'_> {
         self.done.push(Removed::Untagged(reference.familiar()));
     }
 
-    /// Deletes an image and then its parents, as far as nobody needs them. `quiet`: a name
-    /// was removed already, so an image that is still used just stays.
+    /// Deletes an image and its unused parents. With `quiet` (a name was already removed), an image still in use is
+    /// kept without an error.
     fn delete(&mut self, image: &Arc<Image>, force: bool, quiet: bool) -> Result<()> {
         let Some(current) = self.index.image(&image.id).cloned() else { return Ok(()) };
         if let Err(conflict) = self.check(&current, Checks { names: !force, stopped: !force }) {
@@ -144,7 +144,7 @@ impl Removal<'_> {
             return if quiet && (!is_dangling || conflict.used) { Ok(()) } else { Err(conflict.into()) };
         }
         self.drop_image(&current);
-        // Intermediate images of a build go with the last image made from them.
+        // A build's intermediate images are removed with the last image based on them.
         let mut parent = current.record.parent.clone().filter(|_| self.with_parents);
         while let Some(image) = parent.and_then(|id| self.index.image(&id).cloned()) {
             if self.check(&image, Checks { names: true, stopped: true }).is_err() {
@@ -197,14 +197,14 @@ impl From<Conflict> for Error {
     }
 }
 
-/// At most one tag, and digests only of the same repository.
+/// Whether the names are at most one tag plus digests of the same repository.
 fn is_one_repository(names: &[Reference]) -> bool {
     let tags = names.iter().filter(|name| name.digest.is_none()).count();
     let repositories: BTreeSet<_> = names.iter().map(|name| (&name.registry, &name.repository)).collect();
     names.len() <= 1 || (tags <= 1 && repositories.len() == 1)
 }
 
-/// The first twelve characters of a container's id.
+/// Returns the first twelve characters of a container ID.
 fn truncated(id: &str) -> &str {
     id.get(..12).unwrap_or(id)
 }

@@ -10,13 +10,13 @@ const RUNNING: &str = "aaaaaaaaaaaaaaaaaaaa";
 struct Scratch {
     _dir: tempfile::TempDir,
     store: Arc<Store>,
-    /// `one:latest`, and a child of it without a name.
+    /// The ID of `one:latest`, which has an untagged child.
     one: String,
 }
 
 impl Scratch {
     fn new() -> Self {
-        // In memory: these tests are about decisions, and every change is synced to disk.
+        // Use tmpfs: these tests are about decisions, and every change is synced to disk.
         let dir = tempfile::tempdir_in("/dev/shm").unwrap();
         let store = Arc::new(Store::open(dir.path().join("image")).unwrap());
         let tar = tar_of(&[("file", "content")]);
@@ -130,7 +130,7 @@ fn a_used_image_keeps_its_last_name() {
         scratch.short()
     );
     assert_eq!(scratch.remove_used("one", false, &[(RUNNING, false)]), Err(refusal));
-    // By force the name goes, but the image of a running container stays.
+    // Force removes the name, but a running container's image stays.
     assert_eq!(scratch.remove_used("one", true, &[(RUNNING, true)]).unwrap(), ["Untagged: one:latest"]);
     assert!(scratch.store.index().find(&scratch.one).is_ok());
 }
@@ -158,7 +158,7 @@ fn parents_without_names_go_with_their_last_child() {
     let refusal =
         format!("conflict: unable to delete {} (cannot be forced) - image has dependent child images", scratch.short());
     assert_eq!(scratch.remove(&scratch.one, true), Err(refusal));
-    // The name of the parent may go; the parent itself is needed.
+    // The parent's name can be removed, but the parent itself is still needed.
     assert_eq!(scratch.remove("one", false).unwrap(), ["Untagged: one:latest"]);
     let lines = scratch.remove(&child, false).unwrap();
     assert_eq!(lines[..2], [format!("Deleted: {child}"), format!("Deleted: {}", scratch.one)]);

@@ -1,6 +1,6 @@
-//! `docker save`: one archive that is both a docker archive and an OCI layout.
+//! Implements `docker save`, writing one archive that is both a Docker archive and an OCI layout.
 //!
-//! Sizes are known beforehand, so the archive streams: nothing is gathered on disk.
+//! All sizes are known in advance, so the archive is streamed without temporary files.
 
 use super::digest::Digest;
 use super::error::{ImageError, ImageResult};
@@ -24,20 +24,20 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::io::StreamReader;
 
 const CHUNK_BYTES: usize = 64 * 1024;
-/// Chunks made before the reader takes them.
+/// Capacity of the queue of chunks waiting for the reader.
 const CHUNKS_AHEAD: usize = 8;
 const LAYOUT: &[u8] = br#"{"imageLayoutVersion":"1.0.0"}"#;
 
-/// The archive's content, pinned against removal.
+/// The images and layers to save, pinned against removal.
 pub(crate) struct Plan {
     images: Vec<(Arc<Image>, BTreeSet<Reference>)>,
     layers: BTreeMap<Digest, Arc<LayerRecord>>,
-    /// The images are one for several platforms, under these names.
+    /// If set, the images are saved as one multi-platform image with these names.
     list: Option<BTreeSet<Reference>>,
     _pins: Vec<Pin>,
 }
 
-/// Finds the images. A repository without a tag stands for all of its tags.
+/// Resolves the names to save. A repository without a tag means all of its tags.
 pub(crate) fn plan(store: &Arc<Store>, names: &[String]) -> Result<Plan> {
     let index = store.index();
     let mut images: Vec<(Arc<Image>, BTreeSet<Reference>)> = Vec::new();
@@ -66,7 +66,7 @@ pub(crate) fn plan(store: &Arc<Store>, names: &[String]) -> Result<Plan> {
 }
 
 impl Plan {
-    /// Gives the only image other names.
+    /// Replaces the names of the plan's only image.
     pub(crate) fn named(mut self, names: BTreeSet<Reference>) -> Self {
         if let [(_, own)] = self.images.as_mut_slice() {
             *own = names;
@@ -74,7 +74,8 @@ impl Plan {
         self
     }
 
-    /// Makes the images one for several platforms. `docker load`, which takes no lists, finds the image that runs here.
+    /// Combines the images into one multi-platform image. The host's image goes first, for `docker load`, which does
+    /// not read lists.
     pub(crate) fn listed(mut self, names: BTreeSet<Reference>) -> Result<Self> {
         let here = Platform::parse("")?;
         if let Some(number) = self.images.iter().position(|(image, _)| Platform::of(&image.config) == here) {
@@ -104,14 +105,14 @@ fn find(index: &Index, name: &str) -> Result<Vec<(Arc<Image>, Option<Reference>)
     Ok(vec![(Arc::clone(image), by_name.map(super::index::stored_form))])
 }
 
-/// Starts writing; the archive is what can be read. An error ends the reading with that error.
+/// Starts writing the archive and returns its reader. A failure surfaces as a read error.
 pub(crate) fn stream(store: Arc<Store>, plan: Plan) -> Box<dyn AsyncRead + Send + Unpin> {
     let (sender, receiver) = mpsc::channel(CHUNKS_AHEAD);
     let failed = sender.clone();
     let started = own_thread::start("image", move || {
         let out = BufWriter::with_capacity(CHUNK_BYTES, Chunks(sender.clone()));
         if let Err(error) = write(&store, &plan, out) {
-            // Nobody listens any more if this fails; then the error is that.
+            // Sending fails only if the reader is gone, which is then the error itself.
             let _ = sender.blocking_send(Err(io::Error::other(error.to_string())));
         }
     });
@@ -121,7 +122,7 @@ pub(crate) fn stream(store: Arc<Store>, plan: Plan) -> Box<dyn AsyncRead + Send 
     Box::new(StreamReader::new(ReceiverStream::new(receiver)))
 }
 
-/// Sends what is written.
+/// A writer that sends its data to a channel.
 struct Chunks(mpsc::Sender<io::Result<Bytes>>);
 
 impl Write for Chunks {
@@ -191,7 +192,7 @@ fn oci_manifest(plan: &Plan, image: &Image, config_size: u64) -> Manifest {
     }
 }
 
-/// One entry per name, or one without a name.
+/// Returns one OCI index entry per tag, or a single unnamed entry.
 fn oci_entries(found: &Descriptor, tags: &BTreeSet<Reference>) -> Vec<Descriptor> {
     let entry = |annotations| Descriptor { annotations, ..found.clone() };
     if tags.is_empty() {
@@ -228,7 +229,7 @@ impl<W: Write> Writer<W> {
         let mut header = header(layer.tar_size);
         header.set_path(blob_name(diff_id)).map_err(failed())?;
         header.set_cksum();
-        // The builder wants to read content; ours is written, so only the header goes through it.
+        // The builder needs a reader but our content comes from a writer, so it gets only the header.
         self.tar.append(&header, io::empty()).map_err(failed())?;
         let out = self.tar.get_mut();
         store.write_tar(layer, &mut *out)?;

@@ -1,28 +1,28 @@
-//! Sparse files as GNU tar writes them with `--format=posix`: data without the holes, and a map that says
-//! where it belongs. Versions 0.0, 0.1 and 1.0 differ in where the map stands.
+//! Reads sparse files as GNU tar writes them with `--format=posix`: the data without holes, plus a map of its offsets.
+//! Versions 0.0, 0.1 and 1.0 differ in where the map is stored.
 
 use std::io::{self, Read, Seek, SeekFrom, Write};
 
 const PREFIX: &[u8] = b"GNU.sparse.";
-/// Pieces of one file; the map is held in memory.
+/// Maximum number of data ranges in one file's map, which is held in memory.
 const PIECES_MAX: u64 = 4 << 20;
 const BLOCK_BYTES: u64 = 512;
-/// Digits of the largest number, and the end of its line.
+/// Maximum length of a map line: the digits of the largest number plus a newline.
 const LINE_BYTES_MAX: usize = 21;
 
 /// The description of a sparse file in a PAX header.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Sparse {
-    /// The entry's own name is one that nobody should see.
+    /// The file's real name. The entry's own name is a placeholder.
     pub(crate) name: Option<Vec<u8>>,
-    /// With its holes.
+    /// The file's size, including holes.
     pub(crate) size: u64,
-    /// Offset and length of each piece; in version 1.0 this stands before the data.
+    /// Offset and length of each data range. `None` in version 1.0, where the map precedes the data.
     map: Option<Vec<(u64, u64)>>,
 }
 
 impl Sparse {
-    /// `None` when the header tells of none.
+    /// Parses the sparse records of a pax header. Returns `None` if the entry is not sparse.
     pub(crate) fn of(extended: &[(Vec<u8>, Vec<u8>)]) -> io::Result<Option<Self>> {
         let (mut sparse, mut size, mut offsets, mut is_first) = (Self::default(), None, Vec::new(), false);
         for (key, value) in extended {
@@ -42,7 +42,7 @@ impl Sparse {
         Ok(Some(sparse))
     }
 
-    /// Writes the file whose data `content` has.
+    /// Writes the data ranges from `content` to their offsets in `file`.
     pub(crate) fn write(self, content: &mut impl Read, file: &mut (impl Write + Seek)) -> io::Result<()> {
         let map = match self.map {
             Some(map) => map,
@@ -61,7 +61,7 @@ impl Sparse {
     }
 }
 
-/// Version 1.0: a count, offsets and lengths, one on a line, filled up to whole blocks.
+/// Reads a version 1.0 map: a count, then offsets and lengths, one per line, padded to whole blocks.
 fn read_map(content: &mut impl Read) -> io::Result<Vec<(u64, u64)>> {
     let mut read = 0_u64;
     let mut line = || -> io::Result<u64> {

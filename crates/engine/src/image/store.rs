@@ -1,9 +1,8 @@
-//! The store on disk and the rules that keep it whole.
+//! The on-disk image store and its crash-consistency rules.
 //!
-//! `repositories.json` is the only truth about which images exist; it is replaced in one
-//! rename, after everything it refers to is on disk. Blobs and layers that nothing refers
-//! to are leftovers: dropped at start, or when the last image that used them goes.
-//! While work is under way a [`Pin`] keeps what it needs.
+//! `repositories.json` alone defines which images exist. It is replaced atomically, after everything it refers to is on
+//! disk. Unreferenced blobs and layers are removed at startup or with the last image that used them. A [`Pin`] protects
+//! content that work in progress needs.
 
 use super::config::ImageConfig;
 use super::digest::{Digest, Hashing};
@@ -23,28 +22,28 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock, Weak};
 
-/// Configs and manifests are read into memory whole.
+/// Maximum size of a config or manifest, which is read into memory whole.
 pub(crate) const JSON_BYTES_MAX: u64 = 8 * 1024 * 1024;
 pub(super) const LAYER_FILE: &str = "layer.json";
 
-/// The image store's directories, its index and what is being worked on.
+/// The image store's directories, index and locks.
 #[derive(Debug)]
 pub(crate) struct Store {
     root: PathBuf,
     index: RwLock<Arc<Index>>,
     /// Held while a changed index is written and swapped in; taken before `pins`.
     changing: Mutex<()>,
-    /// Layers (by chain id) and blobs that must not be collected now.
+    /// Pin counts of the layers (by chain ID) and blobs that must not be garbage-collected.
     pins: Mutex<HashMap<Digest, usize>>,
-    /// Work that must not be done twice at the same time.
+    /// Per-digest locks that prevent duplicate concurrent work.
     busy: Mutex<HashMap<Digest, Weak<tokio::sync::Mutex<()>>>>,
     temporary: AtomicU64,
-    /// Layers and large blobs written so far, and how many of them a sync covered.
+    /// Number of layers and large blobs written so far. `synced` is how many of them the last sync covered.
     written: AtomicU64,
     synced: Mutex<u64>,
 }
 
-/// Keeps a layer or blob from being collected while it lives.
+/// Protects a layer or blob from garbage collection until dropped.
 #[derive(Debug)]
 pub(crate) struct Pin {
     store: Arc<Store>,
@@ -109,17 +108,17 @@ impl Store {
         self.root.join("layers").join(chain_id.hex())
     }
 
-    /// The unpacked content of a layer.
+    /// Returns the directory with a layer's unpacked content.
     pub(crate) fn diff_path(&self, chain_id: &Digest) -> PathBuf {
         self.layer_path(chain_id).join("diff")
     }
 
-    /// A directory that is always empty: the lower side of an image without layers.
+    /// Returns an always-empty directory, used as the lower layer of an image without layers.
     pub(crate) fn empty_path(&self) -> PathBuf {
         self.root.join("empty")
     }
 
-    /// A name in `tmp/` that nobody uses yet.
+    /// Returns an unused path in `tmp/`.
     pub(crate) fn temporary(&self) -> Temporary {
         let number = self.temporary.fetch_add(1, Ordering::Relaxed);
         Temporary(self.root.join("tmp").join(number.to_string()))
@@ -132,7 +131,7 @@ impl Store {
         Arc::clone(&self.index.read().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// Changes the index, on disk first. Blocking.
+    /// Applies a change to the index, writing it to disk before it becomes visible. Blocking.
     pub(crate) fn change<T, E: From<ImageError>>(
         &self,
         change: impl FnOnce(&mut Index) -> Result<T, E>,
@@ -148,7 +147,7 @@ impl Store {
         Ok(outcome)
     }
 
-    /// Makes an unpacked layer known. Layers stand in no file of their own but `layer.json` beside them.
+    /// Adds an unpacked layer to the in-memory index. On disk it is recorded only in its `layer.json`.
     pub(crate) fn add_layer(&self, layer: LayerRecord) {
         let _changing = lock(&self.changing);
         let mut next = (*self.index()).clone();
@@ -186,7 +185,7 @@ impl Store {
         })
     }
 
-    /// Adds images that each build on the one before, with as few disk flushes as possible. Blocking.
+    /// Adds a chain of images, each based on the previous one, with as few disk flushes as possible. Blocking.
     pub(crate) fn add_image_chain(
         self: &Arc<Self>,
         blobs: &[Vec<u8>],
@@ -215,7 +214,7 @@ impl Store {
         Ok(ids)
     }
 
-    /// Stores the manifests that an image came by, in one change with `name`, which names it. Blocking.
+    /// Stores the manifests that an image was pulled with, and applies `name` in the same index change. Blocking.
     pub(crate) fn keep_manifests(
         self: &Arc<Self>,
         id: &Digest,
@@ -224,7 +223,7 @@ impl Store {
     ) -> ImageResult<()> {
         let digests: Vec<Digest> = manifests.iter().map(|body| Digest::of(body)).collect();
         let _pins: Vec<Pin> = digests.iter().map(|digest| self.pin(digest)).collect();
-        // Their names need not be durable: without them the image is only harder to pass on.
+        // Their directory entries need not be durable: losing them only makes the image harder to share.
         manifests.iter().zip(&digests).try_for_each(|(body, digest)| self.put_blob_unlinked(body, digest))?;
         self.change(|index| {
             if index.whole_image(id).is_none() {
@@ -236,10 +235,10 @@ impl Store {
         })
     }
 
-    /// A blob whose content is durable, but not yet its name.
+    /// Writes a blob and syncs its content, but not its directory entry.
     fn put_blob_unlinked(&self, bytes: &[u8], digest: &Digest) -> ImageResult<()> {
         let path = self.blob_path(digest);
-        // Staged under a name of its own: two pulls may store one blob at once.
+        // Stage under a unique name, because two pulls may store the same blob at once.
         let staged = self.temporary();
         let written = AtomicFile::new(staged.path()).durability(Durability::Whole).write(bytes);
         let written = written.and_then(|()| std::fs::rename(staged.path(), &path));
@@ -262,7 +261,7 @@ impl Store {
         Ok(digest)
     }
 
-    /// Moves a finished file among the blobs.
+    /// Moves a completed file into the blob store.
     pub(crate) fn keep_blob(&self, from: &Path, digest: &Digest) -> ImageResult<()> {
         let path = self.blob_path(digest);
         std::fs::rename(from, &path).map_err(ImageError::file("storing", &path))?;
@@ -285,8 +284,8 @@ impl Store {
 
     // --- layers ---
 
-    /// Moves a finished layer directory (`diff/` inside) to its place. If another was
-    /// faster with the same content, that one stays.
+    /// Moves a completed layer directory (containing `diff/`) into the store. If the layer was added concurrently, the
+    /// existing one is kept.
     pub(crate) fn keep_layer(&self, from: &Path, layer: LayerRecord) -> ImageResult<()> {
         write_layer_file(from, &layer)?;
         let path = self.layer_path(&layer.chain_id);
@@ -300,7 +299,7 @@ impl Store {
         Ok(())
     }
 
-    /// Remembers the compressed form of a layer that is there.
+    /// Updates an existing layer's record, such as after compressing it.
     pub(crate) fn update_layer(&self, layer: LayerRecord) -> ImageResult<()> {
         write_layer_file(&self.layer_path(&layer.chain_id), &layer)?;
         self.add_layer(layer);
@@ -329,7 +328,7 @@ impl Store {
         }
     }
 
-    /// The lock for work on one digest, so that the same work is not done twice at a time.
+    /// Returns the lock for work on one digest, which prevents duplicate concurrent work.
     pub(crate) fn busy(&self, digest: &Digest) -> Arc<tokio::sync::Mutex<()>> {
         let mut busy = lock(&self.busy);
         busy.retain(|_, held| held.strong_count() > 0);
@@ -341,8 +340,8 @@ impl Store {
         fresh
     }
 
-    /// Removes the layers and blobs that nothing refers to and nobody pins.
-    /// Returns the chain ids of removed layers. Blocking.
+    /// Removes the layers and blobs that are neither referenced nor pinned. Returns the chain IDs of removed layers.
+    /// Blocking.
     pub(crate) fn collect(&self) -> ImageResult<Vec<Digest>> {
         let mut removed = Vec::new();
         let mut waste = Vec::new();
@@ -376,8 +375,7 @@ impl Store {
 
     // --- durability ---
 
-    /// Every layer and blob stored so far is on disk afterwards. One sync of the file system
-    /// is far cheaper than one per unpacked file.
+    /// Flushes all layers and blobs stored so far to disk. One `syncfs` is far cheaper than an fsync per unpacked file.
     pub(crate) fn sync(&self) -> ImageResult<()> {
         let mut synced = lock(&self.synced);
         let written = self.written.load(Ordering::Acquire);
@@ -390,7 +388,7 @@ impl Store {
     }
 }
 
-/// The layers may have gone with another image between being looked up and now.
+/// Checks that an image's layers still exist; they may have been removed with another image since the lookup.
 fn check_layers(index: &Index, config: Option<&ImageConfig>) -> ImageResult<()> {
     let chain = config.map(|config| super::digest::chain_ids(&config.rootfs.diff_ids)).unwrap_or_default();
     match chain.iter().find(|layer| index.layer(layer).is_none()) {
@@ -399,7 +397,7 @@ fn check_layers(index: &Index, config: Option<&ImageConfig>) -> ImageResult<()> 
     }
 }
 
-/// Replaces `layer.json` in one step. Not synced: the next image that uses the layer does.
+/// Replaces `layer.json` atomically. It is synced later, with the next image that uses the layer.
 pub(super) fn write_layer_file(directory: &Path, layer: &LayerRecord) -> ImageResult<()> {
     let bytes = serde_json::to_vec(layer).map_err(|e| ImageError::Archive(e.to_string()))?;
     let path = directory.join(LAYER_FILE);
@@ -407,7 +405,7 @@ pub(super) fn write_layer_file(directory: &Path, layer: &LayerRecord) -> ImageRe
     file.write(&bytes).map_err(ImageError::file("writing", &path))
 }
 
-/// Makes a directory that containers may see, whatever our umask.
+/// Sets a directory's mode to 0755, so that containers can read it regardless of our umask.
 pub(crate) fn open_to_all(path: &Path) -> ImageResult<()> {
     std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o755))
         .map_err(ImageError::file("setting the mode of", path))
@@ -418,7 +416,7 @@ fn children(directory: &Path) -> ImageResult<Vec<PathBuf>> {
     std::fs::read_dir(directory).map_err(failed)?.map(|entry| Ok(entry.map_err(failed)?.path())).collect()
 }
 
-/// Reads all, or fails when there is more than `limit`.
+/// Reads to the end, failing if there are more than `limit` bytes.
 pub(crate) fn read_limited(reader: impl Read, limit: u64) -> std::io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     reader.take(limit + 1).read_to_end(&mut bytes)?;

@@ -1,9 +1,8 @@
-//! Keeps a foreign tar that passes, so that it can be written again byte for byte.
+//! Records a foreign tar while it is unpacked, so that it can be reproduced byte for byte.
 //!
-//! The digest of its tar is a layer's identity, but programs differ in the order, headers and
-//! padding they write. So everything except the content of files is kept in `tar-split.zst`
-//! beside the unpacked layer, which has that content: what Docker's library of this name does.
-//! It is far less work than compressing the tar, and takes no room twice.
+//! A layer is identified by its tar's digest, but tar writers differ in order, headers and padding. Like Docker's
+//! tar-split library, this stores everything except file contents in `tar-split.zst` next to the unpacked layer, which
+//! provides those contents. That is much cheaper than compressing the tar and stores nothing twice.
 
 use super::error::{ImageError, ImageResult};
 use super::gzip::{self, Gzip};
@@ -21,29 +20,29 @@ const FILE_NAME: &str = "tar-split.zst";
 /// The compressed tar, in the layer's directory until it moves to the blobs.
 pub(crate) const WHOLE_FILE_NAME: &str = "tar.gz";
 const ZSTD_LEVEL: i32 = 1;
-/// Names come from one entry's metadata, which is limited to this.
+/// Maximum length of a recorded name, equal to the limit on one entry's metadata.
 const NAME_BYTES_MAX: u32 = 1024 * 1024;
 
-/// Sees a tar while it is unpacked into `diff/` of a layer's directory.
+/// Records a tar while it is unpacked into a layer's `diff/` directory.
 ///
-/// A tar that removes what it brought itself is compressed whole: what was removed could not be
-/// read again.
+/// If the tar removes one of its own earlier entries, the whole tar is compressed instead, because the removed content
+/// could not be read back.
 pub(crate) struct Recorder {
     directory: PathBuf,
     split: RefCell<Option<Split>>,
     whole: RefCell<Option<Gzip>>,
 }
 
-/// Records of a length of a name, a length and the name. Without a name as many bytes of the
-/// tar follow, with one they are in the file.
+/// Writes tar-split records: name length, data length and name. Without a name, that many raw tar bytes follow; with
+/// one, the data is in that file.
 struct Split {
     out: zstd::stream::write::Encoder<'static, BufWriter<File>>,
-    /// Bytes to come that are in a file.
+    /// Remaining bytes of the current file's content, which are not recorded.
     content_left: u64,
 }
 
 impl Recorder {
-    /// Keeps what the unpacked files do not have.
+    /// Creates a recorder that stores only what the unpacked files lack.
     pub(crate) fn split(directory: &Path) -> ImageResult<Self> {
         let path = directory.join(FILE_NAME);
         let open = || zstd::stream::write::Encoder::new(BufWriter::new(File::create(&path)?), ZSTD_LEVEL);
@@ -51,7 +50,7 @@ impl Recorder {
         Ok(Self { directory: directory.to_owned(), split: RefCell::new(Some(split)), whole: RefCell::default() })
     }
 
-    /// Compresses all of it.
+    /// Creates a recorder that compresses the whole tar.
     pub(crate) fn whole(directory: &Path) -> ImageResult<Self> {
         let whole = gzip::encoder(&directory.join(WHOLE_FILE_NAME))?;
         Ok(Self { directory: directory.to_owned(), split: RefCell::default(), whole: RefCell::new(Some(whole)) })
@@ -64,7 +63,7 @@ impl Recorder {
         self.whole.borrow_mut().as_mut().map_or(Ok(()), |whole| whole.write_all(bytes))
     }
 
-    /// The next `size` bytes of the tar will be the content of the file `path`.
+    /// Announces that the next `size` bytes of the tar are the content of the file `path`.
     pub(crate) fn expect_content(&self, path: &Path, size: u64) -> io::Result<()> {
         match &mut *self.split.borrow_mut() {
             Some(split) if size > 0 => {
@@ -75,7 +74,8 @@ impl Recorder {
         }
     }
 
-    /// Something that was unpacked is about to be removed: all up to here is still there.
+    /// Switches to compressing the whole tar before an unpacked file is removed, while all earlier content can still be
+    /// read.
     pub(crate) fn expect_removal(&self) -> io::Result<()> {
         let Some(split) = self.split.take() else { return Ok(()) };
         split.finish()?;
@@ -86,7 +86,7 @@ impl Recorder {
         Ok(())
     }
 
-    /// The compressed tar, or nothing when it was split.
+    /// Finishes recording. Returns the compressed tar, or `None` if it was split.
     pub(crate) fn finish(self) -> io::Result<Option<Gzip>> {
         self.split.into_inner().map_or(Ok(()), Split::finish)?;
         Ok(self.whole.into_inner())
@@ -117,7 +117,7 @@ impl Split {
     }
 }
 
-/// A stream that a recorder sees, if there is one.
+/// A reader that passes its data to an optional [`Recorder`].
 pub(crate) struct Recorded<'a, R> {
     pub(crate) inner: R,
     pub(crate) recorder: Option<&'a Recorder>,
@@ -131,12 +131,12 @@ impl<R: Read> Read for Recorded<'_, R> {
     }
 }
 
-/// Whether a layer's directory has a split tar.
+/// Whether a layer's directory contains tar-split data.
 pub(crate) fn is_in(directory: &Path) -> bool {
     directory.join(FILE_NAME).exists()
 }
 
-/// Writes the tar that was split in a layer's directory. The caller checks its digest.
+/// Reassembles a layer's tar from its tar-split data and files. The caller verifies the digest.
 pub(crate) fn write_again(directory: &Path, out: &mut impl Write) -> io::Result<()> {
     let mut records = BufReader::new(zstd::stream::read::Decoder::new(File::open(directory.join(FILE_NAME))?)?);
     let diff = super::tree::open_root(&directory.join("diff")).map_err(io::Error::other)?;

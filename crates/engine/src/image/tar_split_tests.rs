@@ -19,7 +19,7 @@ fn entry(tar: &mut Builder<Vec<u8>>, kind: EntryType, name: &str, link: &str, da
     tar.append(&header, data).unwrap();
 }
 
-/// Unpacks a tar and makes it again; `split` is whether it needed no compressed copy.
+/// Unpacks a tar and reassembles it. `split` is whether it should need no compressed copy.
 fn check(tar: &[u8], split: bool) {
     let dir = tempfile::tempdir().unwrap();
     let store = Arc::new(Store::open(dir.path().join("image")).unwrap());
@@ -28,7 +28,7 @@ fn check(tar: &[u8], split: bool) {
     let mut again = Vec::new();
     store.write_tar(&layer, &mut again).unwrap();
     assert!(again == tar, "{} bytes became {}", tar.len(), again.len());
-    // What a registry gets, and what stands on top of another layer.
+    // Also check the pushed blob and a copy on another parent.
     let (blob, _pin) = store.compressed(&layer).unwrap();
     let blob = std::fs::File::open(store.blob_path(&blob.digest)).unwrap();
     let mut inflated = Vec::new();
@@ -103,7 +103,7 @@ mod random {
     proptest! {
         #![proptest_config(ProptestConfig { cases: 256, ..ProptestConfig::default() })]
 
-        /// Entries that replace, lead into and link to each other in every way.
+        /// Generates entries that replace, traverse and link to each other in arbitrary ways.
         #[test]
         fn any_tar_that_unpacks_is_made_again(
             entries in proptest::collection::vec((0..KINDS.len(), 0..NAMES.len(), 0..NAMES.len(), 0_usize..1500), 1..9),

@@ -1,5 +1,5 @@
-//! Walking and removing directory trees whose content is not trusted: everything goes
-//! through directory descriptors, nothing follows a symbolic link, nothing recurses.
+//! Walks and removes untrusted directory trees, using directory descriptors, never following symlinks, and without
+//! recursion.
 
 use super::error::{ImageError, ImageResult};
 use rustix::fd::{AsFd, BorrowedFd, OwnedFd};
@@ -10,17 +10,17 @@ use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStringExt;
 use std::path::{Path, PathBuf};
 
-/// Entries of one tree; more is an attack or a mistake.
+/// Maximum number of entries in one tree. More is an attack or a mistake.
 pub(crate) const TREE_ENTRIES_MAX: u64 = 20_000_000;
 
-/// Errors of file systems that a process or another machine serves: it keeps even root out, or is gone.
+/// Errors from FUSE or network file systems that deny even root or are disconnected.
 pub(crate) const UNREACHABLE: [Errno; 3] = [Errno::ACCESS, Errno::NOTCONN, Errno::STALE];
 
-/// One name in a directory being walked.
+/// One entry of a directory being walked.
 pub(crate) struct Node<'a> {
-    /// Relative to the walked root.
+    /// The entry's path relative to the walked root.
     pub(crate) path: &'a Path,
-    /// The directory that holds it.
+    /// The directory that contains the entry.
     pub(crate) parent: BorrowedFd<'a>,
     pub(crate) name: &'a OsStr,
     pub(crate) stat: Stat,
@@ -31,13 +31,13 @@ impl Node<'_> {
         FileType::from_raw_mode(self.stat.st_mode)
     }
 
-    /// overlayfs's mark for "this name is deleted": a character device 0/0.
+    /// Whether this is an overlayfs whiteout: a character device 0/0.
     pub(crate) fn is_whiteout(&self) -> bool {
         self.file_type() == FileType::CharacterDevice && self.stat.st_rdev == 0
     }
 }
 
-/// Opens a directory to work in.
+/// Opens a directory as the root for descriptor-based operations.
 pub(crate) fn open_root(path: &Path) -> ImageResult<OwnedFd> {
     rustix::fs::open(path, OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())
         .map_err(|e| ImageError::file("opening", path)(e.into()))
@@ -50,9 +50,8 @@ pub(crate) fn open_dir(root: BorrowedFd<'_>, path: &Path) -> rustix::io::Result<
     crate::sys::resolve::openat2(root, path, OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC, how)
 }
 
-/// Calls `visit` for every name below `root`, parents before their children, in an order
-/// that depends on names only. `enter` sees each directory before its content, and says whether
-/// to look into it.
+/// Calls `visit` for every entry below `root`, parents before children, in an order determined by names alone. `enter`
+/// is called for each directory and returns whether to descend into it.
 pub(crate) fn walk<E: From<ImageError>>(
     root: BorrowedFd<'_>,
     enter: impl FnMut(&Path, BorrowedFd<'_>) -> Result<bool, E>,
@@ -61,7 +60,7 @@ pub(crate) fn walk<E: From<ImageError>>(
     walk_past(root, &[], enter, visit)
 }
 
-/// [`walk`] that passes over what cannot be looked at for one of these reasons.
+/// Walks a tree like [`walk`], skipping entries that fail with one of the errors in `reasons`.
 pub(crate) fn walk_past<E: From<ImageError>>(
     root: BorrowedFd<'_>,
     reasons: &[Errno],
@@ -73,7 +72,7 @@ pub(crate) fn walk_past<E: From<ImageError>>(
     while let Some(directory) = pending.pop() {
         let fd = match open_dir(root, &directory) {
             Ok(fd) => fd,
-            // Removed or replaced while we walked: a running container may do that.
+            // A running container may remove or replace a directory during the walk.
             Err(Errno::NOENT | Errno::NOTDIR | Errno::LOOP) if !directory.as_os_str().is_empty() => continue,
             Err(error) if reasons.contains(&error) && !directory.as_os_str().is_empty() => continue,
             Err(e) => return Err(ImageError::file("opening", &directory)(e.into()).into()),
@@ -111,7 +110,7 @@ fn sorted_names(directory: &OwnedFd, path: &Path) -> ImageResult<Vec<OsString>> 
     Ok(names)
 }
 
-/// All names in a directory, collected before anything changes it.
+/// Returns all names in a directory, collected up front so that the caller can modify it.
 pub(crate) fn names(directory: &OwnedFd) -> rustix::io::Result<Vec<OsString>> {
     let mut names = Vec::new();
     for entry in Dir::read_from(directory)? {
@@ -123,10 +122,10 @@ pub(crate) fn names(directory: &OwnedFd) -> rustix::io::Result<Vec<OsString>> {
     Ok(names)
 }
 
-/// Removes `name` in `parent` and all below it. A missing name is no error.
+/// Removes `name` in `parent` recursively. A missing name is not an error.
 ///
-/// Nested directories are first moved next to the tree and then emptied one by one, so
-/// neither the stack nor the number of open files grows with the depth of the tree.
+/// Nested directories are first moved next to the tree and then emptied one by one, so neither the stack nor the number
+/// of open files grows with the tree's depth.
 pub(crate) fn remove_tree(parent: BorrowedFd<'_>, name: &OsStr) -> rustix::io::Result<()> {
     match rustix::fs::unlinkat(parent, name, AtFlags::empty()) {
         Ok(()) | Err(Errno::NOENT) => return Ok(()),
@@ -163,7 +162,7 @@ fn move_aside(from: &OwnedFd, child: &OsStr, to: BorrowedFd<'_>, moved: &mut u64
     }
 }
 
-/// [`remove_tree`] for a path of our own.
+/// Removes a trusted path recursively, using [`remove_tree`].
 pub(crate) fn remove_path(path: &Path) -> ImageResult<()> {
     let (Some(parent), Some(name)) = (path.parent(), path.file_name()) else {
         return Err(ImageError::Limit(format!("refusing to remove {}", path.display())));
@@ -175,14 +174,14 @@ pub(crate) fn remove_path(path: &Path) -> ImageResult<()> {
     }
 }
 
-/// Opens a directory as a container with this root would.
+/// Opens a directory, resolving symlinks as if `root` were the root directory.
 pub(crate) fn open_in_root(root: &OwnedFd, path: &Path) -> rustix::io::Result<OwnedFd> {
     let path = if path.as_os_str().is_empty() { Path::new(".") } else { path };
     let how = ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS;
     crate::sys::resolve::openat2(root, path, OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC, how)
 }
 
-/// Bytes in files below a directory; a file with several names counts once. Blocking.
+/// Returns the total size of the files below a directory, counting hard-linked files once. Blocking.
 pub fn size(directory: &Path) -> skep_model::Result<u64> {
     let root = open_root(directory)?;
     let mut seen = BTreeSet::new();

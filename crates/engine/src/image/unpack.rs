@@ -1,9 +1,8 @@
-//! Writes a layer's tar below one directory, and never anywhere else.
+//! Unpacks a layer's tar into a directory without ever writing outside it.
 //!
-//! The tar is not trusted. Names that climb out of the root are refused; parents are
-//! opened with `openat2(RESOLVE_IN_ROOT)`, so a symbolic link planted by an earlier
-//! entry resolves inside the root as it would for the container itself; the last
-//! component of a name is never followed.
+//! The tar is untrusted. Names that escape the root are rejected. Parents are opened with `openat2(RESOLVE_IN_ROOT)`,
+//! so a symlink planted by an earlier entry resolves inside the root, as it would in the container. The last component
+//! of a name is never followed.
 
 use super::attributes::{Attributes, DEFAULT_ACCESS_XATTR, apply, attributes, set_times, set_xattr, times};
 use super::error::{ImageError, ImageResult};
@@ -24,39 +23,39 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Component, Path, PathBuf};
 use tar::EntryType;
 
-/// Unpacked bytes of one layer, holes included.
+/// Maximum unpacked size of one layer, including holes.
 const LAYER_BYTES_MAX: u64 = 512 * 1024 * 1024 * 1024;
-/// Bytes in sparse files of one layer. Their holes cost nothing in the tar, but are read as zeros.
+/// Maximum total size of one layer's sparse files. Holes cost nothing in the tar but are read as zeros.
 const SPARSE_BYTES_MAX: u64 = 64 * 1024 * 1024 * 1024;
 const COPY_BUFFER_BYTES: usize = 128 * 1024;
-/// Permissions of parents that no entry describes.
+/// Mode of parent directories that have no entry of their own.
 const IMPLIED_DIRECTORY_MODE: Mode = Mode::from_raw_mode(0o755);
 
 /// A summary of the unpacked content.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct Unpacked {
-    /// Content bytes of regular files.
+    /// Total size of the regular files, in bytes.
     pub(crate) size: u64,
     pub(crate) entries: u64,
-    /// An entry has set the owner and mode of the root.
+    /// Whether an entry set the root directory's owner and mode.
     pub(crate) has_root: bool,
 }
 
 /// Unpacks all of `stream` below `root`, which should be an empty directory.
 ///
-/// Whiteouts become overlayfs's: character devices 0/0 and the opaque attribute. Reads
-/// to the end of the stream. On error the directory is left as far as it got: the
-/// caller unpacks into a temporary one and removes it.
+/// Whiteouts are converted to overlayfs form: character devices 0/0 and the opaque attribute. Reads to the end of the
+/// stream. On error the directory is left partly filled, so callers unpack into a temporary one.
 pub(crate) fn unpack(stream: impl Read, root: &Path) -> ImageResult<Unpacked> {
     unpack_recorded(stream, root, None)
 }
 
-/// [`unpack`] while a recorder keeps what the tar has besides the content of files.
+/// Unpacks a layer like [`unpack`], while `recorder` records the tar for later reassembly.
 pub(crate) fn unpack_recorded(stream: impl Read, root: &Path, recorder: Option<&Recorder>) -> ImageResult<Unpacked> {
     unpack_with(Unpacker::new(root, recorder)?, stream)
 }
 
-/// Unpacks a volume: no name means a whiteout, and only the disk limits its size, and the archive must have its end marker.
+/// Unpacks a volume archive. Unlike a layer, it has no whiteouts, no size limit except the disk, and must have its end
+/// marker.
 pub(crate) fn unpack_volume(stream: impl Read, root: &Path) -> ImageResult<Unpacked> {
     unpack_with(Unpacker { is_volume: true, ..Unpacker::new(root, None)? }, stream)
 }
@@ -82,7 +81,7 @@ fn unpack_with(mut unpacker: Unpacker<'_>, stream: impl Read) -> ImageResult<Unp
     unpacker.finish()
 }
 
-/// Reads and forgets; more than `limit` bytes is an error.
+/// Reads and discards the rest of a stream. Fails if it reaches `limit` bytes.
 fn drain(reader: &mut impl Read, limit: u64) -> io::Result<()> {
     let count = io::copy(&mut reader.take(limit), &mut io::sink())?;
     if count == limit {
@@ -94,10 +93,10 @@ fn drain(reader: &mut impl Read, limit: u64) -> io::Result<()> {
 struct Unpacker<'a> {
     root: OwnedFd,
     recorder: Option<&'a Recorder>,
-    /// The parent of the entry before: most entries share it.
+    /// The previous entry's open parent directory, cached because most entries share it.
     parent: Option<(PathBuf, OwnedFd)>,
-    /// Set last: writing into a directory changes its time, and its default access list
-    /// would change the files that are made in it.
+    /// Directory times and default ACLs, applied last: writing into a directory changes its time, and a default ACL
+    /// would affect the files created in it.
     directories: Vec<(PathBuf, Timespec, Option<Vec<u8>>)>,
     done: Unpacked,
     bytes: u64,
@@ -160,7 +159,7 @@ impl<'a> Unpacker<'a> {
         .map_err(|source| ImageError::Entry { name, source })
     }
 
-    /// An entry for the root itself (`./`) sets its attributes.
+    /// Applies the attributes of the root's own entry (`./`).
     fn root_attributes(&mut self, kind: EntryType, attributes: &Attributes) -> io::Result<()> {
         if !kind.is_dir() {
             return Err(io::Error::other("the root must be a directory"));
@@ -172,7 +171,7 @@ impl<'a> Unpacker<'a> {
         Ok(())
     }
 
-    /// Makes `self.parent` the directory `path`, creating what is missing.
+    /// Opens the directory `path` as `self.parent`, creating missing directories.
     fn open_parent(&mut self, path: &Path) -> io::Result<()> {
         if self.parent.as_ref().is_some_and(|(cached, _)| cached == path) {
             return Ok(());
@@ -213,7 +212,7 @@ impl<'a> Unpacker<'a> {
         set_opaque(self.parent()?)
     }
 
-    /// Hides `hidden` of the layers below. What this layer itself has under that name stays.
+    /// Hides the name `hidden` in lower layers. This layer's own entry of that name is kept.
     fn whiteout(&self, hidden: &OsStr) -> io::Result<()> {
         let parent = self.parent()?;
         match existing(parent, hidden)? {
@@ -233,7 +232,7 @@ impl<'a> Unpacker<'a> {
         };
         let link = || -> io::Result<()> {
             let from = open_in_root(&self.root, target.parent().unwrap_or_else(|| Path::new("")))?;
-            // Looked at first, so that a bad link does not cost the file it would replace.
+            // Check the target first, so that a bad link does not destroy the file it would replace.
             rustix::fs::statat(&from, target_base, AtFlags::SYMLINK_NOFOLLOW)?;
             self.make_room(base, false)?;
             Ok(rustix::fs::linkat(&from, target_base, self.parent()?, base, AtFlags::empty())?)
@@ -269,7 +268,7 @@ impl<'a> Unpacker<'a> {
         self.apply_to_name(base, attributes, true)
     }
 
-    /// Removes what stands at `base`, except a directory that `keep_directory` merges with.
+    /// Removes any existing entry at `base`, except a directory if `keep_directory` is set.
     fn make_room(&self, base: &OsStr, keep_directory: bool) -> io::Result<Room> {
         let parent = self.parent()?;
         let Some(stat) = existing(parent, base)? else { return Ok(Room::Free) };
@@ -356,13 +355,13 @@ impl<'a> Unpacker<'a> {
         Ok(rustix::fs::mknodat(self.parent()?, base, file_type, attributes.mode, device)?)
     }
 
-    /// Owner, mode and time of a name that cannot be opened.
+    /// Sets owner, mode and time by name, for entries that cannot be opened.
     fn apply_to_name(&self, base: &OsStr, attributes: &Attributes, with_mode: bool) -> io::Result<()> {
         let parent = self.parent()?;
         let nofollow = AtFlags::SYMLINK_NOFOLLOW;
         rustix::fs::chownat(parent, base, Some(attributes.uid), Some(attributes.gid), nofollow)?;
         if with_mode {
-            // Just made by us and not a link, so following is not possible.
+            // We just created this entry and it is not a symlink, so nothing can be followed.
             rustix::fs::chmodat(parent, base, attributes.mode, AtFlags::empty())?;
         }
         Ok(rustix::fs::utimensat(parent, base, &times(attributes.modified), nofollow)?)
@@ -391,7 +390,7 @@ enum Room {
     Whiteout,
 }
 
-/// Resolves a name's `.` and `..` and drops a leading `/`. A name that climbs out is an error.
+/// Resolves `.` and `..` in a name and drops a leading `/`. Fails if the name escapes the root.
 fn clean_name(name: &[u8]) -> ImageResult<PathBuf> {
     let climbs = || ImageError::Climbs(String::from_utf8_lossy(name).into_owned());
     if name.contains(&0) {
@@ -429,7 +428,7 @@ fn set_opaque(directory: BorrowedFd<'_>) -> io::Result<()> {
     Ok(rustix::fs::fsetxattr(directory, whiteout::OPAQUE_XATTR, b"y", XattrFlags::empty())?)
 }
 
-/// Copies an entry's content; a sparse one keeps its holes.
+/// Copies an entry's content to a file, preserving the holes of a sparse one.
 fn copy(from: &mut impl Read, file: &mut std::fs::File, buffer: &mut [u8], sparse: bool) -> io::Result<u64> {
     let mut total = 0_u64;
     loop {

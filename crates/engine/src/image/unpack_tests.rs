@@ -2,7 +2,7 @@ use super::*;
 use std::os::unix::fs::{FileTypeExt, MetadataExt, PermissionsExt};
 use tar::{Builder, Header};
 
-/// A tar under construction, able to hold what `tar::Builder` refuses to write.
+/// A tar builder that can also write entries that `tar::Builder` rejects.
 struct Tar(Builder<Vec<u8>>);
 
 impl Tar {
@@ -50,7 +50,7 @@ impl Tar {
     }
 }
 
-/// A root with a neighbour that must never change.
+/// An unpack root with a sibling directory that must never change.
 struct Scratch {
     dir: tempfile::TempDir,
 }
@@ -118,13 +118,13 @@ fn planted_symlinks_lead_nowhere_but_into_the_root() {
     let scratch = Scratch::new();
     let outside = scratch.dir.path().join("outside");
     let outside = outside.to_str().unwrap();
-    // Through an absolute link: the same path below the root, made on the way if missing.
+    // An absolute symlink resolves to the same path below the root.
     let tar = Tar::new().symlink("l", outside).file("l/secret", "evil");
     assert!(scratch.unpack(tar).is_err());
     let scratch = Scratch::new();
     scratch.unpack(Tar::new().symlink("l", "../outside").dir("outside").file("l/secret", "evil")).unwrap();
     assert_eq!(scratch.read("outside/secret"), "evil");
-    // A chain of links, and one that climbs many levels.
+    // A chain of symlinks, and one with many `..` components.
     let scratch = Scratch::new();
     let tar = Tar::new().symlink("a", "../../../../../../..").symlink("b", "a").file("b/x", "1");
     scratch.unpack(tar).unwrap();
@@ -139,7 +139,7 @@ fn writing_onto_a_symlink_replaces_the_link() {
     scratch.unpack(tar).unwrap();
     assert_eq!(scratch.read("l"), "evil");
     assert!(scratch.at("l").symlink_metadata().unwrap().is_file());
-    // The same with a directory over a link, and attributes for it.
+    // A directory entry with attributes replaces a symlink.
     let scratch = Scratch::new();
     scratch.unpack(Tar::new().symlink("l", "../outside").dir("l").file("l/new", "1")).unwrap();
     assert!(scratch.at("l").symlink_metadata().unwrap().is_dir());
@@ -148,7 +148,7 @@ fn writing_onto_a_symlink_replaces_the_link() {
 #[test]
 fn a_hard_link_through_a_planted_symlink_stays_inside() {
     check_refused(Tar::new().symlink("l", "../outside").hard_link("x", "l/secret"), "l/secret");
-    // To a link itself: links the link, not what it points at.
+    // A hard link to a symlink links the symlink itself, not its target.
     let scratch = Scratch::new();
     scratch.unpack(Tar::new().symlink("l", "../outside/secret").hard_link("x", "l").file("x", "1")).unwrap();
     assert_eq!(scratch.read("x"), "1");
@@ -321,7 +321,7 @@ mod random {
             for (at, byte) in changes {
                 let at = at % bytes.len();
                 bytes[at] = byte;
-                // A right checksum lets the damage through to the parts behind it.
+                // Fix the checksum so that the corruption reaches the code behind that check.
                 let block = at / 512 * 512;
                 let sum: u32 = bytes[block..block + 512]
                     .iter()

@@ -1,5 +1,5 @@
-//! The rules that hold for the archive of a volume and not for a layer: it must be complete, zeros become holes, and
-//! it must not fill the disk.
+//! Extra rules for unpacking a volume rather than a layer: the archive must be complete, zeros become holes, and the
+//! disk must not fill up.
 
 use super::error::{ImageError, ImageResult};
 use crate::sys::disk_space::ReserveGuard;
@@ -10,13 +10,13 @@ use std::io::{self, Read, Seek, SeekFrom, Write};
 const TAR_BLOCK_BYTES: usize = 512;
 /// The smallest hole on common file systems.
 pub(super) const DISK_BLOCK_BYTES: usize = 4096;
-/// Bytes of one file between two starts of its writeback.
+/// How many bytes of a file are written between starts of its writeback.
 pub(super) const WRITEBACK_BYTES: u64 = 8 * 1024 * 1024;
-/// Bytes that may follow the end marker.
+/// Maximum number of bytes after a tar's end marker.
 pub(super) const TRAILER_BYTES_MAX: u64 = 64 * 1024 * 1024;
 
-/// Reads what follows the place at which the tar reader has stopped: that is either the first of the two zero blocks
-/// that end an archive, or the end of the stream. Reading to the end also makes a decompressor verify its checksum.
+/// Checks that the archive has a complete end marker and nothing else after it. The tar reader has stopped at the first
+/// of the two zero blocks or at EOF. Reading to the end also makes a decompressor verify its checksum.
 pub(super) fn check_end(rest: impl Read) -> ImageResult<()> {
     let mut rest = rest.take(TRAILER_BYTES_MAX);
     let mut buffer = [0; DISK_BLOCK_BYTES];
@@ -40,7 +40,7 @@ pub(super) fn check_end(rest: impl Read) -> ImageResult<()> {
     Ok(())
 }
 
-/// Tells a full disk from a bad archive.
+/// Converts a disk-full error to a clear message, so that it is not mistaken for a bad archive.
 pub(crate) fn explain_full_disk(error: ImageError) -> ImageError {
     match &error {
         ImageError::Entry { source, .. } | ImageError::File { source, .. } | ImageError::Io { source, .. }
@@ -52,7 +52,7 @@ pub(crate) fn explain_full_disk(error: ImageError) -> ImageError {
     }
 }
 
-/// A new file of a volume. Blocks of zeros are skipped, so the caller sets the file's length at the end.
+/// Writes a new file of a volume. Blocks of zeros become holes, so the caller must set the file's length at the end.
 pub(super) struct VolumeFile<'a> {
     pub(super) file: &'a mut File,
     pub(super) reserve: &'a mut ReserveGuard,
@@ -79,7 +79,7 @@ impl VolumeFile<'_> {
 }
 
 impl Write for VolumeFile<'_> {
-    /// Takes one run of blocks that are all zero, or that all have data.
+    /// Writes one run of blocks that are either all zero or all data.
     fn write(&mut self, data: &[u8]) -> io::Result<usize> {
         let is_hole = data.chunks(DISK_BLOCK_BYTES).next().is_some_and(is_zero);
         let run = data.chunks(DISK_BLOCK_BYTES).take_while(|block| is_zero(block) == is_hole);

@@ -1,33 +1,33 @@
-//! How a layer says that something of the layers below is gone: in a tar by `.wh.`
-//! names, in overlayfs by character devices 0/0 and an attribute on directories.
+//! Whiteouts, which mark files of lower layers as deleted: `.wh.` names in a tar; character devices 0/0 and a directory
+//! attribute in overlayfs.
 
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 
-/// The directory hides what the layers below have under it.
+/// The xattr that makes a directory hide its content in lower layers.
 pub(crate) const OPAQUE_XATTR: &str = "trusted.overlay.opaque";
-/// overlayfs's own attributes; never copied from or to a tar.
+/// The prefix of overlayfs's own xattrs, which are never copied from or to a layer's tar.
 pub(crate) const OVERLAY_XATTR_PREFIX: &[u8] = b"trusted.overlay.";
 
 const PREFIX: &[u8] = b".wh.";
 const METADATA_PREFIX: &[u8] = b".wh..wh.";
-/// In a tar, the name that makes its directory opaque.
+/// The tar entry name that makes its directory opaque.
 pub(crate) const OPAQUE_NAME: &str = ".wh..wh..opq";
 
 /// The whiteout meaning of a name in a tar.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Mark<'a> {
-    /// The directory that holds it is opaque.
+    /// The containing directory is opaque.
     Opaque,
-    /// The given name of the layers below is deleted.
+    /// The given name is deleted from lower layers.
     Whiteout(&'a OsStr),
-    /// Bookkeeping of aufs, of no meaning to others.
+    /// Internal aufs metadata, which is ignored.
     Metadata,
-    /// A whiteout of nothing, `.` or `..`.
+    /// A whiteout of an empty name, `.` or `..`.
     Illegal,
 }
 
-/// Reads a file name of a tar.
+/// Classifies a tar entry's file name. Returns `None` if it is not a whiteout.
 pub(crate) fn mark(name: &OsStr) -> Option<Mark<'_>> {
     let bytes = name.as_bytes();
     if bytes == OPAQUE_NAME.as_bytes() {
@@ -42,13 +42,13 @@ pub(crate) fn mark(name: &OsStr) -> Option<Mark<'_>> {
     })
 }
 
-/// The tar name that deletes `hidden`.
+/// Returns the tar entry name that deletes `hidden`.
 pub(crate) fn name_for(hidden: &OsStr) -> OsString {
     OsString::from_vec([PREFIX, hidden.as_bytes()].concat())
 }
 
-/// Attributes that belong to a file wherever it is stored. overlayfs's own would change
-/// what other layers show, and security labels belong to one machine.
+/// Whether an xattr should be copied with a file. Overlayfs's own would change what other layers show, and security
+/// labels are host-specific.
 pub(crate) fn is_portable_xattr(name: &[u8]) -> bool {
     let starts = |prefix: &[u8]| name.starts_with(prefix);
     let known =
@@ -56,7 +56,7 @@ pub(crate) fn is_portable_xattr(name: &[u8]) -> bool {
     known && !starts(OVERLAY_XATTR_PREFIX) && !name.contains(&0)
 }
 
-/// Whether an attribute is one of overlayfs's marks. In a volume, as of an engine in a container, they are data.
+/// Whether an xattr belongs to overlayfs. In a volume, such as that of a nested engine, these are user data.
 pub(crate) fn is_overlay_xattr(name: &[u8]) -> bool {
     name.starts_with(OVERLAY_XATTR_PREFIX) && !name.contains(&0)
 }

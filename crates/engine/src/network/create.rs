@@ -1,4 +1,4 @@
-//! `network create`, `rm`, and the networks made without being asked for.
+//! Creates and removes networks, including the automatically created gateway bridge.
 
 use crate::config::{AddressPool, Defaults};
 use crate::id::new_id;
@@ -16,7 +16,7 @@ use skep_os::now;
 use std::collections::BTreeMap;
 use std::sync::OnceLock;
 
-/// Digits of the id in a bridge's name.
+/// Number of network ID digits in a bridge's name.
 const BRIDGE_ID_LENGTH: usize = 12;
 
 impl Networks {
@@ -81,7 +81,7 @@ impl Networks {
                     info.spec.name, user.spec.name
                 )));
             }
-            // Looked at again under the lock: a container may have come meanwhile.
+            // Check again under the lock, because a container may have connected meanwhile.
             if state.legs.get(&info.id).is_some_and(|legs| !legs.is_empty()) {
                 return Err(Error::forbidden(format!(
                     "error while removing network: network {} id {} has active endpoints",
@@ -118,13 +118,13 @@ impl Networks {
             name: GATEWAY_NETWORK.into(),
             driver: "bridge".into(),
             options: options.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect(),
-            // Published ports lead here, and clients come over both.
+            // Published ports are forwarded to this network, and clients use both IPv4 and IPv6.
             enable_ipv6: host_has_ipv6(),
             ..NetworkSpec::default()
         };
         match self.create(spec).await {
             Ok(_) => {}
-            // Somebody else was faster.
+            // A concurrent call created the network first.
             Err(error) if error.kind == skep_model::ErrorKind::Conflict => {}
             Err(error) => return Err(error),
         }
@@ -132,12 +132,12 @@ impl Networks {
     }
 }
 
-/// From the smallest packet that every IPv4 host takes to the largest that there is.
+/// The valid MTU range, from the IPv4 minimum to the maximum packet size.
 const MTU_RANGE: std::ops::RangeInclusive<u32> = 68..=65_535;
-/// On a link that takes less the kernel has no IPv6.
+/// The minimum MTU for IPv6. Below it, the kernel disables IPv6 on the interface.
 const MTU_MIN_IPV6: u32 = 1280;
 
-/// Adds the options that networks of its driver have unless they say otherwise.
+/// Adds the daemon's default options to a bridge network that does not set them.
 fn with_defaults(mut spec: NetworkSpec, defaults: &Defaults) -> NetworkSpec {
     if matches!(spec.driver.as_str(), "" | "bridge") {
         for (key, value) in &defaults.network_options {
@@ -172,7 +172,7 @@ fn check(mut spec: NetworkSpec) -> Result<NetworkSpec> {
     {
         return Err(Error::invalid("bridge driver doesn't support multiple subnets"));
     }
-    // Files bring such subnets whether or not the network has IPv6.
+    // Compose files may list IPv6 subnets even if the network has no IPv6.
     spec.ipam.retain(|config| spec.enable_ipv6 || !matches!(config.subnet, Some(IpNet::V6(_))));
     for config in &spec.ipam {
         check_ipam(config)?;
@@ -193,12 +193,13 @@ fn check(mut spec: NetworkSpec) -> Result<NetworkSpec> {
     Ok(spec)
 }
 
-/// Whether the host has no address in the network, by the option for one family.
+/// Whether the gateway mode `option` of one address family is `isolated`, so that the host has no address in the
+/// network.
 fn is_isolated(spec: &NetworkSpec, option: &str) -> bool {
     spec.driver == "bridge" && spec.options.get(option).is_some_and(|mode| mode == "isolated")
 }
 
-/// Options of the drivers that put containers on the host's own network.
+/// Validates the options of macvlan and ipvlan networks.
 fn check_direct(spec: &NetworkSpec) -> Result<()> {
     let driver = &spec.driver;
     if spec.options.get(OPTION_PARENT).is_none_or(String::is_empty) {
@@ -239,7 +240,7 @@ fn check_ipam(config: &IpamConfig) -> Result<()> {
     Ok(())
 }
 
-/// Fills in what was left open: subnet, gateway, bridge.
+/// Fills in a new network's unspecified subnet, gateway and bridge name.
 fn complete(
     mut spec: NetworkSpec,
     id: NetworkId,
@@ -251,7 +252,7 @@ fn complete(
         return Err(Error::conflict(format!("network with name {} already exists", spec.name)));
     }
     if spec.config_only {
-        // Its addresses are the other networks' to take.
+        // A config-only network reserves no addresses; the networks based on it do.
         return Ok(NetworkInfo { id, created: now(), spec, ..NetworkInfo::default() });
     }
     let taken = state.subnets();
@@ -309,14 +310,14 @@ pub(super) fn open_config(subnet: IpNet) -> IpamConfig {
     IpamConfig { subnet: Some(subnet), ip_range: None, gateway, aux_addresses: BTreeMap::new(), unknown: Unknown::NONE }
 }
 
-/// A unique local /64 made of the network's random id.
+/// Derives a unique local IPv6 /64 from the network's random ID.
 pub(super) fn local_ipv6(id: &NetworkId) -> IpNet {
     let digits = u64::from_str_radix(&id.0[..14], 16).unwrap_or_default();
     let address = std::net::Ipv6Addr::from((0xfd00_0000_0000_0000_u128 | u128::from(digits)) << 64);
     IpNet::from(ipnet::Ipv6Net::new_assert(address, 64))
 }
 
-/// Whether this host has IPv6, and new links of it have.
+/// Whether IPv6 is enabled on this host, including for new interfaces.
 pub fn host_has_ipv6() -> bool {
     static FOUND: OnceLock<bool> = OnceLock::new();
     let disabled = |which: &str| std::fs::read_to_string(format!("/proc/sys/net/ipv6/conf/{which}/disable_ipv6"));
@@ -416,7 +417,7 @@ mod tests {
             ..NetworkInfo::default()
         };
         let local = make(&mut state, spec("app", vec![])).unwrap();
-        // One that is on its way out and its successor, beside this machine's own.
+        // A swarm network being removed, its successor, and a local network all share a name.
         state.adopt(of_swarm("old", "app"));
         state.adopt(of_swarm("new", "app"));
         let found = |state: &State, name: &str| state.find(name).map(|info| info.id.0);

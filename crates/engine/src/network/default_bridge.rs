@@ -1,4 +1,4 @@
-//! The network of containers that name none: as the daemon's configuration has it at each start.
+//! The default bridge network, which is reconciled with the daemon's configuration at each start.
 
 use crate::config::{DefaultBridge, EngineConfig};
 use crate::id::new_id;
@@ -17,10 +17,11 @@ pub(super) const NAME: &str = "bridge";
 const LINK: &str = "docker0";
 const USUAL_ADDRESS: &str = "172.17.0.1/16";
 
-/// Makes the network, changes it, or takes it away. Its id stays: containers know it.
+/// Creates, updates or removes the default bridge to match the configuration. Its ID never changes, because containers
+/// refer to it.
 ///
 /// # Errors
-/// None that the configuration could cause.
+/// Only internal ones; no configuration causes an error.
 pub(super) fn settle(state: &mut State, config: &EngineConfig) -> Result<()> {
     let known = state.records.values().find(|record| record.spec.name == NAME).cloned();
     if let Some(known) = &known {
@@ -75,7 +76,7 @@ fn is_ipv6(config: &IpamConfig) -> bool {
     config.subnet.is_some_and(|subnet| subnet.addr().is_ipv6())
 }
 
-/// Whether the configuration leaves the network where it is.
+/// Whether the network's current addresses still match the configuration.
 fn fits(present: &IpamConfig, config: &EngineConfig) -> bool {
     let Some(subnet) = present.subnet else { return false };
     if present.ip_range != config.defaults.bridge.range {
@@ -93,7 +94,7 @@ fn choose(state: &State, config: &EngineConfig) -> Result<IpamConfig> {
     let chosen = choose_subnet(state, config)?;
     let is_inside = |range: &IpNet| chosen.subnet.is_some_and(|subnet| subnet.contains(range));
     match range {
-        // A range of its own is the subnet as well.
+        // A range outside the default subnet also becomes the subnet.
         Some(range) if !is_inside(&range) && config.bridge_address.is_none() => {
             Ok(IpamConfig { ip_range: Some(range), ..open_config(range) })
         }
@@ -101,7 +102,7 @@ fn choose(state: &State, config: &EngineConfig) -> Result<IpamConfig> {
     }
 }
 
-/// The subnet that is asked for, else the one that was there, else a new one.
+/// Chooses the IPv6 subnet: the configured one, else the existing one, else a new one.
 fn choose_ipv6(
     bridge: &DefaultBridge,
     present: Option<IpamConfig>,
@@ -136,7 +137,7 @@ fn choose_subnet(state: &State, config: &EngineConfig) -> Result<IpamConfig> {
     Ok(open_config(chosen))
 }
 
-/// Whether a container may have gone on while there was no daemon.
+/// Whether any container may have kept running while the daemon was down.
 fn has_processes(exec_root: &Path) -> bool {
     let runs = std::fs::read_dir(exec_root.join("c")).into_iter().flatten().flatten().map(|entry| entry.path());
     runs.into_iter().any(|run| run.join("started.json").exists() && !run.join("exit.json").exists())

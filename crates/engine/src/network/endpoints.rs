@@ -1,5 +1,5 @@
-//! A container's legs: planned before its shim exists, connected before its process
-//! runs, released when it ended.
+//! A container's network endpoints: planned before its shim starts, connected before its process runs, and released
+//! when it exits.
 
 use crate::network::legs::{has_legs, interface_of};
 use crate::network::main_leg::{leg_order, main_leg, publishes};
@@ -18,7 +18,7 @@ use std::net::IpAddr;
 use std::path::Path;
 use std::sync::Once;
 
-/// The addresses, ports and network files of one start, all reserved.
+/// The reserved addresses and ports, and the network files, for one run of a container.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 pub(crate) struct Plan {
     pub(crate) new_namespace: bool,
@@ -31,7 +31,7 @@ pub(crate) struct Plan {
 }
 
 impl Networks {
-    /// Reserves addresses and ports, and writes the texts that name them.
+    /// Reserves a container's addresses and ports, and generates its `resolv.conf` and `hosts`.
     pub(crate) fn plan(&self, info: &ContainerInfo, find: FindContainer<'_>) -> Result<Plan> {
         let mode = info.host.network_mode.as_str();
         let mut plan = Plan { new_namespace: mode != "host" && !mode.starts_with("container:"), ..Plan::default() };
@@ -58,9 +58,9 @@ impl Networks {
         };
         plan.hosts = self.hosts_of(info, &plan, find);
         if let Some(other) = mode.strip_prefix("container:") {
-            // One namespace, one set of names.
+            // Containers that share a network namespace also share these files.
             let other = find(other)?;
-            // A comment may be in an old encoding.
+            // Decode lossily: a comment may use a legacy encoding.
             let text = |path: &str| std::fs::read(path).ok().map(|text| String::from_utf8_lossy(&text).into_owned());
             plan.resolv_conf = text(&other.resolv_conf_path).unwrap_or(plan.resolv_conf);
             plan.hosts = text(&other.hosts_path).unwrap_or(plan.hosts);
@@ -104,7 +104,7 @@ impl Networks {
         }
     }
 
-    /// `resolv.conf` of a container that asks the host's servers, and of one that asks us.
+    /// Returns a container's `resolv.conf` in two variants: with the host's DNS servers and with the embedded resolver.
     pub(crate) fn resolver_texts(&self, info: &ContainerInfo) -> (String, String) {
         let (wishes, host_file) = (self.resolver_wishes(info), host_resolv_conf());
         let from = standpoint(&info.host.network_mode, &info.endpoints);
@@ -138,7 +138,7 @@ impl Networks {
         text::hosts(&extra, &own, &info.config.hostname, &info.config.domainname)
     }
 
-    /// Connects the planned legs to the shim's namespace.
+    /// Connects the planned endpoints to the shim's network namespace.
     pub(crate) async fn connect(&self, info: &ContainerInfo, plan: &Plan, shim_pid: u32) -> Result<()> {
         if plan.endpoints.is_empty() {
             return Ok(());
@@ -167,13 +167,13 @@ impl Networks {
         self.events.emit_object("network", action, &leg.network_id.0, &attributes);
     }
 
-    /// Legs, in the order of their interfaces, as netd wants them.
+    /// Builds the netd request for a container's endpoints, in interface order.
     pub(crate) fn connect_request(&self, info: &ContainerInfo, netns: &Path) -> ConnectRequest {
         let order = leg_order(info, &info.endpoints);
         let main = main_leg(&self.lock(), info, &info.endpoints).map(|(name, _)| name.to_owned());
         let endpoints: Vec<DesiredEndpoint> = order
             .iter()
-            // The network "none" is a leg for who looks at the container, and for nobody else.
+            // The "none" network appears as an endpoint only in `inspect`.
             .filter(|name| info.endpoints.get(**name).is_some_and(|leg| !leg.endpoint_id.is_empty()))
             .enumerate()
             .filter_map(|(number, name)| {
@@ -198,7 +198,7 @@ impl Networks {
         ConnectRequest { endpoints, resolver }
     }
 
-    /// After a failed start.
+    /// Disconnects and releases a plan's endpoints after a failed start.
     pub(crate) async fn undo(&self, info: &ContainerInfo, plan: &Plan) {
         if !plan.endpoints.is_empty()
             && let Err(error) = self.netd.disconnect(&info.id).await
@@ -208,7 +208,7 @@ impl Networks {
         self.release_reservations(info, &plan.endpoints);
     }
 
-    /// After the end of a process. An address is given back only once it is disconnected.
+    /// Disconnects a container's endpoints after it exits, and only then releases its addresses and ports.
     pub(crate) async fn release(&self, info: &ContainerInfo) {
         let connected: Vec<&EndpointInfo> = info.endpoints.values().filter(|leg| !leg.endpoint_id.is_empty()).collect();
         if connected.is_empty() {
@@ -259,7 +259,7 @@ fn cannot_publish(state: &State, info: &ContainerInfo, legs: &BTreeMap<String, E
     ))
 }
 
-/// Returns the main network's default address for published ports; `None` is everywhere.
+/// Returns the primary network's default host address for published ports; `None` means all addresses.
 fn publish_address(state: &State, info: &ContainerInfo, legs: &BTreeMap<String, EndpointInfo>) -> Option<IpAddr> {
     let network = main_leg(state, info, legs).and_then(|(_, leg)| state.find(&leg.network_id.0).ok())?;
     let address: IpAddr = network.spec.options.get(OPTION_PUBLISH_ADDRESS)?.parse().ok()?;
@@ -273,7 +273,7 @@ fn standpoint(mode: &str, legs: &BTreeMap<String, EndpointInfo>) -> Standpoint {
     }
 }
 
-/// The shim lives in its container's network.
+/// Returns the path of a container's network namespace, which its shim shares.
 pub(crate) fn namespace_of(shim_pid: u32) -> String {
     format!("/proc/{shim_pid}/ns/net")
 }
@@ -322,7 +322,7 @@ pub(crate) fn parse_mac(text: &str) -> Option<[u8; 6]> {
     parts.next().is_none().then_some(mac)
 }
 
-/// Whether a host process already listens on a port we would choose.
+/// Whether a port can be bound on the host, meaning that no other process listens on it.
 fn is_free(port: u16, protocol: Protocol) -> bool {
     let address = (std::net::Ipv4Addr::UNSPECIFIED, port);
     match protocol {

@@ -1,30 +1,30 @@
-//! Addresses: pure bookkeeping of pools, nothing of the kernel.
+//! IP address management: pure bookkeeping of pools, without kernel access.
 
 use crate::config::AddressPool;
 use ipnet::{IpNet, Ipv4Net};
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-/// Addresses scanned at most for a free one (a full IPv6 pool would take for ever).
+/// Maximum number of addresses scanned for a free one. Scanning a whole IPv6 pool would never finish.
 const SCAN_MAX: u128 = 1 << 20;
 
-/// The addresses of one subnet.
+/// The address allocator of one subnet.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Pool {
     net: IpNet,
     /// The allocation range, within `net`.
     range: IpNet,
     used: BTreeSet<IpAddr>,
-    /// The last one chosen: the next search starts behind it, so that an address is not
-    /// reused while neighbours may remember its last owner.
+    /// The last allocated address. The next search starts after it, so that an address is not reused while neighbours
+    /// may still have its previous owner cached.
     last: Option<IpAddr>,
 }
 
 impl Pool {
-    /// A pool with some addresses (gateway, auxiliary ones) never given out.
+    /// Creates a pool in which the `reserved` addresses (gateway, auxiliary) are never allocated.
     pub(crate) fn new(net: IpNet, range: Option<IpNet>, reserved: impl IntoIterator<Item = IpAddr>) -> Self {
         let mut used: BTreeSet<IpAddr> = reserved.into_iter().collect();
-        // A subnet for two has neither.
+        // A two-address subnet has no network or broadcast address.
         if net.max_prefix_len() - net.prefix_len() > 1 {
             used.insert(net.network());
             if net.addr().is_ipv4() {
@@ -38,7 +38,7 @@ impl Pool {
         self.net
     }
 
-    /// The next free address.
+    /// Allocates the next free address, or returns `None` if there is none.
     pub(crate) fn allocate(&mut self) -> Option<IpAddr> {
         let first = number(self.range.network());
         let size = number(self.range.broadcast()).saturating_sub(first).saturating_add(1);
@@ -53,7 +53,7 @@ impl Pool {
         None
     }
 
-    /// Takes this very address; `false` if it is taken or not of this subnet.
+    /// Reserves a specific address. Returns `false` if it is in use or outside this subnet.
     pub(crate) fn claim(&mut self, address: IpAddr) -> bool {
         self.net.contains(&address) && self.used.insert(address)
     }
@@ -72,13 +72,13 @@ fn number(address: IpAddr) -> u128 {
 
 fn address(number: u128, like: IpNet) -> IpAddr {
     match like {
-        // A number of a 32-bit pool fits.
+        // An address from an IPv4 pool always fits.
         IpNet::V4(_) => Ipv4Addr::from(u32::try_from(number).unwrap_or(u32::MAX)).into(),
         IpNet::V6(_) => Ipv6Addr::from(number).into(),
     }
 }
 
-/// Docker's own pools: 172.18.0.0/16 to 172.31.0.0/16, then 192.168.0.0/16 in pieces.
+/// Returns Docker's default pools: 172.18.0.0/16 to 172.31.0.0/16, then 192.168.0.0/16 split into /20s.
 fn usual_pools() -> Vec<AddressPool> {
     let large = (18..=31).map(|second| (Ipv4Addr::new(172, second, 0, 0), 16, 16));
     let small = (Ipv4Addr::new(192, 168, 0, 0), 16, 20);
@@ -86,10 +86,10 @@ fn usual_pools() -> Vec<AddressPool> {
     large.chain([small]).filter_map(pool).collect()
 }
 
-/// Subnets looked at in one pool.
+/// Maximum number of subnets examined in one pool.
 const SUBNETS_MAX: usize = 1 << 16;
 
-/// The first IPv4 subnet of the pools that overlaps nothing in `taken`.
+/// Returns the first IPv4 subnet of the pools that overlaps nothing in `taken`.
 pub(crate) fn choose_subnet(pools: &[AddressPool], taken: &[IpNet]) -> Option<IpNet> {
     let is_ipv4 = |pool: &&AddressPool| pool.base.addr().is_ipv4();
     if pools.iter().any(|pool| is_ipv4(&pool)) {
@@ -98,7 +98,7 @@ pub(crate) fn choose_subnet(pools: &[AddressPool], taken: &[IpNet]) -> Option<Ip
     choose(usual_pools().iter(), taken)
 }
 
-/// The same for IPv6, which has no usual pools.
+/// Returns the first IPv6 subnet of the pools that overlaps nothing in `taken`. IPv6 has no default pools.
 pub(crate) fn choose_subnet_ipv6(pools: &[AddressPool], taken: &[IpNet]) -> Option<IpNet> {
     choose(pools.iter().filter(|pool| pool.base.addr().is_ipv6()), taken)
 }
@@ -113,12 +113,12 @@ pub(crate) fn overlaps(a: IpNet, b: IpNet) -> bool {
     a.contains(&b.network()) || b.contains(&a.network())
 }
 
-/// The first address, where Docker puts the gateway.
+/// Returns a subnet's first host address, which Docker uses as the gateway.
 pub(crate) fn default_gateway(net: IpNet) -> IpAddr {
     address(number(net.network()) + 1, net)
 }
 
-/// Destinations of the host's routes from `/proc/net/route`; the default route is none.
+/// Parses the route destinations in `/proc/net/route`, skipping the default route.
 pub(crate) fn parse_routes(text: &str) -> Vec<IpNet> {
     let parse = |line: &str| {
         let fields: Vec<&str> = line.split_ascii_whitespace().collect();

@@ -1,5 +1,4 @@
-//! One leg of a container: what the user wants of it, and the addresses and names that it uses of its
-//! network.
+//! Validates a container's requested endpoints and reserves their addresses and DNS names.
 
 use crate::id::new_id;
 use crate::network::{GATEWAY_NETWORK, INTERFACE_NAME_LENGTH_MAX, Networks, State, has_dns};
@@ -14,11 +13,11 @@ use std::net::IpAddr;
 
 const OPTION_INTERFACE: &str = "com.docker.network.endpoint.ifname";
 
-/// The legs a new container is to have, by network name, with what the user wants of each.
-/// `mac_address` is the container's, as older clients ask for it: that of its first leg.
+/// Returns a new container's requested endpoints by network name. `mac_address` is the container-level setting of older
+/// clients and applies to the first endpoint.
 ///
 /// # Errors
-/// A network that does not exist, an address no network could give, or two networks of one name.
+/// A network does not exist, an address is invalid for its network, or two networks have the same name.
 pub(crate) fn leg_wishes(
     networks: &Networks,
     mode: &str,
@@ -32,7 +31,7 @@ pub(crate) fn leg_wishes(
     let find = |name: &str| networks.find(if name == "default" { "bridge" } else { name });
     let mut legs: Vec<(NetworkInfo, EndpointConfig)> =
         wanted.into_iter().map(|(name, config)| Ok((find(&name)?, config))).collect::<Result<_>>()?;
-    // The mode names the first leg, unless it is named by a different word among the others.
+    // The network mode names the first endpoint, unless the list already has that network under another name.
     let main = networks.find(mode).map_err(|error| match mode {
         "bridge" => Error::invalid(
             "network bridge not found: this daemon has no default bridge (\"bridge\": \"none\"). Name a network, or \
@@ -47,7 +46,7 @@ pub(crate) fn leg_wishes(
         check_address(&network, &config)?;
         let name = &network.spec.name;
         let before = out.insert(name.clone(), leg(&network, config));
-        // The swarm's and this machine's may be called the same; a container's are told apart by name.
+        // A swarm network and a local one may share a name, but a container's endpoints are keyed by name.
         if before.is_some_and(|other| other.network_id != network.id) {
             return Err(Error::invalid(format!("a container cannot be on two networks that are both called {name}")));
         }
@@ -62,12 +61,12 @@ fn leg(network: &NetworkInfo, config: EndpointConfig) -> EndpointInfo {
     EndpointInfo { network_id: network.id.clone(), config, ..EndpointInfo::default() }
 }
 
-/// The name that the user wants the interface to have.
+/// Returns the interface name that the user requested for an endpoint, if any.
 pub(crate) fn interface_of(config: &EndpointConfig) -> Option<&str> {
     config.driver_opts.get(OPTION_INTERFACE).map(String::as_str).filter(|name| !name.is_empty())
 }
 
-/// A fixed address needs a network that is the user's own and contains it.
+/// Validates an endpoint's configuration. A static address requires a user-defined network whose subnet contains it.
 pub(crate) fn check_address(network: &NetworkInfo, config: &EndpointConfig) -> Result<()> {
     if network.spec.config_only {
         let name = &network.spec.name;
@@ -78,7 +77,7 @@ pub(crate) fn check_address(network: &NetworkInfo, config: &EndpointConfig) -> R
     {
         return Err(Error::invalid(format!("invalid interface name \"{name}\": at most 15 letters, without a slash")));
     }
-    // An address of a family that the network does not have is passed over, like its subnet.
+    // An IPv6 address is ignored, like an IPv6 subnet, if the network has no IPv6.
     let ipv6 = config.ipv6_address.filter(|_| network.spec.enable_ipv6 || network.scope == NetworkScope::Swarm);
     let Some(address) = config.ipv4_address.or(ipv6) else { return Ok(()) };
     if !has_dns(network) && network.spec.name != GATEWAY_NETWORK {
@@ -94,18 +93,18 @@ pub(crate) fn check_address(network: &NetworkInfo, config: &EndpointConfig) -> R
     Ok(())
 }
 
-/// Resets the leg of a stopped container to the user's configuration.
+/// Resets a stopped container's endpoint to the user's configuration.
 pub(crate) fn clear_leg(leg: &mut EndpointInfo) {
     *leg = EndpointInfo { network_id: leg.network_id.clone(), config: leg.config.clone(), ..EndpointInfo::default() };
 }
 
-/// Whether a mode brings endpoints with it.
+/// Whether containers in this network mode have endpoints of their own.
 pub(super) fn has_legs(mode: &str) -> bool {
     mode != "host" && mode != "none" && !mode.starts_with("container:")
 }
 
 impl State {
-    /// Reserves addresses for one leg.
+    /// Reserves the addresses of one endpoint.
     pub(crate) fn reserve_leg(
         &mut self,
         info: &ContainerInfo,
@@ -123,7 +122,7 @@ impl State {
         for (pool, config) in pools.iter_mut().zip(&network.spec.ipam) {
             let is_v4 = matches!(pool.net(), IpNet::V4(_));
             let wanted = if is_v4 { wish.config.ipv4_address } else { wish.config.ipv6_address };
-            // The swarm's addresses are the manager's to give.
+            // On a swarm network, only the manager allocates addresses.
             let wanted = wanted.filter(|address| pool.net().contains(address));
             let taken = if is_v4 { leg.ip_address.is_some() } else { leg.ipv6_address.is_some() };
             if taken || (network.scope == NetworkScope::Swarm && wanted.is_none()) {
@@ -163,7 +162,7 @@ impl State {
         Ok(leg)
     }
 
-    /// Marks what a leg uses as used.
+    /// Records an endpoint in its network's list of containers.
     pub(super) fn note_leg(&mut self, info: &ContainerInfo, leg: &EndpointInfo) {
         let net = |address: Option<IpAddr>, prefix: u8| address.and_then(|address| IpNet::new(address, prefix).ok());
         let entry = NetworkContainer {
@@ -177,7 +176,7 @@ impl State {
         self.legs.entry(leg.network_id.clone()).or_default().insert(info.id.clone(), entry);
     }
 
-    /// Gives back what a leg uses.
+    /// Releases an endpoint's addresses and removes it from its network.
     pub(crate) fn release_leg(&mut self, info: &ContainerInfo, leg: &EndpointInfo) {
         for address in leg.ip_address.iter().chain(&leg.ipv6_address) {
             for pool in self.pools.get_mut(&leg.network_id).into_iter().flatten() {

@@ -1,4 +1,4 @@
-//! `--link`: what a container learns of another one on the default bridge beside its name.
+//! Legacy `--link` support: validation, and the environment variables that describe a linked container.
 
 use crate::network::FindContainer;
 use skep_model::container::{ContainerInfo, EndpointInfo};
@@ -7,19 +7,21 @@ use skep_model::{Error, Result};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-/// The one network where a link sets variables.
+/// The only network on which a link sets environment variables.
 const DEFAULT_BRIDGE: &str = "bridge";
-/// Variables of the other container that every container has.
+/// Variables that every container has, which a link does not copy.
 const OF_EVERYBODY: [&str; 3] = ["PATH", "HOME", "HOSTNAME"];
 
-/// `name:alias`, or a name alone.
+/// Splits a link of the form `name:alias` or `name` into name and alias.
 pub fn parts(link: &str) -> (&str, &str) {
     let (name, alias) = link.split_once(':').unwrap_or((link, link));
     (name, alias.rsplit('/').next().unwrap_or(alias))
 }
 
+/// Checks the links on the default bridge.
+///
 /// # Errors
-/// A link to a container that does not exist.
+/// A linked container does not exist.
 pub(crate) fn check_links(find: FindContainer<'_>, legs: &BTreeMap<String, EndpointInfo>) -> Result<()> {
     legs.get(DEFAULT_BRIDGE).map_or(Ok(()), |leg| {
         leg.config.links.iter().map(|link| parts(link).0).try_for_each(|name| {
@@ -29,7 +31,7 @@ pub(crate) fn check_links(find: FindContainer<'_>, legs: &BTreeMap<String, Endpo
     })
 }
 
-/// `DB_NAME`, `DB_PORT_5432_TCP_ADDR` and their like, for who looks for a linked container by them.
+/// Returns the environment variables for a container's links, such as `DB_NAME` and `DB_PORT_5432_TCP_ADDR`.
 pub(crate) fn link_variables(find: FindContainer<'_>, info: &ContainerInfo) -> Vec<String> {
     let links = info.endpoints.get(DEFAULT_BRIDGE).into_iter().flat_map(|leg| &leg.config.links);
     let of_link = |link: &String| {
@@ -41,7 +43,7 @@ pub(crate) fn link_variables(find: FindContainer<'_>, info: &ContainerInfo) -> V
     links.filter_map(of_link).flatten().collect()
 }
 
-/// Pure: what a link to `other` tells `name`, which calls it `alias`.
+/// Returns the variables that describe `other` to the container `name`, which links to it as `alias`. Pure.
 fn variables(name: &str, alias: &str, other: &ContainerInfo, address: IpAddr) -> Vec<String> {
     let prefix = alias.to_uppercase().replace('-', "_");
     let mut out = vec![format!("{prefix}_NAME=/{name}/{alias}")];

@@ -1,4 +1,4 @@
-//! Changes the legs of running containers.
+//! Changes the endpoints of running containers.
 
 use crate::network::Networks;
 use crate::network::endpoints::reserve_ports;
@@ -11,8 +11,8 @@ use skep_model::netstate::EndpointNames;
 use std::path::Path;
 
 impl Networks {
-    /// Gives a running container one more leg. Returns the leg and the container's published ports, which start
-    /// with its first way out.
+    /// Adds an endpoint to a running container. Returns it and the container's published ports, which become active
+    /// with its first externally connected network.
     pub(crate) async fn connect_running(
         &self,
         info: &ContainerInfo,
@@ -26,7 +26,7 @@ impl Networks {
         let present: Vec<String> = info.endpoints.values().map(|leg| leg.endpoint_id.0.clone()).collect();
         request.endpoints.retain(|endpoint| !present.contains(&endpoint.id.0));
         for endpoint in &mut request.endpoints {
-            // Those who are there keep their names and the default route, if they have one.
+            // Existing endpoints keep their interface names and the default route.
             if interface_of(&leg.config).is_none() {
                 endpoint.interface = format!("eth{}", next_interface(info));
             }
@@ -60,8 +60,8 @@ impl Networks {
         Ok((leg, ports))
     }
 
-    /// Moves a running container's default route and published ports to its main leg, after its legs have changed.
-    /// Returns the ports: none without a way out.
+    /// Moves a running container's default route and published ports to its primary endpoint after its endpoints
+    /// changed. Returns the ports, which are empty without external connectivity.
     pub(crate) async fn settle_main_leg(&self, info: &ContainerInfo) -> Result<Bound> {
         let mut settled = info.clone();
         {
@@ -82,7 +82,7 @@ impl Networks {
         outcome.map(|()| settled.ports)
     }
 
-    /// Others on its networks call a container by its new name, and no more by the old one.
+    /// Updates the DNS names of a renamed container's endpoints, dropping the old name.
     pub(crate) async fn rename_legs(&self, info: &ContainerInfo) {
         let connected: Vec<&EndpointInfo> = info.endpoints.values().filter(|leg| !leg.endpoint_id.is_empty()).collect();
         {
@@ -98,27 +98,28 @@ impl Networks {
         }
     }
 
-    /// Takes a leg from a running container, and frees its addresses.
+    /// Removes an endpoint from a running container and releases its addresses.
     pub(crate) async fn disconnect_running(&self, info: &ContainerInfo, leg: &EndpointInfo) -> Result<()> {
         self.netd.disconnect_endpoint(&leg.endpoint_id).await?;
         self.lock().release_leg(info, leg);
         Ok(())
     }
 
-    /// With its first network that has names, a container that asked the host's servers asks us.
+    /// Switches a container's `resolv.conf` from the host's servers to the embedded resolver when it joins its first
+    /// network with DNS.
     fn resolve_through_us(&self, info: &ContainerInfo) -> Result<()> {
         let (before, after) = self.resolver_texts(info);
-        // What the user wrote there stays.
+        // Keep the file if the user has modified it.
         if std::fs::read_to_string(&info.resolv_conf_path).is_ok_and(|present| present == before) {
-            // In place: the container has this very file mounted.
+            // Write in place, because this inode is bind-mounted into the container.
             std::fs::write(&info.resolv_conf_path, after)?;
         }
         Ok(())
     }
 }
 
-/// The lowest number that cannot be an interface's: one leg more than there are, unless
-/// some were disconnected meanwhile, whose numbers are not used again.
+/// Returns the number for the next `ethN` interface: one above the highest in use, so that gaps left by disconnected
+/// endpoints are not refilled.
 fn next_interface(info: &ContainerInfo) -> usize {
     let connected = info.endpoints.values().filter(|leg| !leg.endpoint_id.is_empty()).count();
     let inside = Path::new("/proc").join(info.state.pid.to_string()).join("net/dev");

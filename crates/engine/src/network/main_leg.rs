@@ -1,4 +1,4 @@
-//! Chooses the leg that carries a container's default route and published ports.
+//! Chooses a container's primary endpoint, which carries its default route and published ports.
 
 use crate::network::{GATEWAY_NETWORK, State, direct_mode};
 use skep_model::container::{ContainerInfo, EndpointInfo};
@@ -8,10 +8,11 @@ use std::collections::BTreeMap;
 
 type Legs = BTreeMap<String, EndpointInfo>;
 
-/// Returns the main leg: the gateway bridge, else of those that lead out the one with the highest priority.
+/// Returns the primary endpoint: the gateway bridge, or else the externally connected endpoint with the highest
+/// priority.
 pub(super) fn main_leg<'a>(state: &State, info: &ContainerInfo, legs: &'a Legs) -> Option<(&'a str, &'a EndpointInfo)> {
     let in_order = leg_order(info, legs).into_iter().filter_map(|name| Some((name, legs.get(name)?)));
-    // Of equal ones the first is taken.
+    // Ties go to the first endpoint in interface order.
     in_order.min_by_key(|(name, leg)| {
         let leads_out = state.records.get(&leg.network_id).is_some_and(leads_out);
         let lacks_gateway = (leg.gateway.is_none(), leg.gateway.or(leg.ipv6_gateway).is_none());
@@ -19,8 +20,8 @@ pub(super) fn main_leg<'a>(state: &State, info: &ContainerInfo, legs: &'a Legs) 
     })
 }
 
-/// Whether one of a container's networks leads out. The gateway bridge does not if all others are internal: netd
-/// then lets only replies through.
+/// Whether a container has external connectivity. The gateway bridge does not count if all its other networks are
+/// internal, because netd then lets only replies through.
 pub(super) fn has_way_out(state: &State, legs: &Legs) -> bool {
     let network = |leg: &EndpointInfo| state.records.get(&leg.network_id);
     let mut others = legs.iter().filter(|(name, _)| *name != GATEWAY_NETWORK).map(|(_, leg)| network(leg)).peekable();
@@ -30,19 +31,20 @@ pub(super) fn has_way_out(state: &State, legs: &Legs) -> bool {
     others.flatten().any(leads_out)
 }
 
-/// Whether a container's ports are published. With an address of its own on the host's network, all of its ports
-/// are reachable there and none is published.
+/// Whether a container's ports are published. On a macvlan or ipvlan network they are not, because all ports are
+/// directly reachable.
 pub(super) fn publishes(state: &State, info: &ContainerInfo, legs: &Legs) -> bool {
     let network = main_leg(state, info, legs).and_then(|(_, leg)| state.records.get(&leg.network_id));
     has_way_out(state, legs) && network.is_some_and(|network| direct_mode(&network.spec).is_none())
 }
 
-/// An overlay leads out only by the gateway bridge beside it.
+/// Whether a network has external connectivity. An overlay has it only through the gateway bridge.
 fn leads_out(network: &NetworkInfo) -> bool {
     network.scope == NetworkScope::Local && !network.spec.internal && network.spec.driver != "null"
 }
 
-/// Interface order: the leg the mode names, others by name, the gateway bridge last.
+/// Returns the endpoints in interface order: the one named by the network mode, the others by name, and the gateway
+/// bridge last.
 pub(super) fn leg_order<'a>(info: &ContainerInfo, legs: &'a Legs) -> Vec<&'a str> {
     let mut names: Vec<&str> = legs.keys().map(String::as_str).collect();
     let mode = info.host.network_mode.as_str();

@@ -6,7 +6,7 @@ use skep_model::{Error, Result};
 use skep_os::Durability;
 use std::path::Path;
 
-/// Puts a damaged list of networks aside and leaves in its place what is whole of it.
+/// Renames a damaged network list aside and replaces it with its intact entries.
 pub(crate) fn mend(data_root: &Path) -> Result<()> {
     let path = &data_root.join(super::RECORDS);
     let Err(error) = state_file::read::<Vec<NetworkInfo>>(path) else { return Ok(()) };

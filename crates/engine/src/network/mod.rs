@@ -1,5 +1,5 @@
-//! Local networks and the addresses of their endpoints. Records live in
-//! `<data root>/network/networks.json`; the kernel's side is netd's.
+//! Local networks and the addresses of their endpoints. Records are stored in `<data root>/network/networks.json`; netd
+//! configures the kernel.
 
 mod create;
 mod default_bridge;
@@ -42,7 +42,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use tokio::sync::watch;
 
-/// Looks up another container by name or id: for `--link` and `--network container:`.
+/// Looks up another container by name or ID, for `--link` and `--network container:`.
 pub(crate) type FindContainer<'a> = &'a dyn Fn(&str) -> Result<Arc<ContainerInfo>>;
 
 const RECORDS: &str = "network/networks.json";
@@ -57,12 +57,11 @@ const OPTION_MASQUERADE: &str = "com.docker.network.bridge.enable_ip_masquerade"
 pub(crate) const OPTION_MTU: &str = "com.docker.network.driver.mtu";
 const OPTION_PUBLISH_ADDRESS: &str = "com.docker.network.bridge.host_binding_ipv4";
 
-/// Kernel names of interfaces are at most this long.
+/// The kernel's length limit for interface names.
 const INTERFACE_NAME_LENGTH_MAX: usize = 15;
 const OPTION_PARENT: &str = "parent";
 
-/// The driver whose containers sit on the host's own network, if it is one, and its mode; an
-/// unknown mode is `None` within.
+/// Returns the mode of a macvlan or ipvlan network: `None` for other drivers, `Some(None)` for an unknown mode.
 pub(crate) fn direct_mode(spec: &NetworkSpec) -> Option<Option<DirectMode>> {
     let mode = |key: &str| spec.options.get(key).map(String::as_str).unwrap_or_default();
     match spec.driver.as_str() {
@@ -72,14 +71,14 @@ pub(crate) fn direct_mode(spec: &NetworkSpec) -> Option<Option<DirectMode>> {
     }
 }
 
-/// All networks known here.
+/// The local and swarm networks known on this host.
 pub(crate) struct Networks {
     config: Arc<EngineConfig>,
     events: Arc<Events>,
     netd: Arc<dyn Netd>,
     path: PathBuf,
     state: Mutex<State>,
-    /// Changes when a network of the swarm comes.
+    /// Notified when a swarm network is registered.
     adopted: watch::Sender<()>,
 }
 
@@ -92,7 +91,7 @@ pub(crate) struct State {
 }
 
 impl Networks {
-    /// Reads the records; makes the predefined networks at first.
+    /// Loads the network records and creates any missing predefined networks.
     pub(crate) fn open(shared: &Shared, netd: Arc<dyn Netd>) -> Result<Self> {
         let config = &shared.config;
         let path = config.data_root.join(RECORDS);
@@ -131,7 +130,7 @@ impl Networks {
         lock(&self.state)
     }
 
-    /// By id, name or unique id prefix.
+    /// Finds a network by ID, name or unique ID prefix.
     pub(crate) fn find(&self, name: &str) -> Result<NetworkInfo> {
         self.lock().find(name)
     }
@@ -141,22 +140,22 @@ impl Networks {
         state.records.keys().filter_map(|id| state.info(id)).collect()
     }
 
-    /// Waits until the swarm's networks that a container is connected to are known: after a start
-    /// they come from its managers.
+    /// Waits until the swarm networks that a container is attached to are known. After startup, they arrive from the
+    /// managers.
     pub(crate) async fn have_come(&self, info: &ContainerInfo) {
         let legs = || info.endpoints.values().filter(|leg| !leg.config.attachment.is_empty());
         let mut adopted = self.adopted.subscribe();
-        // The sender lives as long as we do.
+        // This cannot fail, because `self` owns the sender.
         let _ = adopted.wait_for(|()| legs().all(|leg| self.find(leg.network_id.as_str()).is_ok())).await;
     }
 
-    /// Tells netd everything that is wanted of it.
+    /// Sends the complete desired state of local networks and endpoints to netd.
     pub(crate) async fn sync(&self, containers: &[Arc<ContainerInfo>]) -> Result<()> {
         let mut state = LocalNetState {
             networks: self.list().iter().filter_map(desired).collect(),
             leaves_forwarding: self.config.defaults.leaves_forwarding,
             forwards_all: self.config.defaults.forwards_all,
-            // Both are what `"iptables": false` says.
+            // `"iptables": false` implies both settings.
             leaves_filters: self.config.defaults.relays_ports,
             ..LocalNetState::default()
         };
@@ -177,7 +176,7 @@ impl Networks {
         self.adopted.send_replace(());
     }
 
-    /// Writes local networks down; those of the swarm come again from the manager.
+    /// Saves the local networks. Swarm networks are not saved, because the manager resends them.
     fn save(&self, state: &State) -> Result<()> {
         let local: Vec<&NetworkInfo> = state.local_records().collect();
         let bytes = serde_json::to_vec(&local).map_err(|e| Error::internal(e.to_string()))?;
@@ -191,7 +190,7 @@ impl State {
         if let Some(info) = self.info(&NetworkId(name.to_owned())) {
             return Ok(info);
         }
-        // This machine's network comes before one of the swarm that has the same name.
+        // A local network takes precedence over a swarm network of the same name.
         let named = self.records.values().filter(|record| record.spec.name == name);
         if let Some(record) = named.min_by_key(|record| record.scope != NetworkScope::Local) {
             return self.info(&record.id).ok_or_else(not_found);
@@ -206,23 +205,23 @@ impl State {
         }
     }
 
-    /// The record with the legs of running containers.
+    /// Returns a network's record together with the endpoints of its running containers.
     fn info(&self, id: &NetworkId) -> Option<NetworkInfo> {
         let mut info = self.records.get(id)?.clone();
         info.containers = self.legs.get(id).cloned().unwrap_or_default();
         Some(info)
     }
 
-    /// Returns the networks created here; the swarm's names are separate.
+    /// Returns the locally created networks, whose names are independent of the swarm's.
     fn local_records(&self) -> impl Iterator<Item = &NetworkInfo> {
         self.records.values().filter(|record| record.scope == NetworkScope::Local)
     }
 
-    /// Takes a network of the swarm as it is now.
+    /// Adds or updates a swarm network.
     fn adopt(&mut self, info: NetworkInfo) {
         let known = self.records.get(&info.id).is_some_and(|record| record.spec.ipam == info.spec.ipam);
         if known {
-            // Keep what is in use of its pools.
+            // Keep the current allocations in its pools.
             self.records.insert(info.id.clone(), info);
         } else {
             self.insert(info);
@@ -242,7 +241,7 @@ impl State {
         self.legs.remove(id);
     }
 
-    /// Subnets in use by any network.
+    /// Returns the subnets in use by any network.
     fn subnets(&self) -> Vec<ipnet::IpNet> {
         self.pools.values().flatten().map(Pool::net).collect()
     }
@@ -295,12 +294,14 @@ pub(crate) fn desired(info: &NetworkInfo) -> Option<DesiredNetwork> {
     })
 }
 
-/// Containers find each other by name everywhere but on the default bridge.
+/// Whether containers on this network can resolve each other by name. Predefined networks and the gateway bridge have
+/// no DNS.
 pub(crate) fn has_dns(info: &NetworkInfo) -> bool {
     !PREDEFINED.contains(&info.spec.name.as_str()) && info.spec.name != GATEWAY_NETWORK
 }
 
-/// The host's resolver configuration, behind systemd-resolved's stub if there is one.
+/// Reads the host's resolver configuration. If it names only systemd-resolved's stub, returns the upstream
+/// configuration instead.
 fn host_resolv_conf() -> ResolvConf {
     const STUB: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 0, 53));
     let read = |path: &str| match std::fs::read(path) {

@@ -1,4 +1,4 @@
-//! Host ports of published container ports.
+//! Allocates host ports for published container ports.
 
 use skep_model::container::ContainerInfo;
 use skep_model::id::ContainerId;
@@ -7,35 +7,35 @@ use skep_model::stored::Unknown;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-/// First and last port chosen for those who name none.
+/// The range from which host ports are chosen when none is specified.
 const EPHEMERAL: std::ops::RangeInclusive<u16> = 32768..=60999;
 
-/// Ports that are really bound, by container port.
+/// The allocated host bindings, by container port.
 pub(crate) type Bound = BTreeMap<PortKey, Vec<PortBinding>>;
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 struct Holding {
     port: u16,
     protocol: Protocol,
-    /// `None` is every address.
+    /// The host address; `None` means all addresses.
     address: Option<IpAddr>,
     container: ContainerId,
 }
 
-/// Host ports, and the containers that hold them.
+/// Tracks which container holds each host port.
 #[derive(Debug, Default)]
 pub(crate) struct PortTable {
     held: BTreeSet<Holding>,
     last_ephemeral: u16,
 }
 
-/// `Bind for 0.0.0.0:8080 failed: port is already allocated`
+/// The error for a host port in use, such as `Bind for 0.0.0.0:8080 failed: port is already allocated`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct PortTaken(pub(crate) String);
 
 impl PortTable {
-    /// Takes all host ports a container wants, or none; those that name no address get `usual`.
-    /// `is_free` asks the machine about a port nobody here holds.
+    /// Reserves all of a container's host ports, or none. Bindings without an address get `usual`. `is_free` checks
+    /// whether another host process uses a port.
     pub(crate) fn reserve(
         &mut self,
         info: &ContainerInfo,
@@ -116,7 +116,7 @@ impl PortTable {
     }
 }
 
-/// Bindings by container port; `-P` adds one for each exposed port without.
+/// Returns the requested bindings by container port. `-P` adds one for each exposed port that has none.
 fn wanted(info: &ContainerInfo) -> Bound {
     let mut wanted = info.host.port_bindings.clone();
     for bindings in wanted.values_mut() {
@@ -163,7 +163,7 @@ mod tests {
         let error =
             table.reserve(&container("b", &[("81/tcp", None, 8081, 0), ("80/tcp", None, 8080, 0)]), None, &free);
         assert_eq!(error.unwrap_err().0, "Bind for 0.0.0.0:8080 failed: port is already allocated");
-        // Nothing of the failed one is held.
+        // The failed reservation holds no ports.
         table.reserve(&container("c", &[("81/tcp", None, 8081, 0)]), None, &free).unwrap();
         table.reserve(&container("d", &[("80/udp", None, 8080, 0)]), None, &free).unwrap();
         table.release(&"a".into());

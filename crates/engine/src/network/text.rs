@@ -1,15 +1,15 @@
-//! The files that tell a container about names: `hosts` and `resolv.conf`.
+//! Generates a container's `hosts` and `resolv.conf` files.
 
 use skep_model::container::HostConfig;
 use skep_model::resolv_conf::{NameServer, ResolvConf};
 use std::net::IpAddr;
 
-/// Our resolver inside a container's namespace.
+/// The address of the embedded DNS resolver inside a container's namespace.
 const EMBEDDED_RESOLVER: &str = "127.0.0.11";
-/// Used where the host has no server a container could reach.
+/// Fallback DNS servers for when a container can reach none of the host's.
 const PUBLIC_RESOLVERS: [&str; 2] = ["8.8.8.8", "8.8.4.4"];
 
-/// `/etc/hosts`: the fixed part, extra hosts, then own addresses with the host name.
+/// Generates `/etc/hosts`: the fixed entries, the extra hosts, then the container's own addresses and hostname.
 pub(crate) fn hosts(extra: &[(String, String)], own: &[IpAddr], hostname: &str, domainname: &str) -> String {
     let mut text = String::from(
         "127.0.0.1\tlocalhost\n::1\tlocalhost ip6-localhost ip6-loopback\nfe00::0\tip6-localnet\n\
@@ -27,7 +27,7 @@ pub(crate) fn hosts(extra: &[(String, String)], own: &[IpAddr], hostname: &str, 
     text
 }
 
-/// `name:ip` pairs, with each of `gateways` in the place of `host-gateway`.
+/// Returns the `--add-host` entries as (name, address), expanding `host-gateway` to each of `gateways`.
 pub(crate) fn extra_hosts(host: &HostConfig, gateways: &[IpAddr]) -> Vec<(String, String)> {
     let parse = |entry: &String| {
         let (name, address) = entry.split_once([':', '=']).unwrap_or_default();
@@ -49,16 +49,16 @@ pub(crate) struct Wishes {
     pub(crate) options: Vec<String>,
 }
 
-/// From where a container asks the host's servers.
+/// The network namespace from which a container queries the host's DNS servers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Standpoint {
-    /// The host's own network.
+    /// The host's network namespace.
     Host,
-    /// A network namespace of its own, whose links have IPv6 or not.
+    /// The container's own network namespace, with or without IPv6.
     Own { ipv6: bool },
 }
 
-/// `resolv.conf` of a container that resolves through us.
+/// Generates `resolv.conf` for a container that uses the embedded resolver.
 pub(crate) fn resolv_conf_embedded(host_file: &ResolvConf, wishes: &Wishes) -> String {
     let mut options = wishes.options.clone();
     if !options.iter().any(|option| option.starts_with("ndots:")) {
@@ -67,7 +67,7 @@ pub(crate) fn resolv_conf_embedded(host_file: &ResolvConf, wishes: &Wishes) -> S
     render(&[EMBEDDED_RESOLVER.to_owned()], &search_of(host_file, wishes), &options)
 }
 
-/// `resolv.conf` of a container that asks the host's servers itself.
+/// Generates `resolv.conf` for a container that queries the host's DNS servers directly.
 pub(crate) fn resolv_conf_of_host(host_file: &ResolvConf, wishes: &Wishes, from: Standpoint) -> String {
     let mut servers: Vec<String> = wishes.servers.iter().map(IpAddr::to_string).collect();
     if asks_public_servers(host_file, wishes, from) {
@@ -79,10 +79,10 @@ pub(crate) fn resolv_conf_of_host(host_file: &ResolvConf, wishes: &Wishes, from:
     render(&servers, &search_of(host_file, wishes), options)
 }
 
-/// Whether names, internal ones too, go to servers on the internet, because the container reaches
+/// Whether all queries, including those for internal names, go to public DNS servers because the container can reach
 /// none of the host's.
 pub(crate) fn asks_public_servers(host_file: &ResolvConf, wishes: &Wishes, from: Standpoint) -> bool {
-    // On the host's network a file without servers means there what it means on the host.
+    // On the host's network, a file without servers works the same as it does for the host.
     from != Standpoint::Host
         && wishes.servers.is_empty()
         && !host_file.servers.iter().any(|server| is_reached(server, from))

@@ -1,5 +1,5 @@
-//! One plugin, and how it is asked: a POST of JSON to `/<Subsystem>.<Method>`, answered with
-//! JSON whose `Err` says what went wrong.
+//! The client side of Docker's plugin protocol: a JSON POST to `/<Subsystem>.<Method>`, whose JSON response reports
+//! errors in `Err`.
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -9,10 +9,10 @@ use skep_model::{Error, Result};
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// Bytes of an answer. Lists of volumes are the longest.
+/// Maximum size of a plugin's response. Volume lists are the largest.
 const ANSWER_BYTES_MAX: usize = 4 << 20;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// For questions that need no work.
+/// The timeout for the `Plugin.Activate` handshake, which requires no real work.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 const ACCEPT: &str = "application/vnd.docker.plugins.v1.2+json";
 
@@ -20,17 +20,17 @@ const ACCEPT: &str = "application/vnd.docker.plugins.v1.2+json";
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Address {
     Unix(PathBuf),
-    /// `host:port`, without encryption.
+    /// An unencrypted TCP address, as `host:port`.
     Tcp(String),
 }
 
-/// A program that speaks the protocol.
+/// A handle for calling a plugin.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Plugin {
     pub(crate) name: String,
     pub(crate) address: Address,
-    /// A path inside of the plugin, and where we see what it mounts there. `None`: it sees
-    /// the machine as we do.
+    /// A path inside the plugin and the host path at which its mounts there appear. `None` if the plugin shares the
+    /// host's file system.
     pub(crate) mounts: Option<(PathBuf, PathBuf)>,
 }
 
@@ -41,10 +41,10 @@ struct Activated {
 }
 
 impl Plugin {
-    /// Whether it answers, and offers a subsystem such as `VolumeDriver`.
+    /// Whether the plugin implements a subsystem such as `VolumeDriver`.
     ///
     /// # Errors
-    /// When it does not answer as a plugin does.
+    /// The plugin gives no valid response.
     pub(crate) async fn implements(&self, subsystem: &str) -> Result<bool> {
         let told: Activated = self.call("Plugin.Activate", &json!({}), HANDSHAKE_TIMEOUT).await?;
         Ok(told.implements.unwrap_or_default().iter().any(|name| name == subsystem))
@@ -53,7 +53,7 @@ impl Plugin {
     /// Translates a path inside the plugin to the host's.
     ///
     /// # Errors
-    /// It is in a part of the plugin that nobody else sees.
+    /// The path is outside the plugin's propagated mount.
     pub(crate) fn outside(&self, path: PathBuf) -> Result<PathBuf> {
         let Some((inside, place)) = &self.mounts else { return Ok(path) };
         match path.strip_prefix(inside) {
@@ -66,11 +66,10 @@ impl Plugin {
         }
     }
 
-    /// Asks and waits for at most `limit`.
+    /// Calls a plugin method, waiting at most `limit`.
     ///
     /// # Errors
-    /// The plugin's errors, or failures to reach it. The request is never repeated in
-    /// them: it may hold a password.
+    /// The plugin returns an error or is unreachable. Errors never include the request, which may hold a password.
     pub(crate) async fn call<T: DeserializeOwned>(
         &self,
         method: &str,
@@ -88,13 +87,13 @@ impl Plugin {
     async fn ask(&self, method: &str, request: &impl Serialize) -> Result<Value> {
         let failed = |error: &dyn std::error::Error| self.failed(method, &innermost(error));
         if rustls::crypto::CryptoProvider::get_default().is_none() {
-            // Lost a race: then another thread installed one, which is as good.
+            // If another thread installed a provider first, that is fine.
             let _ = rustls::crypto::ring::default_provider().install_default();
         }
         let builder = reqwest::Client::builder()
             .connect_timeout(CONNECT_TIMEOUT)
             .no_proxy()
-            // Nothing is encrypted here, and a machine may have no certificate authorities.
+            // TLS is never used here, and the host may have no CA certificates to load.
             .tls_danger_accept_invalid_certs(true)
             .redirect(reqwest::redirect::Policy::none());
         let (builder, host) = match &self.address {
@@ -125,7 +124,7 @@ impl Plugin {
     }
 }
 
-/// The innermost cause is what a user can act on.
+/// Returns an error's innermost cause, which is the one a user can act on.
 fn innermost(error: &dyn std::error::Error) -> String {
     let mut error = error;
     while let Some(cause) = error.source() {

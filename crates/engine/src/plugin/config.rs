@@ -1,5 +1,4 @@
-//! A plugin's `config.json`: what it offers, what it needs of the machine, and what its user
-//! may set.
+//! A plugin's `config.json`: its interfaces, the host access it needs, and its user-settable options.
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -7,7 +6,7 @@ use skep_model::{Error, Result};
 
 pub(crate) const VOLUME_DRIVER: &str = "docker.volumedriver/1.0";
 
-/// Field names are the format's; they are read in any case.
+/// A plugin's parsed `config.json`. Field names follow Docker's format and are read case-insensitively.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all(serialize = "PascalCase"))]
 pub struct PluginConfig {
@@ -37,7 +36,7 @@ pub struct PluginConfig {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all(serialize = "PascalCase"))]
 pub struct Interface {
-    /// `docker.volumedriver/1.0`
+    /// The implemented interfaces, such as `docker.volumedriver/1.0`.
     pub types: Vec<String>,
     /// Name of the socket in `/run/docker/plugins`.
     pub socket: String,
@@ -59,7 +58,7 @@ impl User {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Network {
-    /// `host`, `bridge` or `none`.
+    /// The network type: `host`, `bridge` or `none`.
     #[serde(rename(serialize = "Type", deserialize = "type"))]
     pub kind: String,
 }
@@ -126,13 +125,13 @@ pub struct RootFs {
 #[serde(default, rename_all(serialize = "PascalCase"))]
 pub struct Settings {
     pub mounts: Vec<Mount>,
-    /// `NAME=value`
+    /// Environment variables, as `NAME=value`.
     pub env: Vec<String>,
     pub args: Vec<String>,
     pub devices: Vec<Device>,
 }
 
-/// Something of the machine that a plugin wants, for its user to grant.
+/// A host privilege that a plugin requires and the user must grant.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 pub struct Privilege {
@@ -141,10 +140,10 @@ pub struct Privilege {
     pub value: Vec<String>,
 }
 
-/// Reads JSON whose field names may have any case and whose lists may be null.
+/// Parses JSON with case-insensitive field names, treating null as missing.
 ///
 /// # Errors
-/// Values of the wrong kind.
+/// The JSON is malformed or a value has the wrong type.
 pub(crate) fn read<T: serde::de::DeserializeOwned>(bytes: &[u8]) -> Result<T> {
     let bad = |error: serde_json::Error| Error::invalid(format!("invalid plugin config: {error}"));
     serde_json::from_value(fold(serde_json::from_slice(bytes).map_err(bad)?)).map_err(bad)
@@ -162,8 +161,10 @@ fn fold(value: Value) -> Value {
 }
 
 impl PluginConfig {
+    /// Validates the config.
+    ///
     /// # Errors
-    /// A required field is missing, or a path leads outside the socket's folder.
+    /// A required field is missing or invalid, or the socket name escapes its directory.
     pub(crate) fn check(&self) -> Result<()> {
         let bad = |why: &str| Err(Error::invalid(format!("invalid plugin config: {why}")));
         if self.entrypoint.is_empty() {
@@ -199,14 +200,14 @@ impl PluginConfig {
         }
     }
 
-    /// The same, with those of another version's variables that may be set here too.
+    /// Returns the default settings, plus those variables of another version's settings that are settable in this one.
     pub(crate) fn settings_like(&self, other: &Settings) -> Settings {
         let known =
             |settings: Settings, line: &String| self.set(&settings, std::slice::from_ref(line)).unwrap_or(settings);
         other.env.iter().fold(self.settings(), known)
     }
 
-    /// Returns the privileges that the user must grant. The words are Docker's, and clients send them back.
+    /// Returns the privileges that the user must grant. The texts match Docker's, because clients send them back.
     #[must_use]
     pub fn privileges(&self) -> Vec<Privilege> {
         let mut out = Vec::new();
@@ -238,10 +239,10 @@ impl PluginConfig {
         out
     }
 
-    /// Whether exactly what the plugin wants was granted.
+    /// Checks that exactly the required privileges were granted.
     ///
     /// # Errors
-    /// Otherwise.
+    /// The two lists differ.
     pub(crate) fn check_granted(&self, granted: &[Privilege]) -> Result<()> {
         let sorted = |list: &[Privilege]| {
             let mut list: Vec<_> = list.iter().map(|one| (one.name.clone(), one.value.clone())).collect();
@@ -255,10 +256,10 @@ impl PluginConfig {
         Err(Error::invalid("incorrect privileges: what was granted is not what the plugin wants"))
     }
 
-    /// Changes settings by `NAME=value`, `NAME.source=`, `NAME.path=` and `args=`.
+    /// Returns `settings` with changes of the form `NAME=value`, `NAME.source=`, `NAME.path=` and `args=` applied.
     ///
     /// # Errors
-    /// A setting that is unknown or not settable. Nothing is changed then.
+    /// A setting is unknown or not settable.
     pub(crate) fn set(&self, settings: &Settings, wishes: &[String]) -> Result<Settings> {
         let mut next = settings.clone();
         for wish in wishes {
@@ -312,7 +313,7 @@ pub(crate) fn fuzz(bytes: &[u8]) {
 mod tests {
     use super::*;
 
-    /// Written by hand, with small letters, as that of `vieux/sshfs` is.
+    /// A hand-written config with lowercase keys, like that of `vieux/sshfs`.
     const SSHFS: &[u8] = br#"{
         "description": "sshFS plugin for Docker", "entrypoint": ["/docker-volume-sshfs"],
         "env": [{"name": "DEBUG", "settable": ["value"], "value": "0"}],

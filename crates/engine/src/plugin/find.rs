@@ -1,4 +1,4 @@
-//! Plugins that somebody else runs: found by the files that they leave at known places.
+//! Discovers unmanaged (legacy) plugins by their socket and spec files in well-known directories.
 
 use super::call::{Address, Plugin};
 use serde::Deserialize;
@@ -7,14 +7,14 @@ use std::collections::BTreeSet;
 use std::os::unix::fs::FileTypeExt;
 use std::path::{Path, PathBuf};
 
-/// Sockets.
+/// The directory of plugin sockets.
 const SOCKETS: &str = "/run/docker/plugins";
-/// Files that say where a plugin listens.
+/// Directories of spec files, which hold a plugin's address.
 const SPECIFICATIONS: [&str; 2] = ["/etc/docker/plugins", "/usr/lib/docker/plugins"];
-/// A specification is one line, or a small object.
+/// Maximum size of a spec file, which is one line or a small JSON object.
 const SPECIFICATION_BYTES_MAX: u64 = 64 * 1024;
 
-/// The folders to search, in order.
+/// The directories to search for plugins, in order.
 #[derive(Debug, Clone)]
 pub(crate) struct SearchPath {
     sockets: Vec<PathBuf>,
@@ -30,7 +30,7 @@ struct Specification {
 }
 
 impl SearchPath {
-    /// Docker's places, and `plugins` below our own exec root.
+    /// Creates the search path: Docker's directories plus `plugins` in our exec root.
     pub(crate) fn new(exec_root: &Path) -> Self {
         Self {
             sockets: vec![exec_root.join("plugins"), SOCKETS.into()],
@@ -38,10 +38,10 @@ impl SearchPath {
         }
     }
 
-    /// The plugin of that name; `None` if nobody left a trace of one.
+    /// Finds a plugin by name. Returns `None` if it has no socket or spec file.
     ///
     /// # Errors
-    /// A specification that cannot be understood.
+    /// Its spec file is invalid.
     pub(crate) fn find(&self, name: &str) -> Result<Option<Plugin>> {
         if name.is_empty() || name.starts_with('.') || name.contains(['/', '\0']) {
             return Ok(None);
@@ -68,7 +68,7 @@ impl SearchPath {
         Ok(None)
     }
 
-    /// All that can be found. Unreadable ones are left out with a warning in the log.
+    /// Returns all discoverable plugins. Unreadable ones are skipped with a warning.
     pub(crate) fn all(&self) -> Vec<Plugin> {
         let find = |name: &String| {
             self.find(name).inspect_err(|error| tracing::warn!(%name, %error, "a plugin cannot be used")).ok().flatten()
@@ -81,7 +81,7 @@ impl SearchPath {
         self.traces().into_iter().filter(|name| !matches!(self.find(name), Ok(None))).collect()
     }
 
-    /// Names of files and directories that may belong to a plugin.
+    /// Returns candidate plugin names from the entries of the search directories.
     fn traces(&self) -> BTreeSet<String> {
         let mut names = BTreeSet::new();
         for folder in self.sockets.iter().chain(&self.specifications) {
@@ -113,7 +113,7 @@ fn read_limited(path: &Path) -> Result<Option<String>> {
     }
 }
 
-/// A URL, alone in a `.spec` file or as `Addr` of a `.json` file.
+/// Parses a plugin's URL from a `.spec` file, or from `Addr` in a `.json` file.
 fn read_specification(path: &Path, text: &str) -> Result<Address> {
     let bad = |why: &str| Error::invalid(format!("{}: {why}", path.display()));
     let address = if path.extension().is_some_and(|ending| ending == "json") {

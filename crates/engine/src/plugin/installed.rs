@@ -1,6 +1,6 @@
 //! Records of managed plugins.
 //!
-//! `<data root>/plugins/<id>/` holds `plugin.json`, our record, and `config.json`, byte by byte as the registry has it.
+//! `<data root>/plugins/<id>/` holds our record, `plugin.json`, and an exact copy of the registry's `config.json`.
 
 use super::call::{Address, Plugin};
 use super::config::{self, PluginConfig, Settings};
@@ -20,28 +20,28 @@ use std::sync::{Arc, Mutex};
 
 const RECORD: &str = "plugin.json";
 
-/// A plugin that was installed.
+/// The record of an installed plugin.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct PluginInfo {
     pub id: String,
-    /// With its tag; what volumes call their driver.
+    /// The plugin's name including its tag, which volumes use as their driver name.
     pub name: String,
-    /// The full reference that it was pulled from.
+    /// The full reference that the plugin was pulled from.
     pub reference: String,
     pub enabled: bool,
     pub settings: Settings,
     pub config: PluginConfig,
-    /// It runs in.
+    /// The container that the plugin runs in.
     pub container: ContainerId,
 }
 
-/// All that are installed, by id.
+/// The installed managed plugins, by ID.
 #[derive(Debug)]
 pub(crate) struct Installed {
     root: PathBuf,
     table: Mutex<BTreeMap<String, PluginInfo>>,
-    /// Ids of those whose record cannot be read. What they have stays.
+    /// IDs of plugins with an unreadable record, whose data is preserved.
     unreadable: Mutex<BTreeSet<String>>,
     paths: Arc<Paths>,
 }
@@ -76,12 +76,12 @@ impl Installed {
         Ok(Self { root, table: Mutex::new(table), unreadable: Mutex::new(unreadable), paths })
     }
 
-    /// Whether what this plugin has may belong to one whose record cannot be read.
+    /// Whether this ID or ID prefix may belong to a plugin with an unreadable record.
     pub(crate) fn is_unreadable(&self, id: &str) -> bool {
         lock(&self.unreadable).iter().any(|known| known.is_empty() || known.starts_with(id))
     }
 
-    /// Folders without a record: their plugins were never installed whole, or the record is lost.
+    /// Returns the IDs of plugin directories without a record: the install was interrupted or the record was lost.
     pub(crate) fn without_record(&self) -> Vec<String> {
         let unreadable = lock(&self.unreadable);
         unreadable.iter().filter(|id| !id.is_empty() && !self.folder(id).join(RECORD).exists()).cloned().collect()
@@ -91,7 +91,7 @@ impl Installed {
         lock(&self.table).values().cloned().collect()
     }
 
-    /// By id, name with or without `:latest`, or unique id prefix.
+    /// Finds a plugin by ID, name (with or without `:latest`) or unique ID prefix.
     ///
     /// # Errors
     /// `plugin "x" not found`
@@ -121,10 +121,10 @@ impl Installed {
         delete_tree(&self.folder(id))
     }
 
-    /// The enabled plugin that a volume's driver names.
+    /// Returns the managed plugin that a volume driver name refers to, if any.
     ///
     /// # Errors
-    /// It is disabled.
+    /// The plugin is disabled.
     pub(crate) fn managed_plugin(&self, name: &str) -> Result<Option<Plugin>> {
         let Ok(plugin) = self.get(name) else { return Ok(None) };
         if !plugin.enabled {
@@ -133,7 +133,7 @@ impl Installed {
         Ok(Some(self.callable(&plugin)))
     }
 
-    /// All that can be asked now.
+    /// Returns handles for all enabled plugins.
     pub(crate) fn enabled_plugins(&self) -> Vec<Plugin> {
         self.list().iter().filter(|plugin| plugin.enabled).map(|plugin| self.callable(plugin)).collect()
     }

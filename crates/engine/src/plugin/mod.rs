@@ -1,4 +1,4 @@
-//! Programs that extend the engine over Docker's plugin protocol: HTTP on a socket.
+//! Plugins: programs that extend the engine through Docker's plugin protocol (HTTP on a socket).
 
 mod call;
 pub(crate) mod config;

@@ -6,11 +6,10 @@ use skep_model::container::ContainerInfo;
 use skep_model::{Error, Result};
 use std::path::PathBuf;
 
-/// The folders that a plugin's container shares with us. What is mounted in `m` on either
-/// side is seen on the other.
+/// Creates the directories shared with a plugin's container. Mounts in `m` propagate in both directions.
 ///
 /// # Errors
-/// When they cannot be made.
+/// The directories or the shared mount cannot be created.
 pub(crate) fn make(paths: &Paths, id: &str) -> Result<()> {
     let dir = paths.plugin_run_dir(id);
     let shared = dir.join("m");
@@ -21,7 +20,7 @@ pub(crate) fn make(paths: &Paths, id: &str) -> Result<()> {
         return Ok(());
     }
     let change = |source: Option<&PathBuf>, flags| mount(source, &shared, None::<&str>, flags, None::<&str>);
-    // Private in between, so that it shares with nobody but those who get it from here.
+    // Make it private first, so that it starts a new peer group.
     change(Some(&shared), MsFlags::MS_BIND)
         .and_then(|()| change(None, MsFlags::MS_PRIVATE))
         .and_then(|()| change(None, MsFlags::MS_SHARED))
@@ -30,20 +29,20 @@ pub(crate) fn make(paths: &Paths, id: &str) -> Result<()> {
 
 pub(crate) fn clear(paths: &Paths, id: &str) {
     let dir = paths.plugin_run_dir(id);
-    // Not a mount point where making it failed.
+    // It is not a mount point if its setup failed.
     while umount2(&dir.join("m"), MntFlags::MNT_DETACH).is_ok() {}
     let _ = std::fs::remove_dir(dir.join("m"));
     let _ = std::fs::remove_dir_all(dir.join("s"));
     let _ = std::fs::remove_dir(dir);
 }
 
-/// Before a plugin's container starts.
+/// Prepares the run directory before a plugin's container starts. Does nothing for other containers.
 pub(crate) fn prepare(paths: &Paths, info: &ContainerInfo) -> Result<()> {
     if info.plugin.is_empty() {
         return Ok(());
     }
     make(paths, &info.plugin)?;
-    // The socket of the last run answers nobody, and stands in the way of the next.
+    // Remove the previous run's stale socket, which would block the new one.
     let sockets = paths.plugin_run_dir(&info.plugin).join("s");
     for entry in std::fs::read_dir(sockets)?.flatten() {
         std::fs::remove_file(entry.path())?;

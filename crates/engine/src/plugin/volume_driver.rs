@@ -10,12 +10,12 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 pub(crate) const SUBSYSTEM: &str = "VolumeDriver";
-/// To make, remove or mount a volume may need other machines.
+/// The timeout for creating, removing or mounting a volume, which may involve other hosts.
 const WORK_TIMEOUT: Duration = Duration::from_secs(120);
-/// To say what there is does not.
+/// The timeout for read-only queries to a volume plugin.
 const LOOK_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A volume as its plugin knows it.
+/// A volume as reported by its plugin.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 pub(crate) struct Known {
@@ -62,7 +62,7 @@ struct Scope {
     scope: String,
 }
 
-/// Makes a volume.
+/// Asks a plugin to create a volume.
 pub(crate) async fn create(plugin: &Plugin, name: &str, options: &BTreeMap<String, String>) -> Result<()> {
     let _: Value = ask(plugin, "Create", &json!({"Name": name, "Opts": options}), WORK_TIMEOUT).await?;
     Ok(())
@@ -73,7 +73,7 @@ pub(crate) async fn remove(plugin: &Plugin, name: &str) -> Result<()> {
     Ok(())
 }
 
-/// Mounts a volume for `id`, which unmounts it later. Returns where its content is.
+/// Mounts a volume on behalf of `id`, which must unmount it later. Returns the host path of its content.
 pub(crate) async fn mount(plugin: &Plugin, name: &str, id: &str) -> Result<PathBuf> {
     let told: Mountpoint = ask(plugin, "Mount", &json!({"Name": name, "ID": id}), WORK_TIMEOUT).await?;
     match told.mountpoint.filter(|path| path.starts_with('/')) {
@@ -87,7 +87,7 @@ pub(crate) async fn unmount(plugin: &Plugin, name: &str, id: &str) -> Result<()>
     Ok(())
 }
 
-/// `None` if the plugin has no such volume, which it says as an error.
+/// Looks up a volume. Returns `None` if the plugin does not have it, which plugins report as an error.
 pub(crate) async fn get(plugin: &Plugin, name: &str) -> Result<Option<Known>> {
     match ask::<One>(plugin, "Get", &json!({"Name": name}), LOOK_TIMEOUT).await {
         Ok(told) => Ok(told.volume.filter(|volume| volume.name == name)),
@@ -101,7 +101,8 @@ pub(crate) async fn list(plugin: &Plugin) -> Result<Vec<Known>> {
     Ok(told.volumes.unwrap_or_default())
 }
 
-/// Whether its volumes are the same on every machine. Old plugins do not know the question.
+/// Whether the plugin's volumes have global scope, meaning the same on every host. Old plugins lack this call and count
+/// as local.
 pub(crate) async fn is_global(plugin: &Plugin) -> bool {
     let told = ask::<Capabilities>(plugin, "Capabilities", &json!({}), LOOK_TIMEOUT).await;
     told.is_ok_and(|told| told.capabilities.scope == "global")

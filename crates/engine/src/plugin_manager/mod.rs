@@ -1,8 +1,7 @@
-//! Managed plugins: brought from a registry and run by this engine, each in a container that
-//! `ps` does not show.
+//! Managed plugins: pulled from a registry and run by this engine, each in a container that `ps` does not show.
 //!
-//! The record is written last and removed first: a container or
-//! an image that no record speaks of is swept at the next start.
+//! A plugin's record is written last and removed first. Containers and images without a record are swept at the next
+//! startup.
 
 mod run;
 
@@ -33,10 +32,10 @@ use tokio_util::io::SyncIoBridge;
 
 const CONFIG: &str = "config.json";
 const CONFIG_BYTES_MAX: u64 = 1 << 20;
-/// Bytes of a plugin that is made here.
+/// Maximum size of a plugin archive for `plugin create`.
 const CONTENT_BYTES_MAX: u64 = 8 << 30;
 
-/// A plugin's image, and its config as the registry has it.
+/// A plugin's image ID and its raw `config.json`.
 struct Material {
     image: String,
     config: Vec<u8>,
@@ -44,7 +43,7 @@ struct Material {
 
 /// Installs, runs and removes managed plugins.
 pub(crate) struct PluginManager {
-    /// Held by each verb that changes a plugin.
+    /// Serializes the operations that change a plugin.
     turn: tokio::sync::Mutex<()>,
     installed: Arc<Installed>,
     registry: Arc<Registry>,
@@ -89,7 +88,7 @@ impl PluginManager {
         Ok(config.privileges())
     }
 
-    /// Brings a plugin here. It is disabled. Returns its name.
+    /// Pulls and installs a plugin in the disabled state. Returns its name.
     pub(crate) async fn install(
         self: &Arc<Self>,
         remote: &str,
@@ -100,7 +99,7 @@ impl PluginManager {
     ) -> Result<String> {
         let wanted = if alias.is_empty() { remote } else { alias };
         self.free_plugin_name(wanted)?;
-        // Other plugins do not wait for a registry.
+        // Pull before taking the lock, so that other plugins do not wait for a registry.
         let (reference, material) = self.fetch_plugin(remote, granted, auth, progress).await?;
         let _turn = self.turn.lock().await;
         let plugin = self.add_plugin(wanted, reference, material).await?;
@@ -108,7 +107,7 @@ impl PluginManager {
         Ok(plugin.name)
     }
 
-    /// Brings the material of a plugin here, and says where from.
+    /// Pulls a plugin's image and config after checking its privileges. Also returns its full reference.
     async fn fetch_plugin(
         &self,
         remote: &str,
@@ -122,14 +121,14 @@ impl PluginManager {
         wanted.check_granted(granted)?;
         let pulled = self.images.store().pull_plugin(&reference, auth.as_ref(), &progress).await?;
         let material = Material { image: pulled.image.to_string(), config: pulled.config };
-        // Once more: the tag may have moved to another plugin in between.
+        // Check again: the tag may have moved to another plugin in between.
         config::read::<PluginConfig>(&material.config)?.check_granted(granted)?;
         let full = format!("{}/{}", reference.registry, reference.repository);
         Ok((format!("{full}:{}", reference.tag.as_deref().unwrap_or("latest")), material))
     }
 
-    /// Puts another version in the place of a plugin that is disabled. It keeps its name, its files
-    /// and what was set, as far as the new version knows it.
+    /// Replaces a disabled plugin with another version. Keeps its name, its files and the settings that the new version
+    /// supports.
     pub(crate) async fn upgrade(
         self: &Arc<Self>,
         name: &str,
@@ -147,7 +146,7 @@ impl PluginManager {
         let mut plugin = PluginInfo { reference, config, settings, ..before.clone() };
         let old_image = self.registry.info(before.container.as_str())?.image_id.clone();
         plugin.container = self.containers.create(self.plugin_container(&plugin, &material.image)?).await?.0;
-        // From here on the old container is one that no record speaks of.
+        // Once the record is saved, the old container is orphaned and can be swept.
         state_file::write(&self.installed.folder(&plugin.id).join(CONFIG), &material.config, Durability::Durable)?;
         self.installed.save(plugin.clone())?;
         self.discard_plugin(&before.container, &old_image).await;
@@ -163,7 +162,7 @@ impl PluginManager {
         Ok(plugin)
     }
 
-    /// Makes a plugin of an archive with `config.json` and `rootfs/`. Returns its name.
+    /// Creates a plugin from an archive that contains `config.json` and `rootfs/`. Returns its name.
     pub(crate) async fn create(
         self: &Arc<Self>,
         name: &str,
@@ -209,7 +208,7 @@ impl PluginManager {
     }
 
     async fn add_plugin(self: &Arc<Self>, name: &str, reference: String, material: Material) -> Result<PluginInfo> {
-        // Somebody else may have taken it while the material was brought.
+        // The name may have been taken while the plugin was fetched.
         let name = self.free_plugin_name(name).inspect_err(|_| drop(self.images.remove(&material.image, false)))?;
         let config: PluginConfig = config::read(&material.config)?;
         let settings = config.settings();
@@ -234,7 +233,7 @@ impl PluginManager {
         Ok(plugin)
     }
 
-    /// Removes container and image; what fails is swept at the next start.
+    /// Removes a plugin's container and image. Leftovers are swept at the next startup.
     async fn discard_plugin(self: &Arc<Self>, container: &ContainerId, image: &str) {
         if !container.is_empty() {
             let options = RemoveOptions { force: true, volumes: true };
@@ -242,11 +241,11 @@ impl PluginManager {
                 tracing::warn!(%container, %error, "the container of a plugin stays until the next start");
             }
         }
-        // Another plugin may run from the same one.
+        // This fails harmlessly if another plugin uses the same image.
         let _ = self.images.remove(image, false);
     }
 
-    /// Changes settings of a plugin that does not run.
+    /// Changes the settings of a disabled plugin.
     pub(crate) async fn set(self: &Arc<Self>, name: &str, wishes: &[String]) -> Result<()> {
         let _turn = self.turn.lock().await;
         let mut plugin = self.installed.get(name)?;
@@ -291,7 +290,7 @@ impl PluginManager {
         self.images.store().push_plugin(&reference, (&image, config), auth.as_ref(), &progress).await
     }
 
-    /// A plugin whose volumes exist is needed for them.
+    /// Fails if any volume uses the plugin as its driver.
     fn check_plugin_unused(&self, plugin: &PluginInfo) -> Result<()> {
         match self.volumes.list().iter().filter(|volume| volume.driver == plugin.name).count() {
             0 => Ok(()),
@@ -305,7 +304,7 @@ fn unpack_plugin(stream: impl Read, folder: &Path) -> Result<Vec<u8>> {
     let (compression, stream) = compress::detect(stream)?;
     unpack::unpack(compress::decoder(compression, stream)?.take(CONTENT_BYTES_MAX), folder)?;
     let missing = |what: &str| Error::invalid(format!("the folder of a plugin needs {what}"));
-    // Neither may be a link: the archive is foreign.
+    // The archive is untrusted, so neither may be a symlink.
     let is = |name: &str, kind: fn(&std::fs::FileType) -> bool| {
         folder.join(name).symlink_metadata().is_ok_and(|metadata| kind(&metadata.file_type()))
     };
@@ -320,7 +319,7 @@ fn unpack_plugin(stream: impl Read, folder: &Path) -> Result<Vec<u8>> {
     Ok(text)
 }
 
-/// The config names the layers that belong to it.
+/// Sets the `rootfs` field of a plugin config to a single layer.
 fn with_layer(config: &[u8], diff_id: &str) -> Result<Vec<u8>> {
     let bad = |error: serde_json::Error| Error::invalid(format!("invalid plugin config: {error}"));
     let mut value: Value = serde_json::from_slice(config).map_err(bad)?;

@@ -1,5 +1,5 @@
-//! Runs a managed plugin: a container with what its config wants, its socket in a folder
-//! of ours, and a place whose mounts the host sees.
+//! Runs a managed plugin in a container built from its config, with its socket directory and propagated mount shared
+//! with the host.
 
 use crate::container::{LogOptions, mounts};
 use crate::id::new_id;
@@ -19,19 +19,19 @@ use tokio_util::sync::CancellationToken;
 
 /// The socket directory inside a plugin's container.
 const SOCKETS: &str = "/run/docker/plugins";
-/// For a plugin to answer after its start, unless the client says otherwise.
+/// The default time for a plugin to respond after it starts.
 const START_TIMEOUT: Duration = Duration::from_secs(30);
-/// Between two looks whether a socket is there.
+/// How often to poll a starting plugin's socket.
 const POLL: Duration = Duration::from_millis(20);
-/// One that ends again and again is not waited for.
+/// How many restarts of a starting plugin are tolerated before giving up.
 const RESTARTS_MAX: u32 = 2;
-/// Lines of a plugin's output in the error of a failed start.
+/// Number of a plugin's output lines included in the error of a failed start.
 const LINES_SHOWN: u64 = 5;
-/// Rotation of a plugin's log, which nothing else limits.
+/// Log rotation options for plugins, whose logs would otherwise be unbounded.
 const LOG_OPTIONS: [(&str, &str); 2] = [("max-size", "1m"), ("max-file", "2")];
 
 impl PluginManager {
-    /// The container as the config and the settings want it.
+    /// Builds a plugin's container spec from its config and settings.
     pub(super) fn plugin_container(&self, plugin: &PluginInfo, image: &str) -> Result<ContainerSpec> {
         let (config, settings) = (&plugin.config, &plugin.settings);
         let place = self.paths.plugin_run_dir(&plugin.id);
@@ -91,12 +91,12 @@ impl PluginManager {
             user: if user.uid == 0 && user.gid == 0 { String::new() } else { format!("{}:{}", user.uid, user.gid) },
             ..ContainerConfig::default()
         };
-        // While it is upgraded a plugin has two.
+        // Use a random name, because a plugin has two containers during an upgrade.
         let name = format!("plugin-{}", new_id());
         Ok(ContainerSpec { name, config, host, plugin: plugin.id.clone(), ..ContainerSpec::default() })
     }
 
-    /// Starts a plugin and waits until it answers.
+    /// Starts a plugin and waits until it responds.
     pub(crate) async fn enable(self: &Arc<Self>, name: &str, timeout_s: u64) -> Result<()> {
         let _turn = self.turn.lock().await;
         let mut plugin = self.installed.get(name)?;
@@ -141,7 +141,7 @@ impl PluginManager {
         tokio::time::timeout(limit, wait).await.map_err(late)?
     }
 
-    /// The end of a plugin's output, to say why it does not run.
+    /// Returns the last lines of a plugin's output, to explain a failed start.
     async fn last_words(self: &Arc<Self>, plugin: &PluginInfo) -> String {
         let options = LogOptions { stdout: true, stderr: true, tail: Some(LINES_SHOWN), ..LogOptions::default() };
         let Ok(mut lines) = self.logs.read(plugin.container.as_str(), options).await else { return String::new() };
@@ -173,14 +173,14 @@ impl PluginManager {
         Ok(())
     }
 
-    /// After a start: what no record speaks of goes, and what runs and should not is stopped.
+    /// At engine startup, removes plugin data without a record and stops the containers of disabled plugins.
     pub(crate) async fn sweep(self: &Arc<Self>) {
         let plugins = self.installed.list();
         let known: BTreeSet<&str> = plugins.iter().map(|plugin| plugin.container.as_str()).collect();
         let containers = self.registry.all();
         for id in self.installed.without_record() {
             let mut own = containers.iter().map(|container| container.info()).filter(|info| info.plugin == id);
-            // An install that was cut off has started nothing.
+            // An interrupted install never started its container, so a started one means a lost record.
             if own.any(|info| info.state.started_at.is_set()) {
                 tell_unreadable(&self.installed.folder(&id), "it is missing");
             } else if let Err(error) = self.installed.forget(&id) {
@@ -188,7 +188,7 @@ impl PluginManager {
             }
         }
         for info in containers.iter().map(|container| container.info()).filter(|info| !info.plugin.is_empty()) {
-            // While it is upgraded a plugin has two containers.
+            // An interrupted upgrade leaves a second container.
             if !known.contains(info.id.as_str()) && !self.installed.is_unreadable(&info.plugin) {
                 self.discard_plugin(&info.id, &info.image_id).await;
             }
@@ -201,7 +201,7 @@ impl PluginManager {
             }
         }
         let used: BTreeSet<String> = self.registry.all().iter().map(|one| one.info().image_id.clone()).collect();
-        // A container whose record is lost may have any image.
+        // A container whose record is lost may be using any image.
         let spared = |image: &String| used.contains(image) || used.contains("");
         for image in self.images.store().of_plugins().iter().filter(|image| !spared(image)) {
             let _ = self.images.remove(image, true);
@@ -211,8 +211,8 @@ impl PluginManager {
         }
     }
 
-    /// Brings enabled plugins up before those who need their volumes. `ready` is cancelled when
-    /// they answer, or do not in time.
+    /// Starts the enabled plugins, ahead of containers that need their volumes. `ready` is cancelled once all have
+    /// responded or timed out.
     pub(crate) fn start_enabled(self: &Arc<Self>, ready: CancellationToken) {
         let enabled: Vec<PluginInfo> = self.installed.list().into_iter().filter(|plugin| plugin.enabled).collect();
         if enabled.is_empty() {
@@ -220,7 +220,7 @@ impl PluginManager {
         }
         let this = self.clone();
         self.tasks.finish(async move {
-            // Side by side: each may take as long as it likes to answer.
+            // Start concurrently, since each may be slow to respond.
             let starts = enabled.iter().map(async |plugin| {
                 if let Err(error) = this.start_plugin_again(plugin).await {
                     tracing::error!(plugin = plugin.name, %error, "a plugin does not run; its volumes cannot be mounted");
@@ -236,7 +236,7 @@ impl PluginManager {
         let place = self.paths.plugin_run_dir(&plugin.id).join("m");
         let cut_off = !crate::sys::propagation::is_shared_mount(&place).unwrap_or(false);
         if info.state.status.is_running() && cut_off {
-            // We were started in another mount namespace: nothing it mounts would reach us.
+            // This daemon is in a new mount namespace, so the plugin's mounts would not reach it. Restart the plugin.
             self.containers.stop(plugin.container.as_str(), None, None).await?;
         }
         match self.containers.start(plugin.container.as_str()).await {
@@ -247,7 +247,7 @@ impl PluginManager {
     }
 }
 
-/// `None`: one whose source was left open.
+/// Converts a plugin's mount to a container mount. Returns `None` for a bind mount without a source.
 fn read_mount(own: &config::Mount) -> Result<Option<Mount>> {
     let has = |word: &str| own.options.iter().any(|option| option == word);
     let propagation = own.options.iter().find(|option| mounts::is_propagation(option));

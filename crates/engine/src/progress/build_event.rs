@@ -1,8 +1,8 @@
-//! Events of a build's steps, for clients that show steps side by side.
+//! Structured build events, for clients that display concurrent steps.
 
 use skep_model::Timestamp;
 
-/// One thing that happened. Steps are numbered from 1 within their build.
+/// An event of one build step. Steps are numbered from 1 within their build.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum BuildEvent {
     Started {
@@ -10,14 +10,14 @@ pub enum BuildEvent {
         name: String,
         at: Timestamp,
     },
-    /// Output of the step's command, or the builder's own words about it.
+    /// Output of the step's command, or a message from the builder.
     Log {
         step: u32,
         is_error: bool,
         data: Vec<u8>,
         at: Timestamp,
     },
-    /// Something comes over the network; `total` 0 is unknown.
+    /// Progress of a network transfer. A `total` of 0 means unknown.
     Transfer {
         step: u32,
         id: String,
@@ -26,7 +26,7 @@ pub enum BuildEvent {
         total: u64,
         at: Timestamp,
     },
-    /// `error` is empty when it went well.
+    /// The step has finished. `error` is empty on success.
     Finished {
         step: u32,
         cached: bool,

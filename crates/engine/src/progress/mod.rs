@@ -1,26 +1,26 @@
-//! Progress of long work, as values; the API turns them into JSON lines.
+//! Progress reports of long-running operations. The API converts them to JSON lines.
 
 mod build_event;
 
 pub use build_event::BuildEvent;
 use tokio::sync::mpsc;
 
-/// One thing to show.
+/// One progress report.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Progress {
-    /// `{"stream": text}`: build output.
+    /// Build output, sent as `{"stream": text}`.
     Stream(String),
-    /// `{"status": ..., "id": ..., "progressDetail": {...}}`
+    /// A transfer's status, sent as `{"status": ..., "id": ..., "progressDetail": {...}}`.
     Status { id: Option<String>, status: String, current: u64, total: u64 },
-    /// `{"aux": {"ID": ...}}` after a build.
+    /// A built image's ID, sent as `{"aux": {"ID": ...}}`.
     ImageId(String),
-    /// `{"aux": {"Images": [...]}}` after a build for several platforms.
+    /// The image IDs of a multi-platform build, sent as `{"aux": {"Images": [...]}}`.
     Images(Vec<String>),
-    /// `{"aux": {"Tag":..., "Digest":..., "Size":...}}` after a push.
+    /// The result of a push, sent as `{"aux": {"Tag":..., "Digest":..., "Size":...}}`.
     Pushed { tag: String, digest: String, size: u64 },
-    /// A build that was asked to tell of its steps one by one.
+    /// A structured event, for builds that requested events instead of text.
     Build(BuildEvent),
 }
 
-/// Where progress goes. Bounded; a receiver that went away cancels the work at its next report.
+/// A bounded channel for progress reports. Dropping the receiver cancels the work at its next report.
 pub type ProgressSender = mpsc::Sender<Progress>;

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
-/// How a path differs. The numbers are the API's.
+/// How a path differs from the image. The values are those of the Docker API.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ChangeKind {
     Modified = 0,
@@ -17,10 +17,10 @@ pub enum ChangeKind {
     Deleted = 2,
 }
 
-/// One path that differs.
+/// One path that differs from the image.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Change {
-    /// Absolute inside the container.
+    /// The absolute path inside the container.
     pub path: String,
     pub kind: ChangeKind,
 }
@@ -47,7 +47,7 @@ pub(super) fn changes(upper: &Path, lower: &[PathBuf]) -> ImageResult<Vec<Change
             let below = lower.contains(node.path)?;
             match (node.is_whiteout(), below) {
                 (true, true) => add(node.path, ChangeKind::Deleted),
-                // Made and deleted again by the container, or already absent.
+                // The container created and deleted it, or it never existed.
                 (true, false) => {}
                 (false, true) => add(node.path, ChangeKind::Modified),
                 (false, false) => add(node.path, ChangeKind::Added),
@@ -65,20 +65,20 @@ fn names(directory: std::io::Result<OwnedFd>, path: &Path) -> ImageResult<Vec<Os
     tree::names(&directory).map_err(|e| ImageError::file("listing", path)(e.into()))
 }
 
-/// The layers below, seen as one.
+/// A merged view of the lower layers.
 struct Lower {
-    /// Topmost first.
+    /// The layers' root directories, topmost first.
     roots: Vec<OwnedFd>,
 }
 
 /// The result of looking up a path in one layer.
 #[derive(Debug, PartialEq, Eq)]
 enum Found {
-    /// It has it. `merges`: a directory that the layers below add to.
+    /// The layer has the path. `merges` means that it is a directory merged with lower layers.
     Here { merges: bool },
-    /// Nothing; ask the next layer.
+    /// The layer does not have the path, so check the next one.
     No,
-    /// Nothing, and it hides the layers below.
+    /// The layer hides the path in all lower layers.
     Hidden,
 }
 
@@ -98,7 +98,7 @@ impl Lower {
         Ok(false)
     }
 
-    /// The names a directory has in all layers together.
+    /// Returns the names in a directory, merged across all layers.
     fn names(&self, path: &Path) -> ImageResult<BTreeSet<OsString>> {
         let mut seen = BTreeSet::new();
         let mut hidden = BTreeSet::new();
@@ -127,7 +127,7 @@ impl Lower {
     }
 }
 
-/// Looks for `path` in one layer, minding whiteouts and opaque directories on the way.
+/// Looks up `path` in one layer, honouring whiteouts and opaque directories along the way.
 fn look(root: &OwnedFd, path: &Path) -> ImageResult<Found> {
     let failed = |e: Errno| ImageError::file("looking at", path)(e.into());
     let mut directory = tree::open_dir(root.as_fd(), Path::new("")).map_err(failed)?;
@@ -146,7 +146,7 @@ fn look(root: &OwnedFd, path: &Path) -> ImageResult<Found> {
         }
         let is_last = components.peek().is_none();
         if kind != FileType::Directory {
-            // A file where a directory is asked for hides the directories below it.
+            // A file in place of a parent directory hides that directory in lower layers.
             return Ok(if is_last { Found::Here { merges: false } } else { Found::Hidden });
         }
         directory = tree::open_dir(directory.as_fd(), Path::new(name)).map_err(failed)?;

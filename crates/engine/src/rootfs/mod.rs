@@ -1,7 +1,7 @@
-//! Writable root filesystems on top of image layers: directories for the shim to
-//! mount as overlayfs, and short-lived mounts of our own for `cp`, `diff`, build steps.
+//! Writable root file systems on top of image layers: the directories that the shim mounts as overlayfs, and the
+//! engine's own short-lived mounts for `cp`, `diff` and build steps.
 //!
-//! Below `<data root>/overlay/<container id>`: `diff/` (upper), `work/`, `merged/`.
+//! Layout below `<data root>/overlay/<container id>`: `diff/` (upper), `work/`, `merged/`.
 
 mod changes;
 mod mount;
@@ -18,31 +18,31 @@ use skep_model::{Error, Result};
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
-/// `statfs` says so for overlayfs.
+/// The `statfs` magic number of overlayfs.
 const OVERLAYFS_MAGIC: i64 = 0x794c_7630;
 
-/// The directories of one container's writable layer. Plain paths: making a value does no IO.
+/// The paths of one container's writable layer. Constructing this does no I/O.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Rootfs {
     /// The container's writable layer.
     pub upper: PathBuf,
-    /// overlayfs's own.
+    /// The overlayfs work directory.
     pub work: PathBuf,
-    /// Where our own mounts pass through; empty otherwise.
+    /// The temporary mount point for the engine's own mounts; otherwise empty.
     pub merged: PathBuf,
 }
 
 impl Rootfs {
-    /// Where the container's directories are or will be.
+    /// Returns a container's overlay paths, whether or not they exist.
     pub fn at(data_root: &Path, container_id: &str) -> Self {
         let base = base(data_root, container_id);
         Self { upper: base.join("diff"), work: base.join("work"), merged: base.join("merged") }
     }
 
-    /// Makes the directories. Blocking.
+    /// Creates a container's overlay directories. Blocking.
     ///
     /// # Errors
-    /// When they exist, or when the data root is on overlayfs, which cannot carry another overlay.
+    /// They already exist, or the data root is on overlayfs, which cannot hold another overlay's upper layer.
     pub fn create(data_root: &Path, container_id: &str) -> Result<Self> {
         let rootfs = Self::at(data_root, container_id);
         let base = base(data_root, container_id);
@@ -54,7 +54,7 @@ impl Rootfs {
         refuse_overlay(all)?;
         make(&base, 0o710)?;
         make(&rootfs.upper, 0o755)?;
-        // The root of the container; the daemon's umask must not decide who may enter it.
+        // This is the container's root directory, so the daemon's umask must not restrict it.
         std::fs::set_permissions(&rootfs.upper, std::fs::Permissions::from_mode(0o755))
             .map_err(|e| failed("setting the mode of", &rootfs.upper, &e))?;
         make(&rootfs.work, 0o700)?;
@@ -62,23 +62,23 @@ impl Rootfs {
         Ok(rootfs)
     }
 
-    /// Removes the directories, and a mount of ours that a crash left. No error when they
-    /// are gone already. Blocking.
+    /// Removes a container's overlay directories and any mount left by a crash. Succeeds if they are already gone.
+    /// Blocking.
     pub fn remove(data_root: &Path, container_id: &str) -> Result<()> {
         mount::detach(&Self::at(data_root, container_id).merged)?;
         tree::remove_path(&base(data_root, container_id)).map_err(Error::from)
     }
 
-    /// Returns the overlay for the shim to mount. `lower`: topmost first.
+    /// Returns the overlay for the shim to mount. `lower` lists the layers topmost first.
     pub fn overlay(&self, lower: Vec<PathBuf>) -> OverlayMount {
         OverlayMount { lower, upper: self.upper.clone(), work: self.work.clone() }
     }
 
-    /// Runs `work` with the root filesystem mounted; its argument is the path of the root.
-    /// The mount is in no one's view and ends with this call, even when the process dies.
+    /// Runs `work` with the path of the mounted root file system. The mount is invisible to others and ends with this
+    /// call, even if the process dies.
     ///
-    /// Not for a running container: its own mount already has the upper directory; go
-    /// through `/proc/<pid>/root` instead. Blocking.
+    /// Do not use this for a running container, whose own mount holds the upper directory; use `/proc/<pid>/root`
+    /// instead. Blocking.
     pub fn with_mounted<T>(&self, lower: &[PathBuf], work: impl FnOnce(&Path) -> Result<T>) -> Result<T> {
         let mounted = mount::mount_overlay(&self.overlay(lower.to_vec()), &self.merged)?;
         work(mounted.path())
@@ -89,7 +89,7 @@ impl Rootfs {
         changes::changes(&self.upper, lower).map_err(Error::from)
     }
 
-    /// Bytes in files of the writable layer. Blocking.
+    /// Returns the total size of the files in the writable layer. Blocking.
     pub fn size(&self) -> Result<u64> {
         size(&self.upper)
     }

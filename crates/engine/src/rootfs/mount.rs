@@ -1,4 +1,4 @@
-//! Short-lived overlay mounts of our own.
+//! The engine's own short-lived overlay mounts.
 
 use super::{failed, refuse_overlay};
 use rustix::fd::{AsRawFd, OwnedFd};
@@ -11,32 +11,32 @@ use std::ffi::CString;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
-/// The kernel takes one page of mount options.
+/// Maximum length of mount options. The kernel accepts one page.
 const OPTIONS_BYTES_MAX: usize = 4095;
 
-/// A root filesystem that is mounted nowhere: only this value holds it.
+/// A detached mount of a root file system, which exists only as long as this value.
 #[derive(Debug)]
 pub struct Mounted {
-    // Held for its life: closing the last descriptor of a detached mount ends it.
+    // Keeps the mount alive: closing the last descriptor of a detached mount destroys it.
     _root: OwnedFd,
     path: PathBuf,
 }
 
 impl Mounted {
-    /// A path to its root, valid inside this process while the value lives.
+    /// Returns a path to the mount's root, valid in this process until `self` is dropped.
     pub fn path(&self) -> &Path {
         &self.path
     }
 }
 
-/// Mounts layers (topmost first) to be read only. `at` must be an empty directory. Blocking.
+/// Mounts layers (topmost first) read-only. `at` must be an empty directory. Blocking.
 ///
 /// # Errors
-/// When there is no layer, or the kernel refuses.
+/// There are no layers, or the mount fails.
 pub fn mount_layers(lower: &[PathBuf], at: &Path) -> Result<Mounted> {
     match lower {
         [] => Err(Error::internal("no layers to mount")),
-        // overlayfs wants two layers; one is its own view.
+        // Overlayfs needs at least two layers; a single one can be used directly.
         [only] => open_mounted(only),
         _ => mount(lower, None, at),
     }
@@ -50,12 +50,12 @@ pub(super) fn mount_overlay(overlay: &OverlayMount, at: &Path) -> Result<Mounted
 /// The options of an overlay mount.
 pub(crate) struct Stack {
     pub(crate) options: CString,
-    /// Named in the options: to be kept until they are mounted.
+    /// Descriptors that the options refer to, which must stay open until the mount is made.
     _layers: Vec<OwnedFd>,
 }
 
 impl Stack {
-    /// Stacks layers, topmost first, with changes going to `upper`, which needs a `work` directory beside it.
+    /// Builds the options for layers (topmost first), with an optional upper directory and its work directory.
     pub(crate) fn new(lower: &[PathBuf], upper: Option<(&Path, &Path)>) -> Result<Self> {
         let mut more = String::new();
         if let Some((upper, work)) = upper {
@@ -64,7 +64,7 @@ impl Stack {
         let mut layers = Vec::new();
         let mut options = options(lower.iter().map(|path| escaped(path)).collect::<Result<Vec<_>>>()?, &more);
         if options.len() > OPTIONS_BYTES_MAX {
-            // Many layers: their descriptors have short names.
+            // With many layers, use the shorter `/proc/self/fd` paths.
             layers = lower.iter().map(|path| open_path(path)).collect::<Result<_>>()?;
             options = self::options(layers.iter().map(|fd| fd_path(fd).display().to_string()).collect(), &more);
         }
@@ -76,7 +76,7 @@ impl Stack {
     }
 }
 
-/// Mounts on `at` and takes the mount out of the tree again at once; the descriptor keeps it alive.
+/// Mounts an overlay on `at` and detaches it immediately. The returned descriptor keeps it alive.
 fn mount(lower: &[PathBuf], upper: Option<(&Path, &Path)>, at: &Path) -> Result<Mounted> {
     let stack = Stack::new(lower, upper)?;
     let refused = |e: Errno| failed("mounting overlayfs on", at, &e.into());
@@ -86,12 +86,13 @@ fn mount(lower: &[PathBuf], upper: Option<(&Path, &Path)>, at: &Path) -> Result<
     mounted
 }
 
-/// Renames of directories must copy (`redirect_dir=off`), so that the upper directory is a whole layer.
+/// Formats the overlay options. `redirect_dir=off` makes directory renames copy, so that the upper directory is a
+/// complete layer.
 fn options(lower: Vec<String>, more: &str) -> String {
     format!("lowerdir={}{more},redirect_dir=off,metacopy=off,index=off", lower.join(":"))
 }
 
-/// Takes a mount of ours out of the tree. No error when there is none.
+/// Lazily unmounts `at`. Succeeds if nothing is mounted there.
 pub(super) fn detach(at: &Path) -> Result<()> {
     match rustix::mount::unmount(at, UnmountFlags::DETACH | UnmountFlags::NOFOLLOW) {
         Ok(()) | Err(Errno::INVAL | Errno::NOENT) => Ok(()),
@@ -114,7 +115,7 @@ fn fd_path(fd: &OwnedFd) -> PathBuf {
     format!("/proc/self/fd/{}", fd.as_raw_fd()).into()
 }
 
-/// Commas and colons separate options and layers.
+/// Escapes the commas and colons in a path, which would otherwise separate options and layers.
 fn escaped(path: &Path) -> Result<String> {
     let text = std::str::from_utf8(path.as_os_str().as_bytes())
         .map_err(|_| Error::invalid(format!("{} is not valid text", path.display())))?;

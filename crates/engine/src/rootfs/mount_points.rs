@@ -1,5 +1,5 @@
-//! The runtime makes empty files and directories where it mounts something. They are not
-//! what a container changed, so they belong into no list of changes and no layer.
+//! Finds the empty files and directories that the runtime created as mount points. They are not the container's changes
+//! and must not appear in a diff or a layer.
 
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
@@ -7,11 +7,11 @@ use std::fs::Metadata;
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
-/// Where every container has a mount; parents after what is in them.
+/// Mount points that every container has, children before their parents.
 const ALWAYS: [&str; 7] = ["proc", "sys", "dev", "etc/hosts", "etc/hostname", "etc/resolv.conf", "etc"];
 
 /// Returns the empty mount points that were created in `upper`, relative to it. `layers` are the image's, topmost
-/// first; `mounts` further mount points, absolute.
+/// first; `mounts` are additional absolute mount points.
 pub(crate) fn made(upper: &Path, layers: &[PathBuf], mounts: &[String]) -> BTreeSet<PathBuf> {
     let mut made = BTreeSet::new();
     for path in with_parents(mounts).iter().map(String::as_str).chain(ALWAYS) {
@@ -20,7 +20,7 @@ pub(crate) fn made(upper: &Path, layers: &[PathBuf], mounts: &[String]) -> BTree
             true => holds_only(&upper.join(path), |name| made.contains(&Path::new(path).join(name))),
             false => found.is_file() && found.len() == 0,
         };
-        // What is there without this layer too differs only when something of it was changed.
+        // A directory that the image also has counts as a change only if its mode or owner differs.
         let is_new = below(layers, path).is_none_or(|below| found.is_dir() && same_directory(&found, &below));
         if is_empty && is_new {
             made.insert(path.into());
@@ -34,7 +34,7 @@ fn holds_only(directory: &Path, is_known: impl Fn(&OsStr) -> bool) -> bool {
     names.is_ok_and(|mut names| names.all(|entry| entry.is_ok_and(|entry| is_known(&entry.file_name()))))
 }
 
-/// The mount points and the directories above them, deepest first.
+/// Returns the mount points and their parent directories, deepest first.
 fn with_parents(mounts: &[String]) -> Vec<String> {
     let mut paths = Vec::new();
     for mount in mounts {

@@ -1,20 +1,20 @@
-//! Free space of a file system, and the reserve that copies of volumes leave to everything else on it.
+//! A file system's free space, and the reserve that volume copies must leave for everything else.
 
 use skep_units::size::binary;
 use std::io;
 use std::os::fd::AsFd;
 
-/// The reserve is this share of a file system, up to [`RESERVE_BYTES_MAX`].
+/// The reserve as a percentage of the file system's size, capped at [`RESERVE_BYTES_MAX`].
 const RESERVE_PERCENT: u64 = 5;
 const RESERVE_BYTES_MAX: u64 = 1 << 30;
-/// Bytes that are written between two measurements.
+/// Number of bytes written between two checks of the free space.
 const CHECK_BYTES: u64 = 1 << 20;
 
-/// The space of one file system.
+/// The free and reserved space of one file system.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct DiskSpace {
     pub free_bytes: u64,
-    /// The part of the free space that no copy of a volume may take.
+    /// The part of the free space that volume copies may not use.
     pub reserve_bytes: u64,
 }
 
@@ -29,14 +29,14 @@ impl DiskSpace {
         Self { free_bytes, reserve_bytes: (total_bytes / 100 * RESERVE_PERCENT).min(RESERVE_BYTES_MAX) }
     }
 
-    /// Whether the reserve is left after `bytes` more have been written.
+    /// Whether `bytes` more can be written without using the reserve.
     #[must_use]
     pub fn has_room_for(self, bytes: u64) -> bool {
         self.free_bytes >= bytes.saturating_add(self.reserve_bytes)
     }
 }
 
-/// Stops a copy before it takes the reserve.
+/// Stops a copy before it uses the disk's reserved space.
 #[derive(Debug, Default)]
 pub(crate) struct ReserveGuard {
     unchecked_bytes: u64,

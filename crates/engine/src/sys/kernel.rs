@@ -7,36 +7,35 @@ use std::path::{Path, PathBuf};
 
 const CGROUP_ROOT: &str = "/sys/fs/cgroup";
 
-/// Facts about the kernel and our rights.
+/// The kernel's features and the daemon's privileges.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Kernel {
-    /// Capabilities a container can be given at most, `CAP_...`.
+    /// The capabilities that can be granted to a container, as `CAP_...` names.
     pub capabilities: BTreeSet<String>,
-    /// We may raise hard limits and lower OOM scores.
+    /// Whether the daemon has `CAP_SYS_RESOURCE` and so may raise hard limits and lower OOM scores.
     pub sys_resource: bool,
-    /// Hard limits by name (`nofile`), `u64::MAX` for none.
+    /// The daemon's hard rlimits by name (such as `nofile`); `u64::MAX` means unlimited.
     pub hard_limits: Vec<(String, u64)>,
     /// The soft limit of open files that the daemon was started with.
     pub open_files: u64,
     pub oom_score_adj: i32,
-    /// One unified hierarchy.
+    /// Whether the host uses the unified cgroup v2 hierarchy.
     pub cgroup_v2: bool,
-    /// `memory`, `cpu`, `pids`, ...
+    /// The available cgroup controllers, such as `memory`, `cpu` and `pids`.
     pub controllers: BTreeSet<String>,
     pub swap_limit: bool,
-    /// The processors that containers can use, and their number.
+    /// The CPUs available to containers; `cpus` is their count.
     pub processors: Processors,
     pub cpus: usize,
     pub memory_bytes: u64,
-    /// Folders that count how often each processor was too hot: what others compute can be
-    /// learnt from them.
+    /// The sysfs directories of CPU thermal throttling counters, which are a side channel on other workloads.
     pub thermal_counters: Vec<String>,
 }
 
-/// Refuses a kernel without openat2(2), by which paths in images are followed. Nothing newer is relied on.
+/// Checks that the kernel has openat2(2), which is needed to resolve paths in images. Nothing newer is required.
 ///
 /// # Errors
-/// With the release and what is needed.
+/// The kernel is too old. The message names its release and the required one.
 pub fn check_release() -> skep_model::Result<()> {
     use rustix::fs::{CWD, Mode, OFlags, ResolveFlags, openat2};
     let opened = openat2(CWD, "/", OFlags::RDONLY | OFlags::CLOEXEC, Mode::empty(), ResolveFlags::empty());
@@ -48,13 +47,13 @@ pub fn check_release() -> skep_model::Result<()> {
     Err(skep_model::Error::not_implemented(text))
 }
 
-/// Counts the processors that containers can use, whatever the daemon's own affinity is.
+/// Counts the CPUs available to containers, regardless of the daemon's own affinity.
 pub fn processor_count() -> usize {
     Processors::available().count()
 }
 
 impl Kernel {
-    /// Asks the machine.
+    /// Detects the features of the running kernel.
     pub fn probe() -> Self {
         let capabilities = bounding_capabilities();
         let cgroup_v2 = Path::new(CGROUP_ROOT).join("cgroup.controllers").exists();
@@ -81,7 +80,7 @@ impl Kernel {
         }
     }
 
-    /// The highest value a limit may get.
+    /// Returns the highest value that the named rlimit may be set to.
     pub fn hard_limit(&self, name: &str) -> u64 {
         if self.sys_resource {
             return u64::MAX;
@@ -89,20 +88,20 @@ impl Kernel {
         self.hard_limits.iter().find(|(known, _)| known == name).map_or(u64::MAX, |(_, hard)| *hard)
     }
 
-    /// Directory of a container's group in the hierarchy of `controller`.
+    /// Returns the directory of the cgroup `path` in the hierarchy of `controller`.
     pub fn cgroup_dir(&self, controller: &str, path: &str) -> PathBuf {
         let root = Path::new(CGROUP_ROOT);
         let base = if self.cgroup_v2 { root.to_owned() } else { root.join(controller) };
         base.join(path.trim_start_matches('/'))
     }
 
-    /// Lists the files by which a cgroup gets its share of the disks. It is not probed once, since the module of an
-    /// I/O scheduler adds its file whenever it is loaded.
+    /// Lists the cgroup files that set an I/O weight. Not cached, because loading an I/O scheduler module adds its
+    /// file.
     pub fn io_weight_files(&self) -> Vec<&'static str> {
         io_weight_files(&self.cgroup_dir("blkio", ""))
     }
 
-    /// Mount points of all hierarchies.
+    /// Returns the mount points of all cgroup hierarchies.
     pub fn cgroup_roots(&self) -> Vec<PathBuf> {
         if self.cgroup_v2 {
             return vec![PathBuf::from(CGROUP_ROOT)];
@@ -112,21 +111,21 @@ impl Kernel {
     }
 }
 
-/// On version 2 only groups below the root say it; without any that limits memory it is
-/// taken for granted, as it is from 6.1 on.
+/// Whether cgroup v2 supports swap limits. Only child cgroups show this; if none has the memory controller, support is
+/// assumed, as it is standard since Linux 6.1.
 fn has_swap_limit(root: &Path) -> bool {
     let groups = fs::read_dir(root).into_iter().flatten().flatten().map(|entry| entry.path());
     let mut limited = groups.filter(|group| group.join("memory.max").exists()).peekable();
     limited.peek().is_none() || limited.any(|group| group.join("memory.swap.max").exists())
 }
 
-/// The root cgroup lacks most of these files, so the cgroups directly below it are looked at too.
+/// Lists the I/O weight files that exist. The root cgroup lacks most of them, so its children are checked too.
 fn io_weight_files(root: &Path) -> Vec<&'static str> {
     let children = fs::read_dir(root).into_iter().flatten().flatten().map(|entry| entry.path());
     let groups: Vec<PathBuf> = children.filter(|path| path.is_dir()).chain([root.to_owned()]).collect();
     let exists = |file: &str| groups.iter().any(|group| group.join(file).exists());
     let files = ["io.weight", "io.bfq.weight", "blkio.weight", "blkio.bfq.weight"];
-    // The root's `io.cost.qos` promises `io.weight` also while no cgroup uses the controller.
+    // The root's `io.cost.qos` implies `io.weight`, even while no cgroup uses the controller.
     files.into_iter().filter(|&file| exists(file) || (file == "io.weight" && exists("io.cost.qos"))).collect()
 }
 

@@ -1,5 +1,4 @@
-//! System calls of the engine that have no safe wrapper, and what is asked of the
-//! machine once at start.
+//! The engine's low-level system calls, including those without a safe wrapper, and host probing at startup.
 #![allow(unsafe_code)]
 
 pub mod disk_space;

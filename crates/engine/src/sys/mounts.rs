@@ -1,5 +1,5 @@
-//! Mounts that never appear in the file system: made, used through a descriptor, and
-//! gone with it, whatever becomes of us.
+//! Detached mounts, which never appear in the file system. They are used through a descriptor and disappear with it,
+//! even if the daemon dies.
 
 use crate::sys::resolve::openat2;
 use rustix::fs::{AtFlags, FileType, Mode, OFlags, ResolveFlags, StatxAttributes, StatxFlags};
@@ -16,15 +16,15 @@ const OPTION_LENGTH_MAX: usize = 255;
 /// The size limit of passwd and group files: a directory service with 100,000 users exports some 10 MB.
 const TEXT_BYTES_MAX: u64 = 64 << 20;
 
-/// A tree to look into: image layers, possibly with a container's changes on top, or
-/// the root of a running process.
+/// An open root directory: image layers, optionally with a container's changes on top, or the root of a running
+/// process.
 #[derive(Debug)]
 pub(crate) struct Tree {
     root: OwnedFd,
 }
 
 impl Tree {
-    /// Image layers (topmost first), read-only.
+    /// Mounts image layers (topmost first) read-only.
     pub(crate) fn of_layers(lower: &[PathBuf]) -> std::io::Result<Self> {
         match lower {
             [] => Err(std::io::Error::new(std::io::ErrorKind::NotFound, "the image has no layers")),
@@ -33,19 +33,18 @@ impl Tree {
         }
     }
 
-    /// A stopped container's root, writable.
+    /// Mounts a stopped container's root file system, writable.
     pub(crate) fn of_overlay(lower: &[PathBuf], upper: &Path, work: &Path) -> std::io::Result<Self> {
         overlay(lower, Some((upper, work)))
     }
 
-    /// A directory as it is (also `/proc/<pid>/root`).
+    /// Opens an existing directory, such as `/proc/<pid>/root`, as a tree.
     pub(crate) fn of_directory(path: &Path) -> std::io::Result<Self> {
         let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
         Ok(Self { root: rustix::fs::open(path, flags, Mode::empty())? })
     }
 
-    /// A copy of what is mounted at `path` and below it, which is nowhere else and ends with this
-    /// value.
+    /// Clones the mounts at and below `path` into a detached tree that lives as long as this value.
     pub(super) fn of_mount(path: &Path) -> std::io::Result<Self> {
         let flags = OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC | OpenTreeFlags::AT_RECURSIVE;
         Ok(Self { root: open_tree(rustix::fs::CWD, path, flags)? })
@@ -55,7 +54,7 @@ impl Tree {
         &self.root
     }
 
-    /// Opens `path` as a process with this root would, so that no symbolic link leads out.
+    /// Opens `path` as a process with this root would, so that no symlink can escape.
     pub(crate) fn open(&self, path: &str, flags: OFlags) -> std::io::Result<OwnedFd> {
         let relative = path.trim_start_matches('/');
         let relative = if relative.is_empty() { "." } else { relative };
@@ -63,45 +62,44 @@ impl Tree {
         Ok(openat2(&self.root, relative, flags | OFlags::CLOEXEC, resolve)?)
     }
 
-    /// The path below the root that `path` leads to, without links on the way.
+    /// Returns `path` relative to the root, with all symlinks resolved.
     pub(crate) fn real_path(&self, path: &str) -> std::io::Result<PathBuf> {
         let name = |path: &str| std::fs::read_link(fd_path(&self.open(path, OFlags::PATH)?));
         let found = name(path)?;
         found.strip_prefix(name("/")?).map(Path::to_owned).map_err(std::io::Error::other)
     }
 
-    /// Reads a text file of the container's making.
+    /// Reads an untrusted text file from the container.
     pub(crate) fn read_text(&self, path: &str) -> std::io::Result<String> {
         let found = self.open(path, OFlags::PATH)?;
-        // The daemon may read files there that the container may not.
+        // Reject procfs, where the daemon can read files that the container cannot.
         if rustix::fs::fstatfs(&found)?.f_type == rustix::fs::PROC_SUPER_MAGIC {
             return Err(std::io::Error::other("not a regular file"));
         }
         read_regular(open_regular(&found)?.ok_or_else(|| std::io::Error::other("not a regular file"))?.into())
     }
 
-    /// The part of this tree below an open directory of it. Links still resolve from the
-    /// tree's own root, as they do for a process inside.
+    /// Returns a handle to a subdirectory of `tree`. Symlinks still resolve from the tree's root, as they do inside the
+    /// container.
     pub(crate) fn below(tree: &Self, directory: &OwnedFd) -> std::io::Result<Below> {
         Ok(Below { root: tree.root.try_clone()?, directory: directory.try_clone()? })
     }
 }
 
-/// Opens for reading the file behind an `O_PATH` descriptor; `None` unless it is a regular file. A container can
-/// create any device node, and the daemon is not under its device rules: merely opening a watchdog would restart
-/// the host.
+/// Reopens an `O_PATH` descriptor for reading. Returns `None` unless it is a regular file: a container can create any
+/// device node, the daemon is not bound by its device rules, and merely opening a watchdog would restart the host.
 pub(crate) fn open_regular(found: &OwnedFd) -> rustix::io::Result<Option<OwnedFd>> {
     if !FileType::from_raw_mode(rustix::fs::fstat(found)?.st_mode).is_file() {
         return Ok(None);
     }
-    // Nonblocking, so that a lease on the file does not hold up the caller.
+    // Nonblocking, so that a lease on the file does not block the caller.
     rustix::fs::open(fd_path(found), OFlags::RDONLY | OFlags::NONBLOCK | OFlags::CLOEXEC, Mode::empty()).map(Some)
 }
 
 /// Reads a regular file to its end.
 ///
 /// # Errors
-/// It is no regular file, or has more than [`TEXT_BYTES_MAX`].
+/// The file is not regular or is larger than [`TEXT_BYTES_MAX`].
 pub(crate) fn read_regular(file: std::fs::File) -> std::io::Result<String> {
     if !file.metadata()?.is_file() {
         return Err(std::io::Error::other("not a regular file"));
@@ -114,22 +112,22 @@ pub(crate) fn read_regular(file: std::fs::File) -> std::io::Result<String> {
     Ok(String::from_utf8_lossy(&text).into_owned())
 }
 
-/// Whether something is mounted at a name, or at an open directory when the name is empty. The kernel would let us
-/// remove the name all the same: a mount of another namespace goes with it, without a word.
+/// Whether a name (or `parent` itself, if the name is empty) is a mount point. The kernel allows removing a name that
+/// is a mount point in another namespace, and silently detaches that mount.
 pub(crate) fn is_mount(parent: BorrowedFd<'_>, name: &Path) -> std::io::Result<bool> {
     let flags = AtFlags::SYMLINK_NOFOLLOW | AtFlags::NO_AUTOMOUNT | AtFlags::EMPTY_PATH;
     let found = rustix::fs::statx(parent, name, flags, StatxFlags::TYPE)?;
     Ok(found.stx_attributes.contains(StatxAttributes::MOUNT_ROOT))
 }
 
-/// A directory of a tree.
+/// An open subdirectory of a [`Tree`].
 pub(crate) struct Below {
     root: OwnedFd,
     directory: OwnedFd,
 }
 
 impl Below {
-    /// Opens `path` below the directory, making what is missing.
+    /// Opens the directory `path` below this one, creating missing components.
     pub(crate) fn make_directories(&self, path: &Path) -> std::io::Result<OwnedFd> {
         let mut current = self.directory.try_clone()?;
         for part in path.components() {
@@ -140,7 +138,7 @@ impl Below {
                     rustix::fs::mkdirat(&current, name, Mode::from_raw_mode(0o755))?;
                     rustix::fs::openat(&current, name, flags, Mode::empty())?
                 }
-                // A link to a directory of the container is one, seen from its root.
+                // Follow a symlink to a directory, resolving it within the container's root.
                 Err(rustix::io::Errno::NOTDIR | rustix::io::Errno::LOOP) => self.follow(&current, name)?,
                 other => other?,
             };
@@ -154,7 +152,7 @@ impl Below {
         let target = target.to_string_lossy();
         let (from, relative) = match target.strip_prefix('/') {
             Some(rest) => (&self.root, rest),
-            // Relative links could climb; only those that stay below are followed.
+            // A relative symlink could escape, so follow it only if it stays below its parent.
             None => (parent, target.as_ref()),
         };
         let resolve = if target.starts_with('/') { ResolveFlags::IN_ROOT } else { ResolveFlags::BENEATH };
@@ -164,8 +162,8 @@ impl Below {
     }
 }
 
-/// Lets nobody write through a mount; `recursive`: nor through those below it. Before Linux 5.12 the mount must be
-/// attached, in the calling thread's namespace.
+/// Makes a mount read-only, including its submounts if `recursive`. Before Linux 5.12 the mount must be attached in the
+/// calling thread's namespace.
 pub(super) fn set_readonly(mount: &OwnedFd, recursive: bool) -> std::io::Result<()> {
     if !recursive && !makes_trees_readonly() {
         return Ok(mount_remount(fd_path(mount), MountFlags::BIND | MountFlags::RDONLY, c"")?);
@@ -187,7 +185,7 @@ pub(super) fn set_readonly(mount: &OwnedFd, recursive: bool) -> std::io::Result<
     if result < 0 { Err(std::io::Error::last_os_error()) } else { Ok(()) }
 }
 
-/// Whether mount_setattr(2) is there, which Linux has since 5.12.
+/// Whether the kernel has mount_setattr(2), added in Linux 5.12, which recursive read-only mounts need.
 pub(crate) fn makes_trees_readonly() -> bool {
     static IS_THERE: std::sync::LazyLock<bool> = std::sync::LazyLock::new(|| {
         // SAFETY: the kernel refuses attributes without a size before it looks at them.
@@ -197,7 +195,7 @@ pub(crate) fn makes_trees_readonly() -> bool {
     *IS_THERE
 }
 
-/// A path by which the standard library can use an open directory.
+/// Returns the `/proc/self/fd` path of a descriptor, for use with path-based APIs.
 pub(crate) fn fd_path(fd: &impl AsFd) -> PathBuf {
     PathBuf::from(format!("/proc/self/fd/{}", fd.as_fd().as_raw_fd()))
 }

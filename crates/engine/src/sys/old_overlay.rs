@@ -1,6 +1,5 @@
-//! Overlays on kernels before 6.5, which take all options in one page and mount on a
-//! directory only: a thread mounts in a mount namespace of its own, and the descriptor
-//! outlives both.
+//! Overlay mounts on kernels before 6.5, which take all options in one page and need a mount point. A thread mounts in
+//! a private mount namespace, and the returned descriptor outlives both.
 
 use rustix::fs::{Mode, OFlags};
 use rustix::mount::{MountFlags, MountPropagationFlags, mount_change};
@@ -10,14 +9,14 @@ use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::path::{Path, PathBuf};
 
-/// Small: the thread does a handful of system calls.
+/// The mounting thread's stack size, small because it only makes a few system calls.
 const STACK_BYTES: usize = 128 * 1024;
 
-/// Mounts image layers (topmost first), with a writable layer and its work directory or
-/// read-only, and returns the root.
+/// Mounts image layers (topmost first) and returns the root. The mount is read-only unless `writable` gives an upper
+/// and a work directory.
 ///
 /// # Errors
-/// The kernel's error.
+/// The mount fails.
 pub(super) fn mount(lower: &[PathBuf], writable: Option<(&Path, &Path)>) -> io::Result<OwnedFd> {
     let first = lower.first().ok_or(io::ErrorKind::NotFound)?;
     std::thread::scope(|scope| {
@@ -30,18 +29,17 @@ pub(super) fn mount(lower: &[PathBuf], writable: Option<(&Path, &Path)>) -> io::
     })
 }
 
-/// Ends the calling thread's ties to the process's directories and mounts. For threads that do
-/// nothing else.
+/// Gives the calling thread a private mount namespace, root and working directory. Only for dedicated threads.
 pub(super) fn enter_own_namespace() -> io::Result<()> {
-    // SAFETY: no descriptor changes hands.
+    // SAFETY: the descriptor table is not unshared, so all descriptors stay valid.
     unsafe { rustix::thread::unshare_unsafe(UnshareFlags::FS | UnshareFlags::NEWNS)? };
     Ok(mount_change("/", MountPropagationFlags::PRIVATE | MountPropagationFlags::REC)?)
 }
 
-/// Mounts on a directory in the calling thread's own namespace, and changes its working directory.
+/// Mounts an overlay on `at` in the calling thread's private namespace. Changes the thread's working directory.
 pub(super) fn mount_here(at: &Path, lower: &[PathBuf], writable: Option<(&Path, &Path)>) -> io::Result<OwnedFd> {
     let mut kept_open = Vec::new();
-    // Layers are named by descriptors, which are short, relative to the working directory.
+    // Keep the options short by naming layers by descriptor number, relative to `/proc/self/fd`.
     let mut name = |path: &Path| -> io::Result<String> {
         let fd = open_directory(path)?;
         let text = fd.as_raw_fd().to_string();

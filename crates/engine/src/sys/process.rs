@@ -1,5 +1,4 @@
-//! Processes: how to run the shim without giving containers a way to our binary, and
-//! how to tell a living process from its successor.
+//! Process helpers: running the shim without exposing our binary to containers, and handling PID reuse.
 
 use super::{mounts, old_overlay};
 use rustix::mount::{MountFlags, OpenTreeFlags, mount_bind, mount_remount, open_tree};
@@ -9,21 +8,20 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::sync::OnceLock;
 
-/// The program run as shim.
+/// The shim executable.
 ///
-/// A process inside a container can open `/proc/1/exe` in the moment before the
-/// container's own program is executed. The binary is therefore run from a detached,
-/// read-only mount of its file: whoever gets hold of it cannot write to it.
+/// A process inside a container can open `/proc/1/exe` just before the container's own program is executed. The binary
+/// is therefore run from a detached read-only mount, so that such a process cannot write to it.
 pub(crate) struct Program {
     path: PathBuf,
     readonly: Option<OwnedFd>,
     monitor_bytes: &'static [u8],
-    /// One file for all shims, so that they share its pages; made for the first.
+    /// The monitor's memfd, created on first use and shared by all shims so that they share its pages.
     monitor: OnceLock<Option<fs::File>>,
 }
 
 impl Program {
-    /// Opens `path`; without the right to mount, the plain file is used.
+    /// Opens the binary at `path`. Falls back to the plain file if mounting is not permitted.
     pub(crate) fn open(path: &Path, monitor_bytes: &'static [u8]) -> Self {
         let readonly = detach_readonly(path)
             .inspect_err(|error| tracing::warn!(%error, "cannot protect the shim's binary from containers"))
@@ -31,7 +29,8 @@ impl Program {
         Self { path: path.to_owned(), readonly, monitor_bytes, monitor: OnceLock::new() }
     }
 
-    /// Returns the monitor's program, to be passed as a shim's standard output. Shims do without one.
+    /// Returns the monitor executable, to be passed as a shim's stdout. If it is unavailable, returns null and the shim
+    /// runs without it.
     pub(crate) fn monitor(&self) -> std::io::Result<Stdio> {
         let file = self.monitor.get_or_init(|| {
             skep_os::memory_program(c"skep-monitor", self.monitor_bytes)
@@ -64,8 +63,8 @@ fn copy_of_mount(path: &Path) -> std::io::Result<OwnedFd> {
     Ok(open_tree(rustix::fs::CWD, path, flags)?)
 }
 
-/// Makes the mount read-only where it is attached, in a mount namespace that ends with the thread: before
-/// Linux 5.12 there is no other way. A copy keeps that.
+/// Creates a detached read-only mount on kernels before 5.12, by remounting it in a temporary thread's mount namespace
+/// and cloning the result.
 fn detach_readonly_by_thread(path: &Path) -> std::io::Result<OwnedFd> {
     let work = || {
         old_overlay::enter_own_namespace()?;
@@ -77,10 +76,10 @@ fn detach_readonly_by_thread(path: &Path) -> std::io::Result<OwnedFd> {
     joined.unwrap_or_else(|_| Err(std::io::Error::other("a mounting thread panicked")))
 }
 
-/// Start time of a process in clock ticks since boot; `None` if there is none.
+/// Returns a process's start time in clock ticks since boot, or `None` if it has exited.
 pub(crate) fn start_ticks(pid: u32) -> Option<u64> {
     let text = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    // The name in parentheses may contain anything; the fields follow its last one.
+    // The command name in parentheses may contain anything, so split at the last `)`.
     let fields = text.rsplit_once(')')?.1;
     let mut fields = fields.split_ascii_whitespace();
     if matches!(fields.next()?, "Z" | "X") {
@@ -89,12 +88,12 @@ pub(crate) fn start_ticks(pid: u32) -> Option<u64> {
     fields.nth(18)?.parse().ok()
 }
 
-/// Whether the very process that started at `ticks` still runs.
+/// Whether the process with this PID and start time is still running.
 pub(crate) fn is_alive(pid: u32, ticks: u64) -> bool {
     pid != 0 && start_ticks(pid) == Some(ticks)
 }
 
-/// A handle that keeps its meaning when the number is reused.
+/// Opens a pidfd, which keeps referring to the same process even if the PID is reused.
 pub(crate) fn open_pid(pid: u32) -> std::io::Result<OwnedFd> {
     let pid = libc::pid_t::try_from(pid).map_err(|_| std::io::Error::from(std::io::ErrorKind::InvalidInput))?;
     // SAFETY: takes two integers and returns a new descriptor.
@@ -107,15 +106,15 @@ pub(crate) fn open_pid(pid: u32) -> std::io::Result<OwnedFd> {
     Ok(unsafe { OwnedFd::from_raw_fd(fd) })
 }
 
-/// Lets a program end with this process, until it goes into the background by itself: what it
-/// becomes there belongs to nobody.
+/// Makes the kernel kill the child when this process dies (`PR_SET_PDEATHSIG`). This stops applying once the child
+/// daemonizes.
 pub(crate) fn end_with_us(command: &mut tokio::process::Command) {
     let end = || Ok(nix::sys::prctl::set_pdeathsig(nix::sys::signal::Signal::SIGKILL)?);
     // SAFETY: one system call, which is allowed between fork and exec.
     unsafe { command.pre_exec(end) };
 }
 
-/// Kills the process that started at `ticks`, and never a later one with the same pid.
+/// Sends SIGKILL to the process with this PID and start time, never to one that reused the PID.
 pub(crate) fn kill(pid: u32, ticks: u64) {
     let Ok(process) = open_pid(pid) else { return };
     if is_alive(pid, ticks) {
@@ -124,7 +123,7 @@ pub(crate) fn kill(pid: u32, ticks: u64) {
     }
 }
 
-/// Lets the runtime wait for events of a descriptor it comes to own.
+/// Registers a descriptor with the Tokio runtime for readiness events.
 pub(crate) fn watch(fd: OwnedFd, interest: tokio::io::Interest) -> std::io::Result<tokio::io::unix::AsyncFd<OwnedFd>> {
     // SAFETY: an `OwnedFd` names the same open file until it is dropped, and it is
     // dropped only after it was taken off the runtime's list.

@@ -1,18 +1,18 @@
-//! Whether mounts travel between the host and a container.
+//! Mount propagation between the host and a container.
 
 use skep_model::container::MountPoint;
 use skep_model::{Error, Result};
 use std::path::{Path, PathBuf};
 
-/// Returns whether the container's mounts propagate to the host.
+/// Whether this propagation mode makes a container's mounts propagate to the host.
 pub(crate) fn goes_out(propagation: &str) -> bool {
     matches!(propagation, "shared" | "rshared")
 }
 
-/// Directories of the host that a container shares with all that is mounted below them.
+/// Returns the sources of a container's `shared` and `rshared` bind mounts.
 ///
 /// # Errors
-/// One whose mounts the host does not share.
+/// A source is not on a shared mount of the host.
 pub(crate) fn shared_sources(points: &[MountPoint]) -> Result<Vec<PathBuf>> {
     let sources: Vec<PathBuf> =
         points.iter().filter(|point| goes_out(&point.propagation)).map(|point| (&point.source).into()).collect();
@@ -23,10 +23,10 @@ pub(crate) fn shared_sources(points: &[MountPoint]) -> Result<Vec<PathBuf>> {
     Ok(sources)
 }
 
-/// Whether something is mounted at exactly this path, and shared.
+/// Whether `path` is itself a mount point with shared propagation.
 ///
 /// # Errors
-/// When the list of mounts cannot be read.
+/// The mount table cannot be read.
 pub(crate) fn is_shared_mount(path: &Path) -> Result<bool> {
     let mounts = std::fs::read_to_string("/proc/self/mountinfo")?;
     let is_there =
@@ -34,10 +34,10 @@ pub(crate) fn is_shared_mount(path: &Path) -> Result<bool> {
     Ok(is_there && check_shared(&mounts, path).is_ok())
 }
 
-/// `mounts` is the text of a `mountinfo`.
+/// Checks that `path` is on a shared mount. `mounts` is the content of `mountinfo`.
 fn check_shared(mounts: &str, path: &Path) -> Result<()> {
     let below = |line: &&str| line.split(' ').nth(4).is_some_and(|point| path.starts_with(unescape(point)));
-    // Of several, the longest path; of equal ones, the last one covers the others.
+    // Pick the longest matching mount point. Among equal ones, the last hides the others.
     let at = |line: &&str| line.split(' ').nth(4).map_or(0, str::len);
     let Some(line) = mounts.lines().filter(below).max_by_key(at) else { return Ok(()) };
     let is_shared = line.split(' ').skip(6).take_while(|field| *field != "-").any(|field| field.starts_with("shared:"));
@@ -48,7 +48,7 @@ fn check_shared(mounts: &str, path: &Path) -> Result<()> {
     Err(Error::invalid(format!("path {} is mounted on {point} but it is not a shared mount", path.display())))
 }
 
-/// The kernel writes blanks as `\040`.
+/// Decodes the octal escapes of `mountinfo`, such as `\040` for a space.
 fn unescape(text: &str) -> String {
     [("\\040", " "), ("\\011", "\t"), ("\\012", "\n"), ("\\134", "\\")]
         .iter()

@@ -9,19 +9,19 @@ use std::io;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
 use std::path::Path;
 
-/// A running container's files.
+/// A running container's mount namespace and root directory.
 pub(crate) struct Inside<'a> {
     pub(crate) mount_namespace: BorrowedFd<'a>,
     pub(crate) root: &'a Tree,
 }
 
-/// Mounts the host's `socket` at `target` in a container, in place of an older socket. Returns whether anything
-/// changed. It may be repeated after it was interrupted.
+/// Mounts the host's `socket` at `target` in a container, replacing an older socket. Returns whether anything changed.
+/// Safe to retry after an interruption.
 ///
 /// # Errors
-/// The kernel's, or the container has removed the mount point.
+/// A system call fails, or the container has removed the mount point.
 pub(crate) fn replace_socket(inside: &Inside<'_>, socket: &Path, target: &str, readonly: bool) -> io::Result<bool> {
-    // A thread of its own, because it does not come back from the container's mount namespace.
+    // Use a dedicated thread, because it never leaves the container's mount namespace.
     let joined = std::thread::scope(|scope| scope.spawn(|| replace(inside, socket, target, readonly)).join());
     joined.unwrap_or_else(|_| Err(io::Error::other("a mounting thread panicked")))
 }
@@ -37,12 +37,12 @@ fn replace(inside: &Inside<'_>, socket: &Path, target: &str, readonly: bool) -> 
         set_readonly(&new, false)?;
     }
     let descriptors = rustix::fs::open("/proc/self/fd", OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?;
-    // SAFETY: no descriptor changes hands.
+    // SAFETY: the descriptor table is not unshared, so all descriptors stay valid.
     unsafe { rustix::thread::unshare_unsafe(UnshareFlags::FS)? };
     move_into_link_name_space(inside.mount_namespace, Some(LinkNameSpaceType::Mount))?;
-    // The kernel mounts nothing on top of a deleted file, so the old mount goes first.
+    // The kernel cannot mount on top of a deleted file, so unmount the old socket first.
     if FileType::from_raw_mode(old_stat.st_mode).is_socket() && is_mount(old.as_fd(), Path::new(""))? {
-        // umount(2) takes only a path. This one names the descriptor, through the host's `/proc`.
+        // umount(2) needs a path, so name the descriptor through the host's `/proc`.
         rustix::process::fchdir(&descriptors)?;
         unmount(old.as_raw_fd().to_string(), UnmountFlags::DETACH)?;
     }

@@ -1,17 +1,17 @@
-//! `openat2(2)` that does not fail for a reason outside of the file system it walks.
+//! A wrapper around `openat2(2)` that retries failures caused by unrelated renames and mounts.
 
 use rustix::fs::{Mode, OFlags, ResolveFlags};
 use rustix::io::Errno;
 use std::os::fd::{AsFd, OwnedFd};
 use std::path::Path;
 
-/// A machine that renames without pause could otherwise hold us for ever.
+/// Maximum attempts, so that a host that renames constantly cannot block us forever.
 const ATTEMPTS_MAX: u32 = 64;
 
-/// Opens `path` below `root` as `resolve` allows.
+/// Opens `path` below `root` with the given `resolve` restrictions.
 ///
-/// The kernel answers EAGAIN when anything on the machine was renamed or mounted while it
-/// walked a `..`, since it cannot tell then whether the walk stayed inside.
+/// The kernel returns EAGAIN if anything on the host was renamed or mounted while it resolved a `..`, because it cannot
+/// then prove that the walk stayed inside.
 ///
 /// # Errors
 /// The errors of openat2(2); EAGAIN only after many attempts.

@@ -1,6 +1,5 @@
-//! The files of a container that does not run, as its processes would see them: its own tree with
-//! all that is mounted in it. A thread mounts them in a mount namespace of its own and takes a copy
-//! of the whole, which only a descriptor holds.
+//! Assembles a stopped container's file system, including its mounts, as its processes would see it. A thread mounts
+//! everything in a private namespace and clones the result into a detached tree.
 
 use super::mounts::{Tree, overlay_by_layer, set_readonly};
 use super::old_overlay;
@@ -14,7 +13,7 @@ use std::path::{Path, PathBuf};
 
 const STACK_BYTES: usize = 256 * 1024;
 
-/// Something of the machine that the container sees.
+/// A host path to bind-mount into the container's tree.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Bind {
     pub(crate) source: PathBuf,
@@ -23,7 +22,7 @@ pub(crate) struct Bind {
     /// Absolute path inside the container.
     pub(crate) target: String,
     pub(crate) readonly: bool,
-    /// The treatment of mounts below the source.
+    /// How submounts of the source are treated.
     pub(crate) reach: BindReach,
 }
 
@@ -37,15 +36,14 @@ impl Bind {
     }
 }
 
-/// Mounts a container's tree and what belongs into it; places that are missing are made, as a start
-/// does. Blocking.
+/// Mounts a container's overlay and its binds, creating missing mount points as a start would. Blocking.
 ///
 /// # Errors
-/// The kernel's error, with the mount point.
+/// A mount fails. The message names the mount point.
 pub(crate) fn tree(overlay: &OverlayMount, readonly_root: bool, binds: Vec<Bind>) -> io::Result<Tree> {
     let work = move || {
         old_overlay::enter_own_namespace()?;
-        // Only this thread's, from here on.
+        // After the unshare, the umask affects only this thread.
         rustix::process::umask(Mode::from_raw_mode(0o022));
         assemble(overlay, readonly_root, binds)
     };
@@ -56,7 +54,7 @@ pub(crate) fn tree(overlay: &OverlayMount, readonly_root: bool, binds: Vec<Bind>
 }
 
 fn assemble(overlay: &OverlayMount, readonly_root: bool, mut binds: Vec<Bind>) -> io::Result<Tree> {
-    // Any directory will do: nobody else sees what is mounted there.
+    // Any directory works as the mount point, because the namespace is private.
     let at = overlay.upper.as_path();
     let writable = Some((overlay.upper.as_path(), overlay.work.as_path()));
     let release = rustix::system::uname();
@@ -66,7 +64,7 @@ fn assemble(overlay: &OverlayMount, readonly_root: bool, mut binds: Vec<Bind>) -
         old_overlay::mount_here(at, &overlay.lower, writable)?;
     }
     let root = Tree::of_directory(at)?;
-    // What lies below another place comes after it.
+    // Mount parents before their children.
     binds.sort_by_key(|bind| bind.target.split('/').filter(|part| !part.is_empty()).count());
     for bind in &binds {
         let failed = |error: io::Error| {
@@ -93,13 +91,13 @@ fn mount_bind(root: &Tree, bind: &Bind) -> io::Result<()> {
     Ok(())
 }
 
-/// Puts a mount that is nowhere yet on an open place.
+/// Attaches a detached mount at an open mount point.
 pub(super) fn attach(mount: &OwnedFd, at: &OwnedFd) -> io::Result<()> {
     let flags = MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH | MoveMountFlags::MOVE_MOUNT_T_EMPTY_PATH;
     Ok(move_mount(mount, "", at, "", flags)?)
 }
 
-/// Opens the place of a mount, made if need be. Links are followed as inside the container.
+/// Opens a mount point, creating it if needed. Symlinks resolve as they do inside the container.
 fn place(root: &Tree, path: &str, is_directory: bool) -> io::Result<OwnedFd> {
     match root.open(path, OFlags::PATH) {
         Err(error) if error.kind() == io::ErrorKind::NotFound && path.len() > 1 => {}
@@ -145,7 +143,7 @@ mod tests {
         fs::write(at("single"), "single").unwrap();
         let overlay = OverlayMount { lower: vec![at("low")], upper: at("upper"), work: at("work") };
         let binds = vec![
-            // In this order the second would cover the first.
+            // Mounted in this order, the second would hide the first.
             bind(at("below"), "/link/deep", true),
             bind(at("volume"), "/vol", false),
             bind(at("single"), "/etc/single", false),

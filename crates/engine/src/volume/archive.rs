@@ -1,7 +1,7 @@
-//! A volume's content as a tar compressed by zstd: for backups, and for moves in two passes.
+//! Volume archives (zstd-compressed tars) for backups and two-pass moves.
 //!
-//! A pass of a move begins with a [`Preamble`] and the paths of the files that the receiver keeps from the pass
-//! before; the tar has everything else. Content is unpacked beside the volume and takes its place in one rename.
+//! A move pass starts with a [`Preamble`] and the paths of files that the receiver should keep from the previous pass;
+//! the tar holds everything else. Content is unpacked next to the volume and swapped in with one rename.
 
 use super::space::size_on_disk;
 pub(crate) use crate::image::pack::VolumeOptions as Options;
@@ -22,41 +22,41 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
-/// Folder beside the volumes; no volume's name begins with a dot.
+/// The staging directory next to the volumes. No volume name starts with a dot.
 const INCOMING: &str = ".incoming";
 const ZSTD_LEVEL: i32 = 1;
 const BUFFER_BYTES: usize = 128 * 1024;
-/// Bytes of a preamble or a path.
+/// Maximum size of a preamble or path frame.
 const FRAME_BYTES_MAX: u64 = 1 << 20;
-/// Some file systems keep times in whole seconds.
+/// The timestamp granularity to allow for. Some file systems store whole seconds.
 const CLOCK_TICK_S: i64 = 1;
-/// Version 0.3 refuses an archive whose sparse files are larger than this in all.
+/// The largest total size of sparse files that skep 0.3 accepts in an archive.
 const OLD_RECEIVER_SPARSE_BYTES_MAX: u64 = 64 << 30;
 
-/// Inode and time of its last change: a file that has both still has the same content.
+/// A file's inode number and ctime. If both are unchanged, so is its content.
 type Stamp = (u64, i64, u64);
 type Stamps = BTreeMap<PathBuf, Stamp>;
 
-/// One of the two passes of a move.
+/// One of the two passes of a volume move.
 #[derive(Debug, Clone)]
 pub struct Pass {
     pub move_id: String,
     pub is_last: bool,
-    /// The receiver is known to take sparse files of any size.
+    /// Whether the receiver is known to accept sparse files of any size.
     pub has_no_sparse_limit: bool,
 }
 
-/// The beginning of a pass.
+/// The metadata at the start of a move pass.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Preamble {
     pub(crate) labels: BTreeMap<String, String>,
 }
 
-/// State of the copies that are under way.
+/// The state of volume restores and moves in progress.
 pub(crate) struct Copies {
     incoming: PathBuf,
-    /// Move and files of the first pass, by volume. Without them the second pass sends everything.
+    /// The move ID and file stamps of each volume's first pass. Without them, the second pass sends everything.
     sent: Mutex<BTreeMap<String, (String, Stamps)>>,
     /// Volumes whose content is being received.
     receiving: Mutex<BTreeSet<String>>,
@@ -70,7 +70,7 @@ fn stamp(stat: &Stat) -> Stamp {
     (stat.st_ino, stat.st_ctime, stat.st_ctime_nsec)
 }
 
-/// Writes a volume's content.
+/// Writes a volume's content as a zstd-compressed tar.
 pub(crate) fn write<W: Write>(data: &Path, options: Options, out: W) -> ImageResult<W> {
     let mut encoder = zstd::stream::write::Encoder::new(out, ZSTD_LEVEL).map_err(failed)?;
     encoder.include_checksum(true).map_err(failed)?;
@@ -83,7 +83,7 @@ impl Copies {
         Self { incoming: volumes.join(INCOMING), sent: Mutex::default(), receiving: Mutex::default() }
     }
 
-    /// Writes a pass of a move.
+    /// Writes one pass of a volume move.
     pub(crate) fn send<W: Write>(
         &self,
         (volume, data): (&str, &Path),
@@ -115,7 +115,7 @@ impl Copies {
             let leaves_out = Box::new(move |path: &Path, _: &Stat| kept.contains(path));
             return write(data, Options { leaves_out, sparse_bytes_max }, out);
         }
-        // A write through a mapping changes the inode only if its page was clean: after this sync, all are.
+        // A write through `mmap` updates ctime only if the page was clean, so sync to make all pages clean.
         let settled_s = skep_os::now().as_secs() - CLOCK_TICK_S;
         rustix::fs::syncfs(&root).map_err(|errno| failed(errno.into()))?;
         let stamps = Arc::new(Mutex::new(Stamps::new()));
@@ -129,7 +129,7 @@ impl Copies {
         Ok(out)
     }
 
-    /// Unpacks a pass beside the volume, on top of the files that are kept of the last one.
+    /// Unpacks a move pass into the staging directory, on top of the files kept from the previous pass.
     pub(crate) fn receive(&self, volume: &str, stream: impl Read) -> ImageResult<Preamble> {
         let mut stream = BufReader::with_capacity(BUFFER_BYTES, stream);
         let preamble = serde_json::from_slice(&frames::read(&mut stream, FRAME_BYTES_MAX).map_err(failed)?);
@@ -144,14 +144,14 @@ impl Copies {
         preamble.map_err(io::Error::other).map_err(failed)
     }
 
-    /// Unpacks a tar, compressed or not, beside the volume. A failure leaves nothing there.
+    /// Unpacks an optionally compressed tar into the volume's staging directory, which is removed on failure.
     pub(crate) fn unpack(&self, volume: &str, kept: &BTreeSet<PathBuf>, stream: impl Read) -> ImageResult<Unpacked> {
         let place = self.incoming.join(volume);
         let unpacked = || {
             if kept.is_empty() {
                 tree::remove_path(&place)?;
             }
-            // The files in it may be set-user-id.
+            // Use mode 0700, because the content may include setuid files.
             std::fs::DirBuilder::new().recursive(true).mode(0o700).create(&self.incoming).map_err(failed)?;
             std::fs::create_dir_all(&place).map_err(failed)?;
             keep_only(&place, kept)?;
@@ -169,14 +169,14 @@ impl Copies {
         copy_attributes(data, &self.incoming.join(volume)).map_err(ImageError::file("copying the attributes of", data))
     }
 
-    /// Puts the unpacked content in the place of `data`, durably, and removes what was there.
+    /// Durably replaces `data` with the staged content and removes the previous content.
     pub(crate) fn swap_in(&self, volume: &str, data: &Path) -> ImageResult<()> {
         self.exchange(&self.incoming.join(volume), data)?;
         self.discard(volume);
         Ok(())
     }
 
-    /// Exchanges two directories in one step, durably.
+    /// Atomically and durably exchanges two directories.
     pub(crate) fn exchange(&self, new: &Path, data: &Path) -> ImageResult<()> {
         let root = tree::open_root(new)?;
         let swapped = rustix::fs::syncfs(&root)
@@ -185,7 +185,7 @@ impl Copies {
         swapped.map_err(|errno| ImageError::file("replacing", data)(errno.into()))
     }
 
-    /// Measures the disk of the volumes. What has been unpacked for those in `names` counts as free.
+    /// Measures the free space on the volumes' disk. Content already staged for `names` counts as free.
     pub(crate) fn space_for(&self, names: &[String]) -> ImageResult<DiskSpace> {
         let volumes = tree::open_root(self.incoming.parent().unwrap_or(&self.incoming))?;
         let mut space = DiskSpace::of(volumes).map_err(ImageError::io("measuring the disk"))?;
@@ -195,7 +195,7 @@ impl Copies {
         Ok(space)
     }
 
-    /// Removes what was unpacked for a volume; with an empty name, for all.
+    /// Removes a volume's staged content, or that of all volumes if the name is empty.
     pub(crate) fn discard(&self, volume: &str) {
         let place = if volume.is_empty() { self.incoming.clone() } else { self.incoming.join(volume) };
         if place.exists()
@@ -205,7 +205,7 @@ impl Copies {
         }
     }
 
-    /// Runs `work` unless other content for the volume is being received.
+    /// Runs `work` exclusively for this volume. Fails if it is already being restored or moved here.
     pub(crate) fn alone<T>(&self, volume: &str, work: impl FnOnce() -> skep_model::Result<T>) -> skep_model::Result<T> {
         if !lock(&self.receiving).insert(volume.to_owned()) {
             return Err(skep_model::Error::unavailable(format!(
@@ -234,7 +234,7 @@ fn copy_attributes(from: &Path, to: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Removes all below `place` but the files `kept` and the directories above them.
+/// Removes everything below `place` except the `kept` files and their parent directories.
 fn keep_only(place: &Path, kept: &BTreeSet<PathBuf>) -> ImageResult<()> {
     let root = tree::open_root(place)?;
     let is_needed = |path: &Path| kept.range(path.to_owned()..).next().is_some_and(|file| file.starts_with(path));
@@ -253,7 +253,7 @@ fn keep_only(place: &Path, kept: &BTreeSet<PathBuf>) -> ImageResult<()> {
     if found != kept.len() {
         return Err(failed(io::Error::other("the first pass is not here any more")));
     }
-    // The walk follows no link, so these paths have none.
+    // The walk follows no symlinks, so these paths contain none.
     others.iter().try_for_each(|path| tree::remove_path(&place.join(path)))
 }
 

@@ -23,7 +23,7 @@ fn the_second_pass_sends_only_changes_and_the_copy_is_exact() {
              echo w >.wh.name; ln -s /etc link; echo h >one; ln one two; mkfifo pipe; ln pipe pipe2; ln -P link link2; chown 70:70 . a/b/large; chmod 700 .",
         );
     xattr::set(from.join("a"), "trusted.overlay.opaque", b"y").unwrap();
-    // The stamps of files that changed within a tick of the clock are not believed.
+    // Stamps of files changed within the last clock tick are not trusted.
     let changed_s = rustix::fs::stat(&from).unwrap().st_ctime;
     while skep_os::now().as_secs() - CLOCK_TICK_S <= changed_s + 1 {
         std::thread::sleep(std::time::Duration::from_millis(50));
@@ -51,7 +51,7 @@ fn the_second_pass_sends_only_changes_and_the_copy_is_exact() {
     assert_eq!(fs::read_dir(&copies.incoming).unwrap().count(), 0);
 }
 
-/// A directory with a volume `from`, and the state of copies beside it.
+/// Creates a directory with a volume `from` and a `Copies` next to it.
 fn volume_with(script: &str) -> (tempfile::TempDir, PathBuf, Copies) {
     let directory = tempfile::tempdir().unwrap();
     let from = directory.path().join("from");
@@ -115,7 +115,7 @@ fn sparse_files_stay_sparse_with_us_and_with_gnu_tar() {
     );
     let sparse = plain_archive(&from, Options::default());
     assert!(sparse.len() < 100_000, "{}", sparse.len());
-    // This is what 0.3 writes, and what a receiver of 0.3 gets beyond its limit.
+    // Version 0.3 writes this form, and a 0.3 receiver gets it beyond its sparse limit.
     let with_zeros = plain_archive(&from, Options { sparse_bytes_max: 0, ..Options::default() });
     assert!(with_zeros.len() > 9 << 20);
     for archive in [&sparse, &with_zeros] {

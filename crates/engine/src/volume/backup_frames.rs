@@ -1,6 +1,6 @@
-//! Several archives in one stream, from a node to the leader.
+//! Framing for sending several backup archives in one stream from a node to the leader.
 //!
-//! A frame is a length in four bytes, big-endian, and as many bytes. An empty frame ends an archive. After the length
+//! A frame is a four-byte big-endian length followed by the payload. An empty frame ends an archive. After the length
 //! [`FAILURE`], the rest of the stream is the reason why the backup failed.
 
 use skep_model::{Error, Result};
@@ -40,7 +40,7 @@ impl<W: Write> Write for FrameWriter<W> {
     }
 }
 
-/// Reads the next bytes of the present archive, or `None` at its end.
+/// Reads the next frame of the current archive, or returns `None` at its end.
 ///
 /// # Errors
 /// The node reports a failure, or the stream ends inside an archive.

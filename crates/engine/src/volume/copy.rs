@@ -1,8 +1,7 @@
-//! Copies a tree with owners, modes, times, links and attributes: what an image has
-//! at the place of an empty volume.
+//! Copies a directory tree with owners, modes, times, links and xattrs, to fill an empty volume from an image.
 //!
-//! A running container may have the same volume and replace new directories by links while the copy goes on. The
-//! destination is therefore reached only through descriptors, and no link in it is followed.
+//! A running container may share the volume and replace new directories with symlinks during the copy. The destination
+//! is therefore accessed only through descriptors, without following symlinks.
 
 use crate::sys::mounts::fd_path;
 use crate::sys::resolve::openat2;
@@ -17,9 +16,9 @@ use std::path::{Path, PathBuf};
 
 const PATH_ONLY: OFlags = OFlags::PATH.union(OFlags::CLOEXEC);
 
-/// Makes `to` (an existing, empty directory) equal to `from`.
+/// Copies the tree `from` into the existing, empty directory `to`.
 pub(crate) fn copy_tree(from: &Path, to: &Path) -> io::Result<()> {
-    // A trailing dot, because `from` may be a link to an open directory.
+    // Append a dot, because `from` may be a `/proc/self/fd` symlink.
     let source = from.join(".");
     let root = rustix::fs::open(to, PATH_ONLY | OFlags::DIRECTORY, Mode::empty())?;
     copy_metadata(&source, &root, &fs::metadata(&source)?)?;
@@ -50,7 +49,7 @@ fn open_parent<'a>(root: &OwnedFd, path: &'a Path) -> io::Result<(OwnedFd, &'a O
     Ok((openat2(root, parent, PATH_ONLY | OFlags::DIRECTORY, resolve)?, name))
 }
 
-/// Creates the copy of one entry, with its content, and returns it open. `None` for an entry that is left out.
+/// Copies one entry with its content and returns the open copy, or `None` if the entry is skipped.
 fn create(from: &Path, parent: &OwnedFd, name: &OsStr, metadata: &Metadata) -> io::Result<Option<OwnedFd>> {
     let kind = FileType::from_raw_mode(metadata.mode());
     match kind {
@@ -82,7 +81,7 @@ fn copy_metadata(from: &Path, to: &OwnedFd, metadata: &Metadata) -> io::Result<(
         return Ok(());
     }
     let to = fd_path(to);
-    // After the owner: changing that clears set-user-id.
+    // Set the mode after the owner, because `chown` clears setuid.
     fs::set_permissions(&to, fs::Permissions::from_mode(metadata.mode() & 0o7777))?;
     copy_attributes(from, &to);
     let times = Timestamps {
@@ -92,7 +91,7 @@ fn copy_metadata(from: &Path, to: &OwnedFd, metadata: &Metadata) -> io::Result<(
     Ok(rustix::fs::utimensat(CWD, &to, &times, AtFlags::empty())?)
 }
 
-/// Attributes that the destination's file system does not support are left out.
+/// Copies xattrs, skipping those that the destination's file system does not support.
 fn copy_attributes(from: &Path, to: &Path) {
     for name in xattr::list(from).into_iter().flatten() {
         if let Ok(Some(value)) = xattr::get(from, &name)
@@ -132,7 +131,7 @@ mod tests {
         let [from, to, outside] = ["from", "to", "outside"].map(|name| dir.path().join(name));
         [&from, &to, &outside].into_iter().for_each(|path| fs::create_dir(path).unwrap());
         fs::write(from.join("file"), "image").unwrap();
-        // As a container that shares the volume plants it after the volume was seen to be empty.
+        // Simulates a container that plants a symlink after the volume was found empty.
         std::os::unix::fs::symlink(outside.join("file"), to.join("file")).unwrap();
         assert!(copy_tree(&from, &to).is_err());
         assert_eq!(fs::read_dir(&outside).unwrap().count(), 0);

@@ -19,18 +19,18 @@ pub(crate) enum Driver {
     Plugin(Plugin),
 }
 
-/// A request for a volume.
+/// A request to find or create a volume.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Wanted {
-    /// Empty: one gets a name.
+    /// The volume's name; empty to generate one.
     pub(crate) name: String,
-    /// Empty: that of the volume if it is there, else `local`.
+    /// The driver; empty for the existing volume's driver, or else `local`.
     pub(crate) driver: String,
     pub(crate) options: BTreeMap<String, String>,
     pub(crate) labels: BTreeMap<String, String>,
 }
 
-/// Plugins from a registry have a tag, and are known by it.
+/// Normalizes a driver name: empty means `local`, and a registry plugin without a tag gets `:latest`.
 pub(crate) fn full_name(driver: &str) -> String {
     match driver.rsplit_once('/') {
         None if driver.is_empty() => "local".into(),
@@ -40,6 +40,8 @@ pub(crate) fn full_name(driver: &str) -> String {
 }
 
 impl Volumes {
+    /// Looks up a volume driver by name.
+    ///
     /// # Errors
     /// `plugin "x" not found`
     fn driver_named(&self, name: &str) -> Result<Driver> {
@@ -67,17 +69,17 @@ impl Volumes {
         if let Some(refusal) = self.records.refusal(volume) {
             return Err(refusal);
         }
-        // A plugin may have been installed since under the name of the built-in driver.
+        // A plugin with the built-in driver's name may have been installed since.
         if sshfs::NAMES.contains(&volume.driver.as_str()) && self.records.is_mounted_by_us(volume) {
             return Ok(Driver::Sshfs);
         }
         self.driver_named(&volume.driver)
     }
 
-    /// The volume of that name, made if need be. Returns whether it was.
+    /// Returns the requested volume, creating it if needed, and whether it was created.
     ///
     /// # Errors
-    /// A name that another driver's volume has, options its driver does not take.
+    /// The name belongs to another driver's volume, or the driver rejects the options.
     pub(crate) async fn ensure(&self, wanted: Wanted, owner: Option<&ContainerId>) -> Result<(VolumeInfo, bool)> {
         let use_for = match owner {
             _ if !wanted.name.is_empty() => Use::Named,
@@ -90,7 +92,7 @@ impl Volumes {
             return check_same_driver(volume, &wanted.driver).map(|volume| (volume, false));
         }
         let driver = match wanted.driver.as_str() {
-            // Perhaps a plugin has it already.
+            // A plugin may already have a volume of this name.
             "" if use_for == Use::Named => {
                 self.find_anywhere(&name).await.map_or_else(|_| "local".into(), |v| v.driver)
             }
@@ -125,7 +127,7 @@ impl Volumes {
         Ok((volume, made))
     }
 
-    /// Also one that only a plugin knows.
+    /// Finds a volume, including one known only to a plugin.
     ///
     /// # Errors
     /// `get x: no such volume`
@@ -140,7 +142,7 @@ impl Volumes {
         Err(missing)
     }
 
-    /// All volumes of this machine, those that only plugins know too, and which plugin did not answer.
+    /// Lists all volumes, including those known only to plugins. Also returns a warning for each unresponsive plugin.
     pub(crate) async fn list_everywhere(&self) -> (Vec<VolumeInfo>, Vec<String>) {
         let (mut volumes, mut warnings) = (self.records.list(), Vec::new());
         for plugin in self.volume_plugins().await {
@@ -158,7 +160,7 @@ impl Volumes {
     async fn volume_plugins(&self) -> Vec<Plugin> {
         let mut out = self.installed.enabled_plugins();
         for plugin in self.search_path.all() {
-            // One that does not answer now has nothing to say about volumes.
+            // Skip plugins that do not respond.
             if plugin.implements(volume_driver::SUBSYSTEM).await.unwrap_or(false) {
                 out.push(plugin);
             }
@@ -169,7 +171,7 @@ impl Volumes {
     pub(crate) async fn remove(&self, name: &str, force: bool, users: &impl VolumeUsers) -> Result<()> {
         let volume = match self.find_anywhere(name).await {
             Ok(volume) => volume,
-            // Forced: what is not there is removed.
+            // With `force`, a missing volume counts as removed.
             Err(_) if force => return Ok(()),
             Err(error) => return Err(error),
         };
@@ -181,14 +183,15 @@ impl Volumes {
         self.destroy_volume(&volume, force).await
     }
 
-    /// Nobody uses it. The plugin goes first: what it keeps is still known if we are killed.
+    /// Removes an unused volume. The plugin is called first, so that our record still exists if the daemon is killed in
+    /// between.
     async fn destroy_volume(&self, volume: &VolumeInfo, force: bool) -> Result<()> {
         if Records::needs_mount(volume) {
             self.clear_mount(&volume.name).await?;
         }
         let removed = match self.driver_of(volume) {
             Ok(Driver::Plugin(plugin)) => match volume_driver::remove(&plugin, &volume.name).await {
-                // A daemon that was killed had it removed and could not note that any more.
+                // A killed daemon may have removed it from the plugin without updating the record.
                 Err(_) if matches!(volume_driver::get(&plugin, &volume.name).await, Ok(None)) => Ok(()),
                 removed => removed,
             },
@@ -206,7 +209,7 @@ impl Volumes {
         Ok(())
     }
 
-    /// An anonymous volume nobody else uses goes with its container.
+    /// Removes a volume if it is anonymous and no other container uses it.
     pub(crate) async fn remove_if_anonymous(&self, name: &str, users: &impl VolumeUsers) {
         let Some(volume) = self.records.find(name).filter(|volume| volume.anonymous) else { return };
         if !users.volume_users(name).is_empty() {
@@ -228,7 +231,7 @@ fn check_same_driver(volume: VolumeInfo, wanted: &str) -> Result<VolumeInfo> {
     )))
 }
 
-/// A volume that the plugin has is taken as it is. Returns where its content is, if that is known.
+/// Creates a volume through a plugin, unless the plugin already has it. Returns its mount point, if known.
 async fn create_with(plugin: &Plugin, name: &str, options: &BTreeMap<String, String>) -> Result<String> {
     if let Some(found) = volume_driver::get(plugin, name).await? {
         return Ok(found.mountpoint);
@@ -249,7 +252,7 @@ fn foreign(plugin: &Plugin, found: &volume_driver::Known) -> VolumeInfo {
     }
 }
 
-/// Names of volumes, with the hint for those who meant a directory.
+/// Validates a volume name. The error includes a hint for users who meant a host directory.
 pub(crate) fn check_volume_name(name: &str) -> Result<()> {
     validate::object_name("volume", name).map_err(|_| {
         Error::invalid(format!(

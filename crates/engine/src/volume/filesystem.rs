@@ -1,5 +1,5 @@
-//! The driver `local` with a file system behind it: `-o type=nfs -o o=addr=HOST,rw -o device=:/path`,
-//! `type=tmpfs`, a disk. The kernel mounts it; no program is called.
+//! The `local` driver with a mounted file system, such as `-o type=nfs -o o=addr=HOST,rw -o device=:/path`,
+//! `type=tmpfs` or a disk. Calls mount(2) directly, without a helper program.
 
 use super::secrets::Options;
 use nix::mount::MsFlags;
@@ -16,7 +16,7 @@ pub(crate) struct FileSystem {
     pub(crate) data: Vec<String>,
 }
 
-/// Words of `o` that the kernel takes as flags: (word, flag, whether it sets the flag).
+/// The words in `o` that map to mount flags, as (word, flag, whether it sets the flag).
 const FLAGS: [(&str, MsFlags, bool); 22] = [
     ("defaults", MsFlags::empty(), true),
     ("ro", MsFlags::MS_RDONLY, true),
@@ -41,25 +41,25 @@ const FLAGS: [(&str, MsFlags, bool); 22] = [
     ("strictatime", MsFlags::MS_STRICTATIME, true),
     ("nostrictatime", MsFlags::MS_STRICTATIME, false),
 ];
-/// Kinds whose option `addr` must be an address, not a name.
+/// Network file system types, whose `addr` option must be an IP address.
 const OF_ANOTHER_MACHINE: [&str; 4] = ["nfs", "nfs4", "cifs", "smb3"];
 
-/// Whether the options stand for a directory of this machine, which needs no mounting.
+/// Whether the options describe a bind of a host directory, which needs no mount of its own.
 pub(crate) fn is_directory(options: &Options) -> bool {
     options.get("o").is_some_and(|o| o.split(',').any(|word| matches!(word, "bind" | "rbind")))
 }
 
-/// Checks the options of the driver `local`. `None`: nothing is to be mounted.
+/// Parses the `local` driver's options. Returns `None` if nothing needs mounting.
 ///
 /// # Errors
-/// Options it does not have, and incomplete ones.
+/// An option is unknown or missing.
 pub(crate) fn read(options: &Options) -> Result<Option<FileSystem>> {
     if let Some(key) = options.keys().find(|key| !matches!(key.as_str(), "type" | "o" | "device")) {
         let hint = if key == "size" { ": sizes of directories cannot be limited; use type=tmpfs" } else { "" };
         return Err(Error::invalid(format!("create: invalid option: \"{key}\"{hint}")));
     }
     let missing = |key: &str| Error::invalid(format!("create: missing required option: \"{key}\""));
-    // Forms send the fields that nobody filled in, too.
+    // Web forms also send fields that were left empty.
     if options.values().all(String::is_empty) {
         return Ok(None);
     }
@@ -83,10 +83,10 @@ pub(crate) fn read(options: &Options) -> Result<Option<FileSystem>> {
 }
 
 impl FileSystem {
-    /// Puts an address in place of a name: the kernel resolves none.
+    /// Resolves the server's hostname to an address, because the kernel cannot.
     ///
     /// # Errors
-    /// A name that does not resolve.
+    /// The name does not resolve.
     pub(crate) async fn resolve(mut self) -> Result<Self> {
         if !OF_ANOTHER_MACHINE.contains(&self.kind.as_str()) {
             return Ok(self);
@@ -107,7 +107,7 @@ impl FileSystem {
         Ok(self)
     }
 
-    /// `host:/path` or `//host/share`.
+    /// Returns the host of a device written as `host:/path` or `//host/share`.
     fn host_of_device(&self) -> String {
         let host = match self.device.strip_prefix("//") {
             Some(rest) => rest.split('/').next(),
@@ -116,10 +116,10 @@ impl FileSystem {
         host.unwrap_or_default().to_owned()
     }
 
-    /// Blocking, for as long as another machine takes.
+    /// Mounts the file system at `at`. Blocks for as long as a remote server takes.
     ///
     /// # Errors
-    /// The kernel's error, never with the options: they may hold a password.
+    /// The mount fails. The message omits the options, which may hold a password.
     pub(crate) fn mount(&self, at: &Path) -> Result<()> {
         let data = self.data.join(",");
         let data = (!data.is_empty()).then_some(data.as_str());

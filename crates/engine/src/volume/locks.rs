@@ -1,7 +1,6 @@
-//! Keeps backups, restores and starts of containers from using a volume at the same time.
+//! Locks that keep backups, restores and container starts from using a volume at the same time.
 //!
-//! Requests are granted in the order in which they arrive, each for all of its volumes at once, so none of them
-//! starves and no two wait for each other.
+//! Requests are granted in FIFO order, each for all its volumes at once, which prevents starvation and deadlock.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -10,13 +9,13 @@ use tokio::sync::watch;
 /// The purpose of a lock on volumes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Purpose {
-    /// A container that mounts them is being started.
+    /// A container that mounts the volumes is starting.
     Start,
-    /// They are read while nothing writes to them.
+    /// The volumes are read while nothing writes to them.
     Snapshot,
-    /// A command writes a dump into them, and then they are read while their containers run.
+    /// A command writes a dump into the volumes, which are then read while their containers run.
     Dump,
-    /// Their content is exchanged.
+    /// The volumes' content is replaced.
     Replace,
 }
 
@@ -38,20 +37,20 @@ impl Request {
 /// Granted and waiting requests, oldest first.
 type Queue = watch::Sender<Vec<Arc<Request>>>;
 
-/// The locks on all volumes of this machine.
+/// The locks on all volumes of this host.
 #[derive(Default)]
 pub(crate) struct Locks {
     queue: Queue,
 }
 
-/// Releases its volumes when it is dropped.
+/// A lock on a set of volumes, released on drop.
 pub(crate) struct VolumeLock {
     queue: Queue,
     request: Arc<Request>,
 }
 
 impl Locks {
-    /// Waits until every earlier request that conflicts with this one has ended.
+    /// Locks the volumes, waiting until all earlier conflicting requests are released.
     pub(crate) async fn acquire(&self, purpose: Purpose, volumes: BTreeSet<String>) -> VolumeLock {
         let lock = VolumeLock { queue: self.queue.clone(), request: Arc::new(Request { purpose, volumes }) };
         self.queue.send_modify(|queue| queue.push(Arc::clone(&lock.request)));

@@ -1,5 +1,5 @@
-//! Named storage. Each volume has a record at `<data root>/volumes/<name>`, and the driver `local`
-//! keeps the content beside it, in `_data`, unless its options name another file system.
+//! Volumes. Each has a record in `<data root>/volumes/<name>`. The `local` driver stores the content there in `_data`,
+//! unless the options name another file system.
 
 pub(crate) mod archive;
 pub mod backup_frames;
@@ -27,16 +27,16 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// Directory below the data root.
+/// The directory of volumes, relative to the data root.
 const DIRECTORY: &str = "volumes";
 
-/// Knows the containers that keep a volume from being removed.
+/// Looks up the containers that prevent a volume from being removed.
 pub(crate) trait VolumeUsers {
     /// Returns the ids of the containers that mount a volume, or may do so.
     fn volume_users(&self, name: &str) -> Vec<String>;
 }
 
-/// All volumes of this machine, with their drivers.
+/// All volumes of this host, with their drivers.
 pub(crate) struct Volumes {
     records: Records,
     installed: Arc<Installed>,
@@ -72,7 +72,7 @@ impl Volumes {
         Ok(self.ensure(wanted, None).await?.0)
     }
 
-    /// Lists the volumes that were created here.
+    /// Lists the volumes that were created on this host.
     pub(crate) fn list(&self) -> Vec<VolumeInfo> {
         self.records.list()
     }
@@ -90,12 +90,12 @@ impl Volumes {
         self.records.edit(name, created, edit)
     }
 
-    /// Lets a container's anonymous volume outlive it.
+    /// Marks a container's anonymous volume to be kept after the container is removed.
     pub(crate) fn keep(&self, name: &str) -> Result<()> {
         self.records.keep(name)
     }
 
-    /// Returns the path that a container binds.
+    /// Returns the host path that containers bind-mount for this volume.
     pub(crate) fn mount_source(&self, volume: &VolumeInfo) -> String {
         self.records.mount_source(volume)
     }
@@ -108,15 +108,15 @@ impl Volumes {
         }
     }
 
-    /// Returns the present path of a mount's `source`, if that is in the volume's directory under another data root.
+    /// Returns the new path of a mount's `source` if it points into this volume under a previous data root.
     pub(crate) fn moved_source(&self, name: &str, source: &Path, old_root: &Path) -> Option<PathBuf> {
         let data = self.records.data(name);
-        // The source of a subpath is stored with its symbolic links resolved, so it need not begin with its root.
+        // A subpath's source is stored with symlinks resolved, so it may not start with the configured root.
         if source.starts_with(&data) || data.canonicalize().is_ok_and(|real| source.starts_with(real)) {
             return None;
         }
         let is_ours = match self.records.find(name).filter(|volume| self.records.refusal(volume).is_none()) {
-            // A `device` is the user's path, whatever it looks like.
+            // A `device` option is the user's own path and is never rewritten.
             Some(volume) => volume.driver == "local" && volume.options.is_empty(),
             None => source.starts_with(old_root),
         };
@@ -128,7 +128,7 @@ impl Volumes {
         Some(data.iter().chain(source.strip_prefix(old_data).ok()?).collect())
     }
 
-    /// Returns the names of the plugins that can be drivers now, without calling any.
+    /// Returns the names of the plugins currently available as drivers, without contacting them.
     pub(crate) fn plugin_names(&self) -> Vec<String> {
         let managed = self.installed.enabled_plugins().into_iter().map(|plugin| plugin.name);
         managed.chain(self.search_path.names()).collect()

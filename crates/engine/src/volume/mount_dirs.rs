@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, Weak};
 use tokio::sync::OwnedMutexGuard;
 
-/// The mount points, with a lock for each.
+/// The volumes' mount points, with a lock for each.
 #[derive(Debug)]
 pub(crate) struct MountDirs {
     root: PathBuf,
@@ -26,7 +26,7 @@ impl MountDirs {
         self.root.join(name).join("fs")
     }
 
-    /// Waits until nobody else mounts, unmounts or removes this volume.
+    /// Acquires the lock that serializes mounting, unmounting and removing this volume.
     pub(super) async fn turn(&self, name: &str) -> OwnedMutexGuard<()> {
         let turn = {
             let mut turns = lock(&self.turns);
@@ -43,8 +43,10 @@ impl MountDirs {
         turn.lock_owned().await
     }
 
+    /// Returns the IDs of the containers that use a volume.
+    ///
     /// # Errors
-    /// When there may be more.
+    /// The directory cannot be read.
     pub(super) fn users(&self, name: &str) -> std::io::Result<Vec<String>> {
         let entries = match std::fs::read_dir(self.root.join(name).join("users")) {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(Vec::new()),
@@ -53,7 +55,7 @@ impl MountDirs {
         entries.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect()
     }
 
-    /// Whether it is certain that nobody uses it.
+    /// Whether the volume certainly has no users. Returns `false` if they cannot be listed.
     pub(super) fn is_unused(&self, name: &str) -> bool {
         match self.users(name) {
             Ok(users) => users.is_empty(),
@@ -67,20 +69,20 @@ impl MountDirs {
     pub(super) fn add(&self, name: &str, user: &ContainerId) -> Result<()> {
         let users = self.root.join(name).join("users");
         std::fs::create_dir_all(&users)?;
-        // Whoever may come here sees what containers see.
+        // Restrict access, because this directory exposes the volumes' content.
         std::fs::set_permissions(&self.root, std::fs::Permissions::from_mode(0o700))?;
         std::fs::create_dir_all(self.of(name))?;
         std::fs::write(users.join(&user.0), "")?;
         Ok(())
     }
 
-    /// Returns whether it was one, and the last.
+    /// Removes a user of a volume. Returns `true` if it was the last one.
     pub(super) fn take_off(&self, name: &str, user: &str) -> bool {
         let was_one = std::fs::remove_file(self.root.join(name).join("users").join(user)).is_ok();
         was_one && self.is_unused(name)
     }
 
-    /// Only empty directories go: a mount that could not be undone stays in sight.
+    /// Removes a volume's mount directories if they are empty, so that a stuck mount stays visible.
     pub(super) fn forget(&self, name: &str) {
         let folder = self.root.join(name);
         for path in [folder.join("fs"), folder.join("users"), folder] {

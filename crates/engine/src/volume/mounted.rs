@@ -1,9 +1,8 @@
-//! Volumes whose content must be mounted first: each at one place of ours, for as long as
-//! containers use it.
+//! Volumes that must be mounted. Each is mounted once, for as long as containers use it.
 //!
-//! Below `<exec root>/volumes/<name>` are `fs`, the place, and `users`, with an empty file for
-//! each container. The file is made before the mount, so whoever is killed in between leaves a
-//! user that does not run; the next start takes it off, and the mount with the last one.
+//! `<exec root>/volumes/<name>` holds the mount point `fs` and a `users` directory with an empty file per container.
+//! The file is created before mounting, so a crash in between leaves only a stale user. The next startup removes stale
+//! users and unmounts volumes that have none left.
 
 use super::Volumes;
 use super::driver::Driver;
@@ -22,26 +21,26 @@ use std::path::Path;
 use std::time::Duration;
 use tokio::sync::OwnedMutexGuard;
 
-/// For the kernel to reach another machine, or to give up.
+/// The timeout for a mount, during which the kernel may contact a remote server.
 const MOUNT_TIMEOUT: Duration = Duration::from_secs(60);
-/// To look at a place, and to write back what is not written yet.
+/// The timeout for inspecting or unmounting a mount point, including writeback.
 const UNMOUNT_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Debug, PartialEq, Eq)]
 enum MountState {
     Free,
     Mounted,
-    /// The program or machine behind it is gone.
+    /// The FUSE process or remote server behind the mount is gone.
     Dead,
 }
 
 impl Volumes {
-    /// Mounts what a container needs of its volumes.
+    /// Mounts all of a container's volumes that need it.
     ///
     /// # Errors
-    /// The first that cannot be mounted; nothing of this container stays mounted then.
+    /// A volume cannot be mounted. The container's other volumes are then released.
     pub(crate) async fn acquire_all(&self, info: &ContainerInfo) -> Result<()> {
-        // Of a volume whose record is damaged, those who have it may know the place.
+        // A volume with a damaged record is still usable if the container's record points into its data directory.
         let is_here = |name: &str| {
             let of_volume = |source: &str| Path::new(source).starts_with(self.records.data(name));
             info.mounts.iter().any(|point| point.name == name && of_volume(&point.source))
@@ -55,14 +54,14 @@ impl Volumes {
         Ok(())
     }
 
-    /// A container does not run any more.
+    /// Releases all volumes of a container that is no longer running.
     pub(crate) async fn release_all(&self, info: &ContainerInfo) {
         for name in names_of(info) {
             self.release(name, &info.id.0).await;
         }
     }
 
-    /// Mounts a volume for a container, unless it needs none or is mounted.
+    /// Registers a container as a volume's user and mounts the volume if necessary.
     pub(crate) async fn acquire(&self, name: &str, user: &ContainerId) -> Result<()> {
         let Some(volume) = self.records.find(name).filter(Records::needs_mount) else { return Ok(()) };
         let turn = self.records.mount_dirs.turn(name).await;
@@ -75,7 +74,7 @@ impl Volumes {
         mounted.map_err(|error| error.context(format!("error while mounting volume '{name}'")))
     }
 
-    /// The last one out unmounts.
+    /// Removes a volume's user and unmounts the volume if that was the last one.
     pub(crate) async fn release(&self, name: &str, user: &str) {
         if !self.records.find(name).is_none_or(|volume| Records::needs_mount(&volume)) {
             return;
@@ -86,7 +85,7 @@ impl Volumes {
         }
     }
 
-    /// After a start: users that do not run are taken off, and what has none is unmounted.
+    /// At engine startup, removes users that are not running and unmounts volumes without users.
     pub(crate) async fn release_stray(&self, running: &BTreeSet<String>) {
         for name in self.records.mount_dirs.names() {
             let turn = self.records.mount_dirs.turn(&name).await;
@@ -109,7 +108,7 @@ impl Volumes {
         self.records.mount_dirs.forget(name);
         let Some(volume) = self.records.find(name) else { return };
         if let Ok(Driver::Plugin(plugin)) = self.driver_of(&volume) {
-            // Nobody but the next user of this volume has to wait for the plugin.
+            // Call the plugin in the background, so that only this volume's next user waits for it.
             self.tasks.finish(async move {
                 if let Err(error) = volume_driver::unmount(&plugin, &volume.name, &mount_id(&volume)).await {
                     tracing::warn!(volume = volume.name, %error, "a plugin did not unmount a volume");
@@ -146,7 +145,7 @@ impl Volumes {
         }
     }
 
-    /// Before a volume is removed: nothing may be mounted, or its content would go too.
+    /// Unmounts a volume before its removal, which would otherwise delete the mounted content too.
     pub(crate) async fn clear_mount(&self, name: &str) -> Result<()> {
         clear(&self.records.mount_dirs.of(name)).await?;
         self.records.mount_dirs.forget(name);
@@ -154,8 +153,7 @@ impl Volumes {
     }
 }
 
-/// By which a plugin tells our mount from those of others. The same after a crash, so that
-/// mounting twice counts once.
+/// Returns the ID by which a plugin identifies our mount. It is stable across crashes, so mounting twice counts once.
 fn mount_id(volume: &VolumeInfo) -> String {
     use sha2::{Digest, Sha256};
     hex::encode(Sha256::digest(format!("{}/{}", volume.name, volume.created.0)))
@@ -177,8 +175,7 @@ async fn look(at: &Path) -> Result<MountState> {
     }
 }
 
-/// Unmounts whatever is there. What is busy or hangs vanishes from sight now and goes when its
-/// last user does.
+/// Unmounts everything at `at`. A busy or hung mount is detached lazily.
 async fn clear(at: &Path) -> Result<()> {
     loop {
         let path = at.to_owned();
@@ -189,7 +186,7 @@ async fn clear(at: &Path) -> Result<()> {
             Ok(Ok(())) => Ok(()),
             _ => umount2(at, MntFlags::MNT_DETACH | MntFlags::UMOUNT_NOFOLLOW),
         };
-        // Once more: somebody may have mounted on top of a mount.
+        // Loop, because several mounts may be stacked.
         outcome.map_err(|errno| Error::internal(format!("unmount {}: {}", at.display(), errno.desc())))?;
     }
 }

@@ -1,5 +1,5 @@
-//! Options that hold a password. Whoever looks at a volume does not see them, and on disk they
-//! are sealed with a key beside the volumes: a copy of the records alone gives nothing away.
+//! Volume options that hold passwords. They are masked in API responses and encrypted on disk with a separate key file,
+//! so a copy of the records alone reveals nothing.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -15,12 +15,12 @@ use std::path::{Path, PathBuf};
 const KEY_BYTES: usize = 32;
 const NONCE_BYTES: usize = 24;
 const HIDDEN: &str = "********";
-/// Words that make an option a secret.
+/// Substrings that mark an option name as secret.
 const SECRET_WORDS: [&str; 4] = ["passw", "secret", "token", "credential"];
 
 pub(crate) type Options = BTreeMap<String, String>;
 
-/// The options as anybody may see them.
+/// Returns the options with secret values masked.
 pub(crate) fn hide(options: &Options) -> Options {
     let hide = |(key, value): (&String, &String)| {
         let value = if is_secret(key) && !value.is_empty() { HIDDEN.to_owned() } else { hide_parts(value) };
@@ -34,7 +34,7 @@ fn is_secret(name: &str) -> bool {
     SECRET_WORDS.iter().any(|word| name.contains(word))
 }
 
-/// `username=a,password=b` is one option of the driver `local`.
+/// Masks secrets inside a comma-separated value, such as the `local` driver's `username=a,password=b`.
 fn hide_parts(value: &str) -> String {
     let parts = value.split(',').map(|part| match part.split_once('=') {
         Some((key, _)) if is_secret(key) => format!("{key}={HIDDEN}"),
@@ -43,7 +43,7 @@ fn hide_parts(value: &str) -> String {
     parts.collect::<Vec<_>>().join(",")
 }
 
-/// The key that options are sealed with, in a file of its own; made when it is first needed.
+/// The key that encrypts volume options. It is stored in its own file, created on first use.
 #[derive(Debug)]
 pub(crate) struct SealingKey(PathBuf);
 
@@ -52,10 +52,10 @@ impl SealingKey {
         Self(path)
     }
 
-    /// Seals the options of one volume.
+    /// Encrypts the options of one volume.
     ///
     /// # Errors
-    /// When the key can be neither read nor made.
+    /// The key can be neither read nor created.
     pub(crate) fn seal(&self, volume: &str, options: &Options) -> Result<String> {
         let plain = serde_json::to_vec(options).map_err(|error| Error::internal(error.to_string()))?;
         let nonce: [u8; NONCE_BYTES] = rand::random();
@@ -65,8 +65,10 @@ impl SealingKey {
         Ok(STANDARD.encode([&nonce[..], &sealed].concat()))
     }
 
+    /// Decrypts the options of one volume.
+    ///
     /// # Errors
-    /// When they were sealed with another key, or for another volume.
+    /// They were encrypted with another key or for another volume.
     pub(crate) fn unseal(&self, volume: &str, sealed: &str) -> Result<Options> {
         let damaged = || {
             Error::internal(format!(
@@ -99,7 +101,7 @@ impl SealingKey {
     }
 }
 
-/// Whole or not at all; one that another made meanwhile stays.
+/// Creates the key file atomically, keeping one that was created concurrently.
 fn make_key(path: &Path) -> std::io::Result<()> {
     let temporary = path.with_extension(format!("{}.tmp", rand::random::<u32>()));
     let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&temporary)?;

@@ -1,4 +1,4 @@
-//! Measures the space that a volume takes.
+//! Measures a volume's disk usage.
 
 use crate::image::{ImageError, ImageResult, tree};
 use std::collections::HashSet;
@@ -8,7 +8,7 @@ use std::path::Path;
 /// The unit of `st_blocks`.
 const STAT_BLOCK_BYTES: u64 = 512;
 
-/// Returns the bytes that all below `directory` takes on its disk. Holes do not count, and hard links count once.
+/// Returns the disk usage of everything below `directory`, in bytes. Holes do not count, and hard links count once.
 pub(crate) fn size_on_disk(directory: &Path) -> ImageResult<u64> {
     let root = tree::open_root(directory)?;
     let mut linked = HashSet::new();

@@ -1,6 +1,5 @@
-//! The built-in driver `sshfs`: a directory of another machine, over SSH. It takes the options
-//! of the plugin `vieux/sshfs` and needs the program `sshfs`. The password goes to the program's
-//! standard input, never on its command line.
+//! The built-in `sshfs` volume driver, which mounts a remote directory over SSH. It accepts the options of the
+//! `vieux/sshfs` plugin and requires the `sshfs` binary. The password is passed on stdin, never on the command line.
 
 use super::secrets::Options;
 use crate::sys::process::end_with_us;
@@ -11,14 +10,14 @@ use std::time::Duration;
 use tokio::io::AsyncWriteExt;
 use tokio::process::Command;
 
-/// Names it answers to.
+/// The driver names that select the built-in sshfs driver.
 pub(crate) const NAMES: [&str; 3] = ["sshfs", "vieux/sshfs", "vieux/sshfs:latest"];
 const PROGRAM: &str = "sshfs";
 const MOUNT_TIMEOUT: Duration = Duration::from_secs(30);
 /// The limit on sshfs's error output.
 const COMPLAINT_BYTES_MAX: usize = 2000;
-/// Ours unless the user gives another value: (name, value). A lost connection is made again,
-/// and a host's key is trusted when it is first seen and never changes.
+/// Default options, as (name, value), that the user can override. They reconnect after a lost connection and trust a
+/// host key on first use.
 const DEFAULTS: [(&str, &str); 5] = [
     ("reconnect", ""),
     ("ServerAliveInterval", "15"),
@@ -27,8 +26,10 @@ const DEFAULTS: [(&str, &str); 5] = [
     ("StrictHostKeyChecking", "accept-new"),
 ];
 
+/// Validates sshfs volume options.
+///
 /// # Errors
-/// Without a place to mount, or one that the program would take for something else.
+/// `sshcmd` is missing, or `sshfs` would misparse a value.
 pub(crate) fn check(options: &Options) -> Result<()> {
     let place = options.get("sshcmd").filter(|text| !text.is_empty());
     let place = place.ok_or_else(|| Error::invalid("'sshcmd' option required (-o sshcmd=user@host:/path)"))?;
@@ -41,19 +42,19 @@ pub(crate) fn check(options: &Options) -> Result<()> {
     }
 }
 
-/// The command line after the program's name; `folder` is for what SSH remembers.
+/// Builds the `sshfs` arguments. `folder` holds the `known_hosts` file.
 fn arguments(options: &Options, at: &Path, folder: &Path) -> Vec<String> {
     let mut out = vec![options.get("sshcmd").cloned().unwrap_or_default(), at.to_string_lossy().into_owned()];
     let mut add = |name: &str, value: &str| {
         out.push("-o".into());
         out.push(if value.is_empty() { name.to_owned() } else { format!("{name}={value}") });
     };
-    // Processes of containers run under any user; the way here is closed to others.
+    // Containers run as any user. The mount point's parent keeps other host users out.
     add("allow_other", "");
     if options.contains_key("password") {
         add("password_stdin", "");
     } else {
-        // Nobody is there to answer.
+        // Never prompt for input.
         add("BatchMode", "yes");
     }
     let given = |name: &str| options.keys().any(|key| key.eq_ignore_ascii_case(name));
@@ -71,14 +72,14 @@ fn arguments(options: &Options, at: &Path, folder: &Path) -> Vec<String> {
     out
 }
 
-/// Mounts and returns when the content is there. The program goes on in the background, also
-/// without us, until the place is unmounted.
+/// Mounts the volume and returns once it is ready. `sshfs` keeps running in the background, even without the daemon,
+/// until it is unmounted.
 ///
 /// # Errors
-/// When the program is missing, or what it says.
+/// `sshfs` is not installed, or fails with the given message.
 pub(crate) async fn mount(options: &Options, at: &Path, folder: &Path) -> Result<()> {
     check(options)?;
-    // A file, not a pipe: the process in the background would keep that open.
+    // Use a file, because the background process would keep a pipe open.
     let complaints = tempfile::tempfile()?;
     let mut command = Command::new(PROGRAM);
     command
@@ -89,7 +90,7 @@ pub(crate) async fn mount(options: &Options, at: &Path, folder: &Path) -> Result
         .current_dir("/")
         .process_group(0)
         .kill_on_drop(true);
-    // Or it would mount after us, where nobody looks any more.
+    // Otherwise it could complete an untracked mount after the daemon has died.
     end_with_us(&mut command);
     let mut child = command.spawn().map_err(|error| match error.kind() {
         std::io::ErrorKind::NotFound => Error::unavailable(
@@ -99,7 +100,7 @@ pub(crate) async fn mount(options: &Options, at: &Path, folder: &Path) -> Result
     })?;
     if let Some(mut input) = child.stdin.take() {
         let password = options.get("password").map(String::as_str).unwrap_or_default();
-        // One that ended before says why itself.
+        // If the process has already exited, its own error explains why.
         let _ = input.write_all(format!("{password}\n").as_bytes()).await;
     }
     let status = match tokio::time::timeout(MOUNT_TIMEOUT, child.wait()).await {

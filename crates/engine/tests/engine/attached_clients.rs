@@ -1,22 +1,22 @@
-//! Clients that are attached to a container and do not read, or have left.
+//! Tests of attached clients that do not read or have disconnected.
 
 use crate::machine::{Machine, shell, spec, until};
 use skep_engine::container::{AttachOptions, RemoveOptions};
 use skep_model::id::ContainerId;
 use std::cell::Cell;
 
-/// More than may be attached at one time.
+/// More clients than can be attached at once.
 const MANY: usize = 300;
-/// Connections of the engine itself, which come and go.
+/// Allowance for the engine's own short-lived connections.
 const OWN_MAX: usize = 5;
-/// Looks at a log after which it has stopped growing.
+/// Number of unchanged polls after which a log counts as no longer growing.
 const SAME_LOOKS: u32 = 40;
 
 fn all() -> AttachOptions {
     AttachOptions { stream: true, stdin: true, stdout: true, stderr: true, ..Default::default() }
 }
 
-/// Descriptors of the container's shim.
+/// Counts the open descriptors of the container's shim.
 fn descriptors(machine: &Machine, id: &ContainerId) -> usize {
     std::fs::read_dir(format!("/proc/{}/fd", machine.shim_of(id))).unwrap().count()
 }
@@ -40,7 +40,7 @@ async fn a_client_that_does_not_read_holds_up_no_removal() {
     let machine = Machine::new().await;
     let id = machine.start(shell("exec yes")).await;
     let attached = machine.engine.attach(&id.0, all()).await.unwrap();
-    // The shim takes no more output for the log before the client takes some.
+    // The shim stops logging output until the client reads some.
     let log = machine.engine.inspect(&id.0).unwrap().log_path.clone();
     let seen = Cell::new((0, 0));
     until(|| {

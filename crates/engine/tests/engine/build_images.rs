@@ -1,4 +1,4 @@
-//! Whole builds on a real data root, as root. Those that run containers are in `build_run.rs`.
+//! End-to-end build tests on a real data root. Requires root. Builds that run containers are in `build_run.rs`.
 
 use crate::build_lab::{Lab, normal, options};
 use skep_engine::build::{BuildOptions, Style};
@@ -97,7 +97,7 @@ async fn the_cache_holds_until_the_content_changes_and_over_a_restart() {
     assert_ne!(first, changed);
     assert_eq!(output.matches("Using cache").count(), 3);
 
-    // Arguments count where they are declared.
+    // An argument affects the cache from its declaration on.
     let mut with_arg = options("a");
     with_arg.build_args.insert("greeting".into(), Some("bye".into()));
     let (_, output) = lab.build(&files, with_arg).await.unwrap();

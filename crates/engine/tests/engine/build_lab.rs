@@ -12,7 +12,7 @@ use std::sync::Arc;
 use tempfile::TempDir;
 use tokio::sync::mpsc;
 
-/// Image id and output, or the error and the output until then.
+/// The image ID and output of a build, or its error and the output so far.
 pub(crate) type Built = std::result::Result<(String, String), (Error, String)>;
 
 pub(crate) struct Lab {
@@ -25,7 +25,7 @@ pub(crate) fn options(tag: &str) -> BuildOptions {
     BuildOptions { tags: vec![tag.to_owned()], network_mode: "none".into(), ..BuildOptions::default() }
 }
 
-/// The output with every short id replaced.
+/// Replaces every short ID in build output with `ID`.
 pub(crate) fn normal(output: &str) -> String {
     let is_id = |word: &str| word.len() == 12 && word.chars().all(|c| c.is_ascii_hexdigit());
     let line = |line: &str| line.split(' ').map(|w| if is_id(w) { "ID" } else { w }).collect::<Vec<_>>().join(" ");
@@ -37,7 +37,7 @@ pub(crate) fn input(tar: Vec<u8>, given: Given) -> BuildInput {
     BuildInput::of_tar(Box::new(std::io::Cursor::new(tar)), Arc::new(given))
 }
 
-/// The tar of a context.
+/// Packs files into a build context tar.
 pub(crate) fn context(files: &[(&str, Vec<u8>)]) -> Vec<u8> {
     let mut archive = tar::Builder::new(Vec::new());
     for (name, content) in files {
@@ -49,7 +49,7 @@ pub(crate) fn context(files: &[(&str, Vec<u8>)]) -> Vec<u8> {
     archive.into_inner().unwrap()
 }
 
-/// `sh` and the libraries it needs, as an image called `shell`.
+/// Creates an image called `shell` with the host's `sh` and its libraries.
 async fn shell_image(lab: &Lab) {
     let listed = Command::new("ldd").arg("/bin/sh").output().unwrap();
     let listed = String::from_utf8(listed.stdout).unwrap();
@@ -64,12 +64,12 @@ async fn shell_image(lab: &Lab) {
 }
 
 impl Lab {
-    /// For builds that only copy files.
+    /// Opens an engine for builds that only copy files.
     pub(crate) async fn open() -> Self {
         Self::with_program(PathBuf::from("/proc/self/exe")).await
     }
 
-    /// For builds that run containers.
+    /// Opens an engine with a shim, for builds that run containers.
     pub(crate) async fn with_shim() -> Self {
         let tests = std::env::current_exe().unwrap();
         let shim = tests.parent().unwrap().parent().unwrap().join("examples/shim");
@@ -77,7 +77,7 @@ impl Lab {
         Self::with_program(shim).await
     }
 
-    /// With a shim and the image `shell`.
+    /// Opens an engine with a shim and the image `shell`.
     pub(crate) async fn with_shell() -> Self {
         let lab = Self::with_shim().await;
         shell_image(&lab).await;
@@ -90,7 +90,7 @@ impl Lab {
         Self { engine, dir, program }
     }
 
-    /// A new engine on the same data root.
+    /// Restarts the engine on the same data root.
     pub(crate) async fn restart(mut self) -> Self {
         self.engine.shutdown().await;
         self.engine = Self::engine(self.dir.path(), &self.program).await;
@@ -126,7 +126,7 @@ impl Lab {
         self.build_given(tar, options, Given::default()).await
     }
 
-    /// With secrets and agents.
+    /// Runs a build with secrets and SSH agents.
     pub(crate) async fn build_given(&self, tar: Vec<u8>, options: BuildOptions, given: Given) -> Built {
         let (progress, mut seen) = mpsc::channel(16);
         let collect = async {
@@ -145,7 +145,7 @@ impl Lab {
         }
     }
 
-    /// A file's text in an image, searched from the top layer down.
+    /// Reads a file from an image, searching from the top layer down.
     pub(crate) fn read(&self, image: &str, path: &str) -> String {
         fs::read_to_string(self.find(image, path).unwrap_or_else(|| panic!("{path} is not in {image}"))).unwrap()
     }
@@ -159,7 +159,7 @@ impl Lab {
         })
     }
 
-    /// As if no build had been before.
+    /// Deletes the step cache.
     pub(crate) fn forget_steps(&self) {
         fs::remove_file(self.dir.path().join("data/image/build-cache.json")).unwrap();
     }
@@ -173,7 +173,7 @@ impl Lab {
         layers.into_iter().map(|layer| layer.join(path)).find(|path| path.symlink_metadata().is_ok())
     }
 
-    /// No container, mount or temporary file of a build is left.
+    /// Asserts that no container, mount or temporary file of a build is left.
     pub(crate) fn assert_clean(&self) {
         assert!(self.engine.list().is_empty(), "a container is left");
         let temporary = fs::read_dir(self.dir.path().join("data/image/tmp")).unwrap();
@@ -185,7 +185,7 @@ impl Lab {
 }
 
 impl Drop for Lab {
-    // Also after a failed assertion: no process and no control group outlives its test.
+    // Runs after failed assertions too, so that no process or cgroup outlives its test.
     fn drop(&mut self) {
         for container in self.engine.list() {
             if let Some(pid) = i32::try_from(container.state.pid).ok().and_then(rustix::process::Pid::from_raw) {

@@ -1,4 +1,4 @@
-//! `RUN --mount`, stages side by side, cache sources and pruning, with a shell borrowed from this machine.
+//! Tests of `RUN --mount`, concurrent stages, cache sources and pruning, using the host's shell.
 
 use crate::build_lab::{Lab, context, input, options};
 use skep_engine::build::{BuildEvent, BuildOptions, Given, PruneOptions, Style, build};
@@ -112,7 +112,7 @@ async fn a_script_may_name_its_own_interpreter() {
     assert!(!lab.exists(&id, "dev"));
 }
 
-/// Each of two stages waits for the other one's mark in a shared cache.
+/// Each of two stages waits for the other's marker file in a shared cache.
 #[tokio::test]
 async fn stages_that_do_not_need_each_other_run_side_by_side() {
     let lab = Lab::with_shell().await;
@@ -264,7 +264,7 @@ impl GitServer {
         std::fs::write(repository.join("file"), "second\n").unwrap();
         git(&["commit", "-q", "-a", "-m", "two"]);
         let commit = git(&["rev-parse", "HEAD"]).trim().to_owned();
-        // Free a moment ago.
+        // Pick a port that was just free.
         let port = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
         let process = Command::new("git")
             .args(["daemon", "--export-all", "--listen=127.0.0.1", &format!("--port={port}"), "--reuseaddr"])

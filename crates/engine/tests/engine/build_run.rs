@@ -1,4 +1,4 @@
-//! Builds that run containers, with a shell borrowed from this machine.
+//! Tests of builds that run containers, using the host's shell.
 
 use crate::build_lab::{Lab, context, input, normal, options};
 use skep_engine::build::{BuildOptions, Given, build};
@@ -135,7 +135,7 @@ async fn the_example_answers_and_ends_at_a_signal() {
     lab.assert_clean();
 }
 
-/// One request; waits until the server listens.
+/// Sends one GET request, waiting until the server listens.
 async fn get(port: u16, path: &str) -> String {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     let deadline = std::time::Instant::now() + std::time::Duration::from_secs(20);

@@ -1,4 +1,4 @@
-//! Files in and out of containers, differences, exports, counters, commits.
+//! Tests of container `cp`, `diff`, `export`, stats and `commit`.
 
 use crate::machine::{Machine, shell, spec, until};
 use skep_engine::container::{Change, ChangeKind, PutOptions};
@@ -54,7 +54,7 @@ async fn files_come_and_go_running_or_not() {
         let (stat, stream) = machine.engine.archive_get(name, "/tmp/f").await.unwrap();
         assert_eq!((stat.name.as_str(), stat.size), ("f", 3));
         assert_eq!(unpack(stream).await, [("f".to_owned(), "in\n".to_owned())].into());
-        // A link is told as one; a link before the last part is followed inside the container.
+        // A final symlink is reported as such; an intermediate one is followed inside the container.
         assert_eq!(machine.engine.archive_stat(name, "/tmp/link").await.unwrap().link_target, "/etc");
         let (_, stream) = machine.engine.archive_get(name, "/tmp/link/passwd").await.unwrap();
         assert!(unpack(stream).await["passwd"].contains("web:x:33"));
@@ -67,7 +67,7 @@ async fn files_come_and_go_running_or_not() {
         put.await.unwrap();
         let stat = machine.engine.archive_stat(name, "/tmp/sub/new").await.unwrap();
         assert_eq!((stat.mode & 0o7777, stat.size), (0o640, 1));
-        // The library that writes archives refuses such a name, so it is put in by hand.
+        // The tar library rejects this name, so patch it in by hand.
         let mut bytes = pack(&[("xx/escape", "x")]).into_inner();
         bytes[..9].copy_from_slice(b"../escape");
         tar_checksum(&mut bytes[..512]);
@@ -109,7 +109,7 @@ async fn differences_exports_and_commits() {
     ] {
         assert!(changes.contains(&expected), "{expected:?} in {changes:?}");
     }
-    // Places made for mounts are no difference.
+    // Mount points do not count as changes.
     let made = |path: &str| changes.iter().any(|change| change.path == path);
     assert!(!["/proc", "/etc/hosts", "/etc/hostname", "/etc/resolv.conf"].into_iter().any(made), "{changes:?}");
     let files = unpack(machine.engine.export(&id.0).await.unwrap()).await;
@@ -146,7 +146,7 @@ async fn counters_of_a_running_container() {
     machine.close().await;
 }
 
-/// Not a test: prints what a run and an exec cost here. `cargo test -- --ignored measure --nocapture`
+/// A benchmark that prints the cost of a run and an exec: `cargo test -- --ignored measure --nocapture`
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "prints times, asserts nothing"]
 #[allow(clippy::print_stderr)]

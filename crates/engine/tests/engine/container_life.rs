@@ -1,4 +1,4 @@
-//! Signals, execs, restarts, pauses, health, volumes, and an engine that dies in between.
+//! Tests of signals, execs, restarts, pauses, health checks and volumes, including engine crashes.
 
 use crate::machine::{Machine, PATIENCE, processes_with, shell, spec, until};
 use skep_engine::container::{AttachOptions, LogOptions, RemoveOptions, WaitCondition};
@@ -83,7 +83,7 @@ async fn stop_asks_first_and_kills_after_the_timeout() {
     machine.close().await;
 }
 
-/// Process 1 ignores what it has not asked for, so its trap must be set before it is tried.
+/// Starts a container and waits until its trap is set, because PID 1 ignores unhandled signals.
 async fn start_trapping(machine: &Machine, trap: &str) -> ContainerId {
     let id = machine.start(shell(&format!("{trap}; echo ready; while :; do sleep 0.05; done"))).await;
     let log = machine.engine.inspect(&id.0).unwrap().log_path.clone();
@@ -172,8 +172,7 @@ async fn an_engine_that_was_killed_finds_its_containers() {
     let living = machine.start(wanted).await;
     let ended = machine.start(shell("echo bye; sleep 0.2; exit 8")).await;
     let lost = machine.start(spec(&["sleep", "1000"])).await;
-    // A second engine on the same directories stands for one that was started after a
-    // kill: the first is never told to stop, and does nothing any more.
+    // A second engine on the same directories simulates a restart after a kill; the first no longer does anything.
     let dead = machine.engine.clone();
     machine.engine.shutdown().await;
     kill_shim_of(&machine, &lost);
@@ -207,7 +206,7 @@ async fn a_container_that_is_just_being_started_is_removed_by_force() {
         let starting = tokio::spawn(async move { engine.start(&name).await });
         until(|| machine.run_dir(&id).exists()).await;
         machine.engine.remove(&id.0, RemoveOptions { force: true, volumes: true }).await.unwrap();
-        // Done or refused, as it was faster or slower.
+        // The start may succeed or fail, depending on the race.
         let _ = starting.await.unwrap();
         machine.nothing_remains(&id).await;
     }
@@ -218,7 +217,7 @@ async fn a_container_that_is_just_being_started_is_removed_by_force() {
 async fn a_container_whose_shim_is_killed_ends_with_all_its_processes() {
     let machine = Machine::new().await;
     let mut wanted = shell("sleep 1000 & exec sleep 1000");
-    // No namespace of its own ends the second process with the first.
+    // Without its own PID namespace, the second process does not die with the first.
     wanted.host.pid_mode = "host".into();
     let id = machine.start(wanted).await;
     machine.engine.pause(&id.0).await.unwrap();
@@ -253,7 +252,7 @@ async fn a_start_whose_engine_was_killed_before_recording_it_is_whole() {
     let wanted_of_network = machine.network.last_sync.lock().unwrap().clone().unwrap();
     assert_eq!(wanted_of_network.endpoints, attached.endpoints);
 
-    // What changed after a recorded start is newer than what it was given.
+    // A change after a recorded start takes precedence over the start's network plan.
     machine.engine.network_disconnect("bridge", &id.0, false).await.unwrap();
     machine.engine.shutdown().await;
     machine.reopen().await;
@@ -317,7 +316,7 @@ async fn a_crash_leaves_no_volume_of_a_container_that_never_was() {
     machine.engine.remove(&kept.0, RemoveOptions::default()).await.unwrap();
     let (lost, _) = machine.engine.create(with_volume()).await.unwrap();
     assert_eq!(machine.engine.volume_list().len(), 2);
-    // What a crash between the volume and the record leaves.
+    // Simulates a crash between creating the volume and writing the record.
     std::fs::remove_dir_all(machine.config.data_root.join("containers").join(&lost.0)).unwrap();
     machine.reopen().await;
     assert_eq!(machine.engine.volume_list().len(), 1, "only the volume that outlived its container");
@@ -405,7 +404,7 @@ async fn a_container_without_a_network_asks_for_none_at_the_next_start() {
     wanted.host.network_mode = "none".into();
     machine.start(wanted).await;
     machine.reopen().await;
-    // netd refuses an endpoint without an id, and an engine whose network is refused does not start.
+    // netd rejects an endpoint without an ID, which would keep the engine from starting.
     assert!(machine.network.last_sync.lock().unwrap().as_ref().unwrap().endpoints.is_empty());
     machine.close().await;
 }

@@ -1,4 +1,4 @@
-//! From create to exit: output, exit codes, users, limits, and what is refused.
+//! Tests of a container from create to exit: output, exit codes, users, limits and rejected requests.
 
 use crate::machine::{Machine, PATIENCE, shell, spec};
 use skep_engine::container::{AttachOptions, WaitCondition};
@@ -194,7 +194,7 @@ async fn a_process_has_the_rights_docker_gives_it() {
     assert_eq!(machine.run(shell(RIGHTS)).await.1, DEFAULT_RIGHTS);
     let mut user = shell(RIGHTS);
     user.config.user = "web".into();
-    // The kernel empties the sets of one who is not root when the program starts.
+    // The kernel clears a non-root user's capability sets on exec.
     let powerless = DEFAULT_RIGHTS.replace("CapPrm:00000000a80425fb", "CapPrm:0000000000000000");
     let powerless = powerless.replace("CapEff:00000000a80425fb", "CapEff:0000000000000000");
     assert_eq!(machine.run(user).await.1, powerless);

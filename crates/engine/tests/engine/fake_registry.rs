@@ -1,4 +1,4 @@
-//! A registry made of a function, for what a real one does seldom.
+//! A mock registry driven by a function, for behaviour that a real one rarely shows.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
@@ -16,7 +16,7 @@ pub(crate) struct Answer {
     pub(crate) status: u16,
     pub(crate) headers: Vec<(String, String)>,
     pub(crate) body: Vec<u8>,
-    /// Close the connection after so many bytes of the body.
+    /// Closes the connection after this many body bytes.
     pub(crate) cut: Option<usize>,
 }
 
@@ -24,7 +24,7 @@ pub(crate) fn answer(status: u16, body: impl Into<Vec<u8>>) -> Answer {
     Answer { status, headers: Vec::new(), body: body.into(), cut: None }
 }
 
-/// A registry made of a function. Remembers what it was asked.
+/// A mock registry driven by a function. Records the requests it receives.
 pub(crate) struct Fake {
     pub(crate) address: String,
     asked: Arc<Mutex<Vec<String>>>,
@@ -54,7 +54,7 @@ async fn serve(mut stream: TcpStream, log: &Mutex<Vec<String>>, handle: &(dyn Fn
     let mut head = Vec::new();
     while !head.ends_with(b"\r\n\r\n") {
         match stream.read_u8().await {
-            // A client that tries TLS first is told at once that there is none.
+            // Close immediately on a TLS handshake, so that the client falls back to HTTP.
             Ok(0x16) if head.is_empty() => return,
             Ok(byte) => head.push(byte),
             Err(_) => return,

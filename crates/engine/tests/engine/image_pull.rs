@@ -1,4 +1,4 @@
-//! Pulls from registries that misbehave, ask for tokens or have several platforms.
+//! Tests of pulls from registries that misbehave, require tokens or serve several platforms.
 
 use crate::fake_registry::{Answer, Fake, Request, answer, sha256};
 use crate::store_support::{listen, open, tar_of};
@@ -8,7 +8,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
 use tokio::net::TcpListener;
 
-/// An image of one gzip layer, and the addresses its parts have.
+/// An image with one gzip layer, and its parts by URL path.
 #[derive(Clone)]
 struct Remote {
     parts: HashMap<String, Vec<u8>>,
@@ -245,7 +245,7 @@ async fn nobody_at_the_address_is_said_with_the_address() {
     assert!(error.message.contains("Connection refused"), "{error}");
 }
 
-/// Pulls from a registry that answers as the function makes it; gives the error.
+/// Pulls from a registry whose responses are altered by `change`, and returns the error.
 async fn lied(change: impl Fn(&Request, Answer) -> Answer + Send + Sync + 'static) -> String {
     let good = remote("content", "amd64");
     let fake = Fake::start(move |request| change(request, good.find(request))).await;
@@ -338,14 +338,14 @@ async fn a_pull_that_was_broken_off_goes_on_where_it_ended_with_a_new_daemon() {
         let (progress, lines) = listen();
         let (store, name) = (store.clone(), name.clone());
         let pull = tokio::spawn(async move { store.pull(&name, None, None, progress).await });
-        // The first part is here when the second is asked for.
+        // The first part has arrived once the second is requested.
         while starts.lock().unwrap().len() < 2 {
             tokio::task::yield_now().await;
         }
         pull.abort();
         let _ = pull.await;
         drop(lines);
-        // Its writer ends a moment later.
+        // The writer thread finishes a moment later.
         let partial = dir.path().join("image/partial").join(remote.layer.trim_start_matches("sha256:"));
         while std::fs::metadata(&partial).unwrap().len() < 300_000 {
             tokio::task::yield_now().await;

@@ -1,14 +1,14 @@
-//! Pushes to registries that are busy, want tokens or have a layer elsewhere.
+//! Tests of pushes to registries that are busy, require tokens or have a layer in another repository.
 
 use crate::fake_registry::{Answer, Fake, Request, answer};
 use crate::store_support::{import, listen, open, tar_of};
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 
-/// Takes whatever is pushed.
+/// A mock registry that accepts every push.
 #[derive(Default)]
 struct Taken {
-    /// `REPOSITORY@DIGEST`
+    /// The pushed blobs, as `REPOSITORY@DIGEST`.
     blobs: BTreeSet<String>,
 }
 
@@ -43,7 +43,7 @@ impl Taken {
 async fn what_failed_once_is_sent_again() {
     let (taken, failed) = (Mutex::new(Taken::default()), Mutex::new(BTreeSet::new()));
     let fake = Fake::start(move |request| {
-        // Each blob's first upload: that of the layer and that of the config.
+        // Fail the first upload of each blob: the layer and the config.
         let is_upload = request.line.starts_with("PUT /v2/a/blobs/uploads/");
         if is_upload && failed.lock().unwrap().insert(request.line.clone()) {
             return answer(503, "");
@@ -108,7 +108,7 @@ async fn a_token_allows_all_that_a_push_does() {
             return taken.lock().unwrap().answer(request);
         }
         let mut refusal = answer(401, "");
-        // A look asks for less than the upload after it.
+        // The challenge for the HEAD request has a smaller scope than the upload needs.
         let challenge = format!(r#"Bearer realm="http://{}/token",scope="repository:a:pull""#, own.lock().unwrap());
         refusal.headers.push(("WWW-Authenticate".into(), challenge));
         refusal

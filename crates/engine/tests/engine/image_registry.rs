@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 const PROGRAM: &str = "/usr/bin/docker-registry";
 const START_DEADLINE: Duration = Duration::from_secs(20);
 
-/// A registry that ends with the test.
+/// A registry process that is stopped when the test ends.
 struct Registry {
     child: Child,
     address: SocketAddr,
@@ -27,7 +27,7 @@ impl Registry {
             "{PROGRAM} is missing: apt-get install -y --no-install-recommends docker-registry"
         );
         let dir = tempfile::tempdir().unwrap();
-        // Each has an address of its own: a port that the kernel chose could be taken before it is used.
+        // Use a unique loopback address, because an ephemeral port could be taken before it is used.
         static STARTED: AtomicU8 = AtomicU8::new(1);
         let [_, _, high, low] = std::process::id().to_be_bytes();
         let ip = Ipv4Addr::new(127, STARTED.fetch_add(1, Ordering::Relaxed), high, low);
@@ -114,7 +114,7 @@ async fn pushed_images_come_back_the_same() {
     let remote = store.remote_digest(&name, None).await.unwrap();
     assert_eq!((remote.digest.as_str(), remote.platforms.len()), (digest.as_str(), 1));
 
-    // Into another store, from nothing.
+    // Pull into another, empty store.
     let elsewhere = tempfile::tempdir().unwrap();
     let other = open(elsewhere.path()).await;
     let (progress, lines) = listen();
@@ -138,7 +138,7 @@ async fn pushed_images_come_back_the_same() {
     let lines = lines.await.unwrap();
     assert_eq!(lines.last().unwrap(), &format!("Status: Image is up to date for {name}"));
 
-    // By digest, after everything local is gone.
+    // Pull by digest after removing the local image.
     let removed = other.remove(&name, false, &|_| Vec::new()).unwrap();
     assert_eq!(removed.iter().filter(|line| matches!(line, Removed::Untagged(_))).count(), 2);
     assert_eq!(other.list().len(), 0);

@@ -1,4 +1,4 @@
-//! The image store through its facade: import, commit, names, archives.
+//! Tests of the image store's public API: import, commit, names and archives.
 
 use crate::store_support::{config, import, tar_of};
 use skep_engine::image::{ImageStore, NewImage};
@@ -38,7 +38,7 @@ async fn a_container_change_becomes_an_image_that_shows_it() {
     let id = store.commit_image(NewImage { layer: Some(layer.clone()), ..new_image(&base) }).await.unwrap();
     store.tag(&id, "child").unwrap();
 
-    // Opened again: nothing of it was only in memory.
+    // Reopen the store to check that everything was persisted.
     let store = ImageStore::open(&config(dir.path())).await.unwrap();
     let image = store.resolve("child").unwrap();
     assert_eq!((image.id.as_str(), image.parent.as_str()), (id.as_str(), base.as_str()));
@@ -52,7 +52,7 @@ async fn a_container_change_becomes_an_image_that_shows_it() {
         Ok(names)
     });
     assert_eq!(names.unwrap(), ["keep", "new"]);
-    // The same change again is the same layer.
+    // Committing the same change again gives the same layer.
     assert_eq!(store.commit_dir(Some(&base), &rootfs.upper).await.unwrap(), layer);
 }
 
@@ -98,7 +98,7 @@ async fn tags_with_digests_and_unknown_images_are_refused() {
     assert_eq!(store.layer_dirs("b:1").unwrap_err().message, "No such image: b:1");
 }
 
-/// Takes the other format's index out of an archive, so that the reader must use the one left.
+/// Removes one format's index from an archive, so that the reader must use the other.
 fn without(archive: &[u8], name: &str) -> Vec<u8> {
     let mut builder = tar::Builder::new(Vec::new());
     for entry in tar::Archive::new(archive).entries().unwrap() {

@@ -1,5 +1,4 @@
-//! A machine for one test: an engine below a directory of its own, an image of
-//! busybox, and a network that only takes notes.
+//! The test fixture: an engine in its own directory, a busybox image, and a mock network that records calls.
 
 use async_trait::async_trait;
 use skep_engine::container::{AttachOptions, RemoveOptions, WaitCondition};
@@ -13,16 +12,16 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 pub(crate) const BUSYBOX: &str = "/bin/busybox";
-/// Nothing in these tests may take longer; a hang is a failure.
+/// The timeout for any wait in these tests, so that a hang fails.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
 
-/// Notes what the engine wants of the network.
+/// A mock netd that records the engine's calls.
 #[derive(Debug, Default)]
 pub(crate) struct Notebook {
     pub(crate) calls: Mutex<Vec<String>>,
     pub(crate) last_sync: Mutex<Option<LocalNetState>>,
     pub(crate) last_connect: Mutex<Option<ConnectRequest>>,
-    /// The next attach fails with this.
+    /// The error that the next connect fails with.
     pub(crate) refuse: Mutex<Option<skep_model::Error>>,
 }
 
@@ -86,7 +85,7 @@ pub(crate) struct Machine {
     root: Option<tempfile::TempDir>,
 }
 
-/// A small disk of its own, in memory.
+/// A small in-memory file system.
 struct Disk(PathBuf);
 
 impl Disk {
@@ -110,7 +109,7 @@ impl Machine {
         Self::with_disk(None).await
     }
 
-    /// `size`: of the disk that the data root is on, if it has one of its own.
+    /// Creates the fixture, optionally with the data root on its own disk of `size`.
     pub(crate) async fn with_disk(size: Option<&str>) -> Self {
         let root = tempfile::Builder::new().prefix("skep").tempdir().unwrap();
         let config = config(root.path());
@@ -121,7 +120,7 @@ impl Machine {
         Self { engine, network, config, disk, root: Some(root) }
     }
 
-    /// As if the engine had been killed and started again.
+    /// Reopens the engine as if it had been killed and restarted.
     pub(crate) async fn reopen(&mut self) {
         self.network = Arc::new(Notebook::default());
         self.engine = Engine::open(self.config.clone(), self.network.clone()).await.unwrap();
@@ -131,14 +130,14 @@ impl Machine {
         self.config.exec_root.join("c").join(&id.0[..16])
     }
 
-    /// Creates and starts, with the output collected in the background.
+    /// Creates and starts a container.
     pub(crate) async fn start(&self, spec: ContainerSpec) -> ContainerId {
         let (id, _) = Box::pin(self.engine.create(spec)).await.unwrap();
         self.engine.start(&id.0).await.unwrap();
         id
     }
 
-    /// Runs to its end: exit code, stdout, stderr.
+    /// Runs a container to completion and returns its exit code, stdout and stderr.
     pub(crate) async fn run(&self, spec: ContainerSpec) -> (i32, String, String) {
         let (id, _) = Box::pin(self.engine.create(spec)).await.unwrap();
         let (stdout, stderr) = self.output_of(&id).await;
@@ -184,7 +183,7 @@ impl Machine {
         String::from_utf8_lossy(&text).into_owned()
     }
 
-    /// Runs a command inside and returns exit code and output.
+    /// Runs a command in the container and returns its exit code and output.
     pub(crate) async fn exec(&self, id: &ContainerId, cmd: &[&str]) -> (i32, String) {
         let config = skep_model::container::ExecConfig {
             cmd: cmd.iter().map(|&word| word.to_owned()).collect(),
@@ -218,8 +217,8 @@ impl Machine {
         drop(self.root.take());
     }
 
-    /// The pid of a started container's shim. No search of command lines: a shim has none while it executes the
-    /// monitor.
+    /// Returns the PID of a started container's shim. Reads the start record, because a shim has no command line while
+    /// it executes the monitor.
     pub(crate) fn shim_of(&self, id: &ContainerId) -> i32 {
         let started = std::fs::read(self.run_dir(id).join("started.json")).unwrap();
         serde_json::from_slice::<skep_model::shim::Started>(&started).unwrap().shim_pid.try_into().unwrap()
@@ -242,7 +241,7 @@ impl Machine {
 }
 
 impl Drop for Machine {
-    // After a failed assertion: no process outlives its test.
+    // Runs after failed assertions too, so that no process outlives its test.
     fn drop(&mut self) {
         for info in self.engine.list() {
             if info.state.pid != 0 {
@@ -283,7 +282,7 @@ pub(crate) fn config(root: &Path) -> EngineConfig {
     }
 }
 
-/// A root filesystem around the static busybox.
+/// Imports an image built around the host's static busybox.
 pub(crate) async fn import_busybox(engine: &Engine) {
     assert!(Path::new(BUSYBOX).exists(), "{BUSYBOX} is missing: install the package busybox-static");
     let mut tar = tar::Builder::new(Vec::new());
@@ -326,7 +325,7 @@ pub(crate) async fn import_busybox(engine: &Engine) {
         .unwrap();
 }
 
-/// `busybox` with a command, on no network.
+/// Returns a spec for `busybox` with a command and no network.
 pub(crate) fn spec(cmd: &[&str]) -> ContainerSpec {
     ContainerSpec {
         config: ContainerConfig {
@@ -343,7 +342,7 @@ pub(crate) fn shell(line: &str) -> ContainerSpec {
     spec(&["sh", "-c", line])
 }
 
-/// Waits for a fact about the machine.
+/// Polls until a condition is true.
 pub(crate) async fn until(fact: impl Fn() -> bool) {
     let deadline = tokio::time::Instant::now() + PATIENCE;
     while !fact() {
@@ -352,7 +351,7 @@ pub(crate) async fn until(fact: impl Fn() -> bool) {
     }
 }
 
-/// Processes whose command line mentions `text`.
+/// Returns the PIDs of processes whose command line contains `text`.
 pub(crate) fn processes_with(text: &str) -> Vec<u32> {
     let mut found = Vec::new();
     for entry in std::fs::read_dir("/proc").unwrap().flatten() {

@@ -1,4 +1,4 @@
-//! The engine on real data roots, as root. One program, as each one takes long to link.
+//! Engine integration tests on real data roots. Requires root. They form one binary, because linking is slow.
 #![allow(clippy::unwrap_used, clippy::print_stdout, reason = "a failed test is what a panic is for")]
 
 mod attached_clients;

@@ -1,11 +1,12 @@
-//! The small program that a container's shim becomes.
+//! Tests of the monitor, the small program that a container's shim executes.
 
 use crate::machine::{Machine, shell, spec, until};
 use skep_engine::container::AttachOptions;
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 
-/// Memory of a waiting shim's own. It has about half of this; with the pages of `skep` it has twice as much.
+/// The limit on an idle shim's private memory. The monitor uses about half of this; the `skep` binary would use twice
+/// as much.
 const OWN_KIB_MAX: u64 = 160;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -44,7 +45,7 @@ async fn a_client_keeps_its_streams_whether_or_not_the_monitor_can_be_executed()
         let input = attached.input.take().unwrap();
         input.send("before\n".into()).await.unwrap();
         machine.engine.start(&id.0).await.unwrap();
-        // Output is read only after the change of program.
+        // Output is read only after the shim has executed the monitor.
         let mut text = attached.output.recv().await.unwrap().data.to_vec();
         let complaint = fs::read_to_string(machine.run_dir(&id).join("shim.err")).unwrap();
         assert_eq!(complaint.contains("cannot execute the monitor"), complains, "{complaint}");

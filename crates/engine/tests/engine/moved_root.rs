@@ -1,4 +1,4 @@
-//! A data root that was moved or copied while the engine was down.
+//! Tests of a data root that was moved or copied while the engine was down.
 
 use crate::machine::{Machine, shell, until};
 use skep_model::container::{ContainerStatus, Mount, MountKind, RestartMode};
@@ -6,7 +6,7 @@ use std::fs;
 use std::path::PathBuf;
 use std::process::Command;
 
-/// Takes the data root elsewhere with `command`, and opens it there. Returns the old path.
+/// Moves or copies the data root with `command` and opens it there. Returns the old path.
 async fn relocate(machine: &mut Machine, command: &mut Command) -> PathBuf {
     machine.engine.shutdown().await;
     let old = machine.config.data_root.clone();

@@ -1,4 +1,4 @@
-//! Damaged records: the engine starts, keeps what is there, and loses only what the file said.
+//! Tests of damaged records: the engine starts, keeps existing data, and loses only that file's content.
 
 use crate::machine::{Machine, shell, spec, until};
 use skep_engine::container::{PutOptions, RemoveOptions};
@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 type Damage = fn(&Path);
 
-/// Empty, cut in half, with a word from the future, with random bytes, unreadable.
+/// Ways to damage a file: emptied, truncated, written by a newer version, corrupted, unreadable.
 const DAMAGES: [Damage; 5] = [
     |path| fs::write(path, "").unwrap(),
     |path| {
@@ -40,12 +40,12 @@ fn record_of(machine: &Machine, id: &ContainerId) -> PathBuf {
     machine.config.data_root.join("containers").join(&id.0).join("container.json")
 }
 
-/// The way back after a power cut.
+/// Removes the backup record that is used after a power cut.
 fn forget_acknowledged(record: &Path) {
     fs::remove_file(record.with_file_name("container.json.acknowledged")).unwrap_or_default();
 }
 
-/// A container with an anonymous and a named volume, and something precious in each place.
+/// Creates a container with an anonymous and a named volume, and writes data to each and to its own layer.
 async fn precious(machine: &Machine) -> Arc<ContainerInfo> {
     let mut wanted = shell("echo precious > /data/x; echo precious > /anon/x; echo precious > /own; sleep 1000");
     wanted.name = "db".into();
@@ -166,7 +166,7 @@ async fn control_groups_of_other_daemons_stay() {
     };
     let (own, foreign) = (groups(&id.0), groups(&"ab".repeat(32)));
     for group in own.iter().chain(&foreign) {
-        // Some folders there are no hierarchies.
+        // Some of these directories are not cgroup hierarchies.
         let _ = fs::create_dir_all(group);
     }
     let made = foreign.iter().filter(|group| group.exists()).count();
@@ -201,7 +201,7 @@ async fn one_damaged_file_stops_nothing_else() {
     machine.close().await;
 }
 
-/// Names may be gone, nothing else.
+/// Checks that the container and its image are intact, although names may be lost.
 async fn is_whole_by_id(machine: &Machine, before: &ContainerInfo) {
     assert_eq!(machine.exec(&before.id, &["cat", "/data/x"]).await, (0, "precious\n".into()));
     let mut again = shell("cat /data/x");
@@ -221,7 +221,7 @@ async fn a_full_disk_can_be_emptied() {
     machine.engine.shutdown().await;
     machine.reopen().await;
     assert!(machine.engine.inspect(&id.0).unwrap().state.status.is_running());
-    // Without room for a single byte.
+    // The disk is completely full.
     let before = fs::read(disk.join("image/repositories.json")).unwrap().len();
     machine.engine.image_remove("busybox", false).await.unwrap_err();
     machine.engine.images().tag("busybox", "a-name-that-needs-room").unwrap_err();

@@ -47,7 +47,7 @@ pub(crate) async fn import(store: &ImageStore, tar: Vec<u8>, name: &str) -> Stri
     store.import(tar, Some(name), "Imported from -", ContainerConfig::default(), Timestamp(1), None).await.unwrap()
 }
 
-/// Takes progress as text lines; ends when the sender is gone.
+/// Collects progress as text lines until the sender is dropped.
 pub(crate) fn listen() -> (ProgressSender, JoinHandle<Vec<String>>) {
     let (sender, mut receiver) = tokio::sync::mpsc::channel(1024);
     let lines = tokio::spawn(async move {

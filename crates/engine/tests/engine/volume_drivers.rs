@@ -1,5 +1,5 @@
-//! Volumes whose content is not a directory of ours: mounted when the first container needs
-//! them, unmounted with the last, whatever happens to the engine in between.
+//! Tests of volumes that need mounting: mounted for the first container and unmounted after the last, even across
+//! engine restarts.
 
 use crate::machine::{Machine, shell, until};
 use serde_json::{Value, json};
@@ -35,12 +35,12 @@ async fn a_file_system_is_mounted_while_somebody_uses_it() {
     reader.host.binds = vec!["fast:/fast".into()];
     let (_, seen, _) = machine.run(reader).await;
     assert!(seen.starts_with("one\n") && seen.contains("size=1024k"), "{seen}");
-    // As after kill -9: the container goes on, and so does its volume.
+    // After a simulated `kill -9`, the container and its volume keep working.
     machine.reopen().await;
     assert_eq!(mounted_below(&places), 1);
     assert_eq!(machine.exec(&id, &["ls", "/fast"]).await, (0, "one\n".to_owned()));
     machine.engine.stop(&id.0, None, None).await.unwrap();
-    // The engine that was left behind lives on in this process, and may be the one that unmounts.
+    // The previous engine still exists in this process and may be the one that unmounts.
     until(|| mounted_below(&places) == 0).await;
     machine.engine.remove(&id.0, RemoveOptions::default()).await.unwrap();
     machine.close().await;
@@ -78,7 +78,7 @@ async fn a_volume_that_cannot_be_mounted_says_why_and_leaves_nothing() {
     machine.close().await;
 }
 
-/// A volume plugin that takes notes.
+/// A mock volume plugin that records its calls.
 #[derive(Default)]
 struct Shelf {
     volumes: Mutex<BTreeMap<String, Value>>,
@@ -184,7 +184,7 @@ async fn a_plugin_is_asked_once_for_all_users_and_told_when_the_last_is_gone() {
     until(|| shelf.calls.lock().unwrap().len() == 1).await;
     assert_eq!(shelf.calls(), ["Unmount books"]);
 
-    // A volume that only the plugin knows is as good as ours.
+    // A volume known only to the plugin works like any other.
     shelf.answer("/VolumeDriver.Create", &json!({"Name": "found"}));
     let (all, warnings) = machine.engine.volume_list_everywhere().await;
     assert_eq!((all.len(), warnings.len()), (2, 0));

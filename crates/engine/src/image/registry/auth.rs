@@ -1,4 +1,4 @@
-//! Authentication with a registry: its challenge, and the answer to it.
+//! Registry authentication: parses a challenge and obtains the matching credentials or token.
 
 use super::super::RegistryAuth;
 use super::failure::{Attempt, Failure};
@@ -11,14 +11,14 @@ use std::collections::BTreeSet;
 const CLIENT_ID: &str = "skep";
 const TOKEN_BYTES_MAX: u64 = 1024 * 1024;
 
-/// How a registry wants to be asked.
+/// The authentication scheme that a registry requires.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Challenge {
     Basic,
     Bearer { realm: String, service: Option<String>, scope: Option<String> },
 }
 
-/// The value of an `Authorization` header. Never shown.
+/// The value of an `Authorization` header. Redacted in `Debug` output.
 #[derive(Clone)]
 pub(crate) struct Authorization(pub(crate) String);
 
@@ -28,7 +28,7 @@ impl std::fmt::Debug for Authorization {
     }
 }
 
-/// Reads a `WWW-Authenticate` header; `None` when it asks for something we do not know.
+/// Parses a `WWW-Authenticate` header. Returns `None` for an unsupported scheme.
 pub(crate) fn parse_challenge(header: &str) -> Option<Challenge> {
     let header = header.trim();
     let (scheme, rest) = header.split_once(' ').unwrap_or((header, ""));
@@ -46,7 +46,7 @@ pub(crate) fn parse_challenge(header: &str) -> Option<Challenge> {
     Some(Challenge::Bearer { realm: find("realm")?, service: find("service"), scope: find("scope") })
 }
 
-/// `key="value", key=value`: quoted values may contain commas.
+/// Parses `key="value", key=value`. Quoted values may contain commas.
 fn parameters(text: &str) -> Vec<(String, String)> {
     let mut found = Vec::new();
     let mut rest = text;
@@ -65,8 +65,8 @@ fn parameters(text: &str) -> Vec<(String, String)> {
     found
 }
 
-/// Returns the scopes for a token: ours, and those that the registry asks for now. It may ask for
-/// less than the next request needs, whose body can be sent only once.
+/// Merges our token scopes with those in the registry's challenge. The challenge may ask for less than the next request
+/// needs, whose body can be sent only once.
 fn scopes(own: &str, asked: Option<&str>) -> Vec<String> {
     let mut wanted: Vec<(&str, BTreeSet<&str>)> = Vec::new();
     for scope in own.split(' ').chain(asked.unwrap_or_default().split(' ')).filter(|scope| !scope.is_empty()) {
@@ -84,7 +84,7 @@ fn scopes(own: &str, asked: Option<&str>) -> Vec<String> {
     wanted.into_iter().map(joined).collect()
 }
 
-/// Answers a challenge. `scope` is what we came for.
+/// Obtains the `Authorization` header for a challenge. `scope` is the access we need.
 pub(crate) async fn answer(
     http: &reqwest::Client,
     challenge: &Challenge,
@@ -98,7 +98,7 @@ pub(crate) async fn answer(
         let login = login.ok_or_else(|| Failure::Denied("no basic auth credentials".to_owned()))?;
         return Ok(basic(login));
     };
-    // A registry over TLS must not make us send the password in the clear.
+    // A TLS registry must not be able to make us send the password in plain text.
     let is_fit = realm.starts_with("https://") || (may_be_plain && realm.starts_with("http://"));
     if !is_fit {
         return Err(Failure::Denied(format!("the registry's token server \"{realm}\" is not an https address")));
@@ -106,7 +106,7 @@ pub(crate) async fn answer(
     let scopes = scopes(scope, asked.as_deref());
     let service = service.as_deref().unwrap_or_default();
     let request = match login {
-        // OAuth has one parameter for all.
+        // OAuth takes all scopes in one parameter.
         Some(auth) if !auth.identity_token.is_empty() => http.post(realm).form(&[
             ("grant_type", "refresh_token"),
             ("service", service),

@@ -1,4 +1,4 @@
-//! One repository of one registry, over HTTP.
+//! An HTTP client for one repository of a registry.
 
 use super::super::RegistryAuth;
 use super::super::digest::Digest;
@@ -19,13 +19,13 @@ use std::time::Duration;
 use tokio::sync::Mutex;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
-/// An insecure registry that shakes no hands by then is spoken to in the clear.
+/// How long to try TLS with an insecure registry before falling back to plain HTTP.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Pages of tags that are read of one repository.
+/// Maximum number of tag pages read for one repository.
 const TAG_PAGES_MAX: usize = 1000;
 const USER_AGENT: &str = concat!("skep/", env!("CARGO_PKG_VERSION"));
 const CONTENT_DIGEST: &str = "docker-content-digest";
-/// A registry's explanation of an error.
+/// Maximum size of a registry's error response body.
 const ERROR_BODY_BYTES_MAX: u64 = 64 * 1024;
 
 /// The access to request for the repository.
@@ -33,7 +33,7 @@ const ERROR_BODY_BYTES_MAX: u64 = 64 * 1024;
 pub(crate) enum Access {
     Pull,
     Push,
-    /// Nothing: only whether the registry knows us.
+    /// No repository access; only checks the credentials.
     Login,
 }
 
@@ -47,7 +47,7 @@ pub(crate) struct Found {
 
 pub(crate) struct Client {
     pub(super) http: reqwest::Client,
-    /// Scheme and place, without a slash at the end.
+    /// The registry's base URL, without a trailing slash.
     base: String,
     repository: String,
     scope: String,
@@ -94,13 +94,13 @@ impl Client {
         &self.base
     }
 
-    /// Whether the registry answers us.
+    /// Checks that the registry responds at `/v2/` and accepts our credentials.
     pub(crate) async fn ping(&self) -> Attempt<()> {
         let url = format!("{}/v2/", self.base);
         self.exchange(&url, || self.http.get(&url)).await.map(drop)
     }
 
-    /// By tag or digest.
+    /// Fetches a manifest by tag or digest.
     pub(crate) async fn manifest(&self, wanted: &str) -> Attempt<Found> {
         let url = self.url(&format!("manifests/{wanted}"));
         let response =
@@ -132,7 +132,7 @@ impl Client {
         Ok(response.headers().get(CONTENT_DIGEST).and_then(|value| Digest::parse(value.to_str().ok()?).ok()))
     }
 
-    /// A blob that fits into memory, checked.
+    /// Fetches a small blob into memory and verifies its digest.
     pub(crate) async fn small_blob(&self, descriptor: &Descriptor) -> Attempt<Vec<u8>> {
         let url = self.url(&format!("blobs/{}", descriptor.digest));
         let response = self.exchange(&url, || self.http.get(&url)).await?;
@@ -148,7 +148,7 @@ impl Client {
         Ok(body)
     }
 
-    /// A blob's content from an offset on; the answer may begin at zero nevertheless (200 instead of 206).
+    /// Requests a blob starting at `offset`. The registry may ignore the range and respond with 200 instead of 206.
     pub(crate) async fn blob(&self, digest: &Digest, offset: u64) -> Attempt<Response> {
         let url = self.url(&format!("blobs/{digest}"));
         self.exchange(&url, || match offset {
@@ -167,11 +167,11 @@ impl Client {
         }
     }
 
-    /// All tags of the repository.
+    /// Lists all tags of the repository.
     pub(crate) async fn tags(&self) -> Attempt<Vec<String>> {
         #[derive(Deserialize)]
         struct Page {
-            // `null` without any.
+            // `null` if the repository has no tags.
             tags: Option<Vec<String>>,
         }
         let mut tags = Vec::new();
@@ -198,9 +198,9 @@ impl Client {
         format!("{}/v2/{}/{rest}", self.base, self.repository)
     }
 
-    /// Sends, answers a challenge once, and gives only successes.
+    /// Sends a request, retrying once after an authentication challenge. Non-success responses become errors.
     pub(super) async fn exchange(&self, url: &str, request: impl Fn() -> RequestBuilder) -> Attempt<Response> {
-        // Every client asks here first, so this is the address users know from error texts.
+        // Other clients request `/v2/` first, so users know this URL from error messages.
         let first = format!("{}/v2/", self.base);
         let response = send(self.authorized(request()).await, &first).await?;
         if response.status() != StatusCode::UNAUTHORIZED {
@@ -244,7 +244,7 @@ async fn http(endpoint: &Endpoint) -> Attempt<reqwest::Client> {
     builder.build().map_err(|e| internal(causes(&e)))
 }
 
-/// `Link: </v2/a/tags/list?last=x&n=100>; rel="next"`
+/// Returns the next page's URL from a header such as `Link: </v2/a/tags/list?last=x&n=100>; rel="next"`.
 fn next_page(response: &Response) -> Option<String> {
     let links = response.headers().get_all(LINK).iter().filter_map(|value| value.to_str().ok());
     let next = links.flat_map(|links| links.split(',')).find(|link| link.contains("rel=\"next\""))?;
@@ -252,8 +252,8 @@ fn next_page(response: &Response) -> Option<String> {
     response.url().join(address.split_once('>')?.0).ok().map(String::from)
 }
 
-/// A document that says of itself to be another kind than the registry says is read by
-/// different clients as different images.
+/// Rejects a manifest whose `mediaType` contradicts its `Content-Type`, because different clients would read it as
+/// different images.
 fn check_type(told: &str, body: &[u8], url: &str) -> Attempt<()> {
     #[derive(serde::Deserialize)]
     #[serde(rename_all = "camelCase")]
@@ -261,7 +261,7 @@ fn check_type(told: &str, body: &[u8], url: &str) -> Attempt<()> {
         #[serde(default)]
         media_type: String,
     }
-    // What is no JSON is refused by its reader.
+    // Invalid JSON is rejected later by the parser.
     let own = serde_json::from_slice::<Typed>(body).map(|typed| typed.media_type).unwrap_or_default();
     let is_manifest = |kind: &str| ACCEPTED_MANIFESTS.contains(&kind);
     if own.is_empty() || !is_manifest(told) || told == own {

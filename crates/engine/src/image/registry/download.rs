@@ -1,4 +1,4 @@
-//! One layer comes over: resumed where it broke, checked, and only then among the blobs.
+//! Downloads one layer, resuming after interruptions, and verifies it before adding it to the blob store.
 
 use super::super::digest::Digest;
 use super::super::error::{ImageError, ImageResult};
@@ -17,17 +17,17 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
 
-/// Tries in all: a registry that gives a byte each time is none.
+/// Maximum total attempts per layer, even if each one makes a little progress.
 const ATTEMPTS_TOTAL_MAX: u32 = 100;
 const BACKOFF_MIN: Duration = Duration::from_millis(500);
 const BACKOFF_MAX: Duration = Duration::from_secs(15);
-/// Pieces received but not yet written.
+/// Capacity of the queue of chunks received but not yet written.
 const PIECES_AHEAD: usize = 32;
-/// Progress is told at most so often per layer.
+/// Maximum number of progress reports per layer.
 const REPORTS_PER_LAYER: u64 = 100;
 const REPORT_BYTES_MIN: u64 = 256 * 1024;
 
-/// How long to wait before try number `attempt` (from 1).
+/// Returns the back-off before attempt number `attempt`, counted from 1.
 pub(crate) fn backoff(attempt: u32) -> Duration {
     BACKOFF_MIN.saturating_mul(1 << attempt.min(10)).min(BACKOFF_MAX)
 }
@@ -35,11 +35,11 @@ pub(crate) fn backoff(attempt: u32) -> Duration {
 /// A message to the writing thread.
 enum Piece {
     Data(Bytes),
-    /// The registry began anew.
+    /// The registry restarted the blob from the beginning.
     Restart,
 }
 
-/// Sees to it that the blob is in the store; the pin keeps it there.
+/// Downloads a blob unless the store already has it. The returned pin keeps it there.
 pub(crate) async fn download(
     store: Arc<Store>,
     client: Arc<Client>,
@@ -48,7 +48,7 @@ pub(crate) async fn download(
 ) -> Attempt<Pin> {
     let id = layer.digest.short().to_owned();
     let busy = store.busy(&layer.digest);
-    // Another pull may be fetching the same blob: then it is here when our turn comes.
+    // If another pull is fetching the same blob, wait for it and reuse the result.
     let turn = busy.lock().await;
     let pin = store.pin(&layer.digest);
     if !store.has_blob(&layer.digest) {
@@ -59,7 +59,7 @@ pub(crate) async fn download(
             if resumed.began_at == 0 {
                 return Err(error.into());
             }
-            // Only the beginning that was kept may be bad.
+            // The resumed part may have been corrupt, so retry from scratch.
             let anew = receive(&client, &layer, &path, &id, &progress).await?;
             if let Err(error) = anew.check(&layer) {
                 remove(path).await;
@@ -80,7 +80,7 @@ pub(crate) async fn download(
 struct Received {
     digest: Digest,
     size: u64,
-    /// Bytes that were here before.
+    /// The offset at which the download was resumed.
     began_at: u64,
 }
 
@@ -90,8 +90,8 @@ impl Received {
     }
 }
 
-/// Brings the rest of the blob into the file. A beginning stays for the next try, unless
-/// what came cannot be the blob.
+/// Downloads the rest of a blob into its partial file. On failure the file is kept for the next attempt, unless its
+/// content cannot be the blob.
 async fn receive(
     client: &Client,
     layer: &Descriptor,
@@ -111,7 +111,7 @@ async fn receive(
         outcome
     };
     let (fetched, written) = tokio::join!(fetcher, writer);
-    // If writing failed, fetching only says that nobody takes its pieces any more.
+    // Prefer the write error: in that case the fetch error only says that the channel closed.
     let written = written.and_then(|written| fetched.map(|()| written));
     match written {
         Ok((digest, size)) => Ok(Received { digest, size, began_at }),
@@ -125,7 +125,7 @@ async fn receive(
 }
 
 async fn remove(path: PathBuf) {
-    // What stays is found out by its digest, or gone in a day.
+    // A leftover file fails its digest check later or expires after a day.
     let _ = tokio::task::spawn_blocking(move || std::fs::remove_file(path)).await;
 }
 
@@ -151,7 +151,7 @@ fn write(path: &Path, mut out: Writer, mut pieces: mpsc::Receiver<Piece>) -> Ima
     Ok((digest, size))
 }
 
-/// Receives the whole blob, over several connections if need be.
+/// Fetches the whole blob, reconnecting and resuming if necessary.
 async fn fetch(
     client: &Client,
     layer: &Descriptor,
@@ -195,7 +195,7 @@ async fn fetch_once(
         *received = 0;
         pieces.send(Piece::Restart).await.map_err(closed)?;
     }
-    // What the registry says it has; `None` if it does not say.
+    // The blob's total size according to the registry, if it states one.
     let offered = response.content_length().map(|length| length + *received);
     let step = (layer.size / REPORTS_PER_LAYER).max(REPORT_BYTES_MIN);
     let mut reported = 0;
@@ -203,7 +203,7 @@ async fn fetch_once(
     loop {
         let chunk = tokio::select! {
             chunk = http::chunk(&mut response, &place) => chunk?,
-            // Another pull may be waiting for this layer.
+            // Stop promptly, because another pull may be waiting for this layer.
             () = progress.closed() => return Err(Failure::Cancelled),
         };
         let Some(data) = chunk else { break };

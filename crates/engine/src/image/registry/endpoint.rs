@@ -1,4 +1,4 @@
-//! Where a registry is, and how far it is trusted.
+//! Resolves a registry's address and TLS policy.
 
 use crate::config::Transfers;
 use skep_model::image::Reference;
@@ -11,41 +11,41 @@ const DOCKER_HUB_HOST: &str = "registry-1.docker.io";
 /// The daemon's registry settings.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Registries {
-    /// `host[:port]` or CIDR.
+    /// Insecure registries, as `host[:port]` or CIDR.
     pub(crate) insecure: Vec<String>,
-    /// URLs tried before docker.io.
+    /// URLs of mirrors to try before docker.io.
     pub(crate) mirrors: Vec<String>,
-    /// Folders of certificates, each called as its registry.
+    /// The directory with one subdirectory of certificates per registry.
     pub(crate) certificates: PathBuf,
     pub(crate) transfers: Transfers,
 }
 
-/// How a registry is spoken to.
+/// The TLS policy for connecting to a registry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Trust {
-    /// Over TLS, with a certificate that is known here.
+    /// TLS with certificate verification.
     Known,
-    /// Listed as insecure, or on this machine: over TLS with any certificate, else in the clear.
+    /// TLS with any certificate, falling back to plain HTTP. Used for insecure and loopback registries.
     Any,
-    /// In the clear, as its address says.
+    /// Plain HTTP, as given in the registry's URL.
     Plain,
 }
 
-/// A registry's address.
+/// A registry's address and connection settings.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Endpoint {
-    /// `host[:port]`, and what a mirror has behind it.
+    /// `host[:port]`, followed by a mirror's path if it has one.
     pub(crate) place: String,
     pub(crate) trust: Trust,
-    /// This machine: no proxy leads there.
+    /// Whether the registry is on this host, in which case no proxy is used.
     pub(crate) is_loopback: bool,
-    /// Folder of certificates for this registry.
+    /// The directory of certificates for this registry.
     pub(crate) certificates: PathBuf,
     pub(crate) transfers: Transfers,
 }
 
 impl Registries {
-    /// The registry a reference names.
+    /// Returns the endpoint of the registry that a reference names.
     pub(crate) async fn origin(&self, reference: &Reference) -> Endpoint {
         if reference.registry == DOCKER_HUB {
             return self.endpoint(DOCKER_HUB_HOST, Trust::Known, false);
@@ -89,8 +89,7 @@ impl Registries {
     }
 }
 
-/// Resolves a registry's name, as networks may be listed as insecure. A name that does not resolve
-/// fails when it is called.
+/// Resolves a registry's name, for matching against insecure CIDRs. A lookup failure is reported later, on connecting.
 async fn addresses(registry: &str) -> Vec<IpAddr> {
     let host = host_of(registry);
     if let Ok(address) = host.parse() {
@@ -99,7 +98,7 @@ async fn addresses(registry: &str) -> Vec<IpAddr> {
     tokio::net::lookup_host((host, 0)).await.map(|found| found.map(|found| found.ip()).collect()).unwrap_or_default()
 }
 
-/// `host[:port]` without the port.
+/// Returns the host of `host[:port]`.
 fn host_of(registry: &str) -> &str {
     match registry.rsplit_once(':') {
         Some((host, port)) if port.bytes().all(|b| b.is_ascii_digit()) => host.trim_matches(['[', ']']),
@@ -112,7 +111,7 @@ fn is_loopback(registry: &str) -> bool {
     host == "localhost" || host.parse::<IpAddr>().is_ok_and(|address| address.is_loopback())
 }
 
-/// Whether an entry of the insecure list means this registry.
+/// Whether an entry of the insecure list matches this registry.
 fn covers(entry: &str, registry: &str, addresses: &[IpAddr]) -> bool {
     let by_name = entry == registry || (!entry.contains(':') && entry == host_of(registry));
     let network = entry.parse::<ipnet::IpNet>().ok();

@@ -1,30 +1,30 @@
-//! Why a registry did not do what was asked, and how that is told to users.
+//! Registry errors and their conversion to user-facing errors.
 
 use super::super::error::ImageError;
 use serde::Deserialize;
 use skep_model::image::Reference;
 use skep_model::{Error, ErrorKind};
 
-/// Result of one exchange with a registry.
+/// The result of a registry request.
 pub(crate) type Attempt<T> = Result<T, Failure>;
 
 const BODY_SHOWN_CHARACTERS: usize = 200;
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Failure {
-    /// Nobody answered, or the connection broke.
+    /// The registry did not respond, or the connection broke.
     #[error("{0}")]
     Unreachable(String),
-    /// 401 and 403: the text says why, in the registry's words.
+    /// A 401 or 403 response, with the registry's message.
     #[error("{0}")]
     Denied(String),
     /// The credentials themselves are wrong.
     #[error("{0}")]
     BadCredentials(String),
-    /// 404 with the registry's code.
+    /// A 404 response, with the registry's error code.
     #[error("{text}")]
     NotFound { code: String, text: String },
-    /// Any other answer that is no success.
+    /// Any other unsuccessful response.
     #[error("{text}")]
     Refused { status: u16, text: String },
     #[error("{0}")]
@@ -45,7 +45,7 @@ impl From<Error> for Failure {
 struct Envelope {
     #[serde(default)]
     errors: Vec<RemoteError>,
-    /// Token servers answer with this.
+    /// The error field that token servers use.
     #[serde(default)]
     details: String,
 }
@@ -59,7 +59,7 @@ struct RemoteError {
 }
 
 impl Failure {
-    /// From an answer that is no success.
+    /// Creates a failure from an unsuccessful response.
     pub(crate) fn from_answer(status: u16, body: &[u8]) -> Self {
         let envelope: Envelope = serde_json::from_slice(body).unwrap_or_default();
         let first = envelope.errors.first();
@@ -79,7 +79,7 @@ impl Failure {
         }
     }
 
-    /// Worth another try.
+    /// Whether the failure is transient and worth retrying.
     pub(crate) fn is_passing(&self) -> bool {
         match self {
             Self::Unreachable(_) => true,
@@ -93,7 +93,7 @@ impl Failure {
         }
     }
 
-    /// For the one who pulls.
+    /// Converts the failure to Docker's error message for a pull of `reference`.
     pub(crate) fn into_pull_error(self, reference: &Reference) -> Error {
         let name = reference.familiar_name();
         match self {
@@ -110,7 +110,7 @@ impl Failure {
         }
     }
 
-    /// Without a reference to blame.
+    /// Converts the failure to an error that mentions no particular image.
     pub(crate) fn into_error(self) -> Error {
         match self {
             Self::Denied(cause) => Error::forbidden(cause),
@@ -124,7 +124,7 @@ impl Failure {
     }
 }
 
-/// An answer in no known format, for the user to make sense of.
+/// Formats an error response of unknown format for the user.
 fn shown(status: u16, body: &[u8]) -> String {
     let text: String = String::from_utf8_lossy(body).trim().chars().take(BODY_SHOWN_CHARACTERS).collect();
     match (status, text.is_empty()) {

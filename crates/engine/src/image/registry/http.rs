@@ -1,4 +1,4 @@
-//! Sends requests and reads their bodies, within limits of time and size.
+//! Sends HTTP requests and reads response bodies, with timeouts and size limits.
 
 use super::super::error::ImageError;
 use super::failure::{Attempt, Failure};
@@ -7,10 +7,10 @@ use reqwest::{RequestBuilder, Response};
 use std::error::Error as _;
 use std::time::Duration;
 
-/// Without a single byte for so long, a transfer is dead.
+/// How long a transfer may go without receiving a byte.
 pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Sends a request; `url` is for the error text.
+/// Sends a request with the idle timeout. `url` is used in error messages.
 pub(crate) async fn send(request: RequestBuilder, url: &str) -> Attempt<Response> {
     let answer = tokio::time::timeout(IDLE_TIMEOUT, request.send()).await;
     answer.map_err(|_| silent(url))?.map_err(|e| unreachable(url, &e))
@@ -28,7 +28,7 @@ pub(crate) async fn body(mut response: Response, limit: u64, url: &str) -> Attem
     Ok(bytes)
 }
 
-/// The next piece of a body.
+/// Reads the next chunk of a response body, with the idle timeout.
 pub(crate) async fn chunk(response: &mut Response, url: &str) -> Attempt<Option<Bytes>> {
     let chunk = tokio::time::timeout(IDLE_TIMEOUT, response.chunk()).await;
     chunk.map_err(|_| silent(url))?.map_err(|e| unreachable(url, &e))
@@ -50,7 +50,7 @@ pub(crate) fn unreachable(url: &str, error: &reqwest::Error) -> Failure {
     Failure::Unreachable(format!("Get \"{url}\": {causes}"))
 }
 
-/// The innermost cause is what a user can act on; the layers above only say "error sending request".
+/// Returns the innermost causes of an error. The outer ones only say "error sending request".
 pub(super) fn causes(error: &reqwest::Error) -> String {
     let mut texts: Vec<String> = Vec::new();
     let mut at = error.source();

@@ -1,4 +1,4 @@
-//! Trying credentials against a registry.
+//! Verifies credentials against a registry.
 
 use super::super::RegistryAuth;
 use super::client::{Access, Client};
@@ -7,13 +7,13 @@ use super::failure::Failure;
 use skep_model::image::Reference;
 use skep_model::{Error, Result};
 
-/// How clients call Docker's own registry when they log in.
+/// The server names that clients use for Docker Hub at login.
 const DOCKER_HUB_LOGIN: [&str; 4] = ["", "docker.io", "index.docker.io", "registry-1.docker.io"];
 
-/// Asks `server` (`host[:port]`, or a URL as old clients keep it) whether it knows us.
+/// Verifies credentials against `server`, which is `host[:port]` or, from old clients, a URL.
 ///
 /// # Errors
-/// `Unauthenticated` when it refuses the credentials.
+/// `Unauthenticated` if the credentials are rejected.
 pub(crate) async fn login(registries: &Registries, server: &str, auth: &RegistryAuth) -> Result<()> {
     let reference = reference(server)?;
     let endpoint = registries.origin(&reference).await;
@@ -27,7 +27,7 @@ pub(crate) async fn login(registries: &Registries, server: &str, auth: &Registry
     })
 }
 
-/// Some image of that registry.
+/// Returns a placeholder image reference in the registry `server`.
 fn reference(server: &str) -> Result<Reference> {
     let host = server.strip_prefix("https://").or_else(|| server.strip_prefix("http://")).unwrap_or(server);
     let host = host.split('/').next().unwrap_or_default();

@@ -1,4 +1,4 @@
-//! Speaking with registries: the distribution protocol over HTTP, pull and push.
+//! The registry client: pull and push over the OCI distribution protocol.
 
 mod auth;
 mod client;
@@ -33,7 +33,7 @@ use std::collections::BTreeSet;
 use tokio::sync::mpsc::error::TrySendError;
 
 impl ImageStore {
-    /// Returns the digest that a tag has in its registry. It asks with HEAD, which registries do not count as a pull.
+    /// Returns a tag's digest in its registry. Uses HEAD, which registries do not count as a pull.
     pub async fn tag_digest(&self, reference: &str, auth: Option<RegistryAuth>) -> Result<String> {
         let (registries, reference) = (self.registries(), Reference::parse(reference)?.with_default_tag());
         let ask = |client, wanted| Box::pin(digest_of(client, wanted)) as BoxFuture<'static, _>;
@@ -57,7 +57,8 @@ pub(crate) fn remote_digest<'a>(
     Box::pin(ask_first(registries, reference, auth, |client, wanted| Box::pin(descriptor_of(client, wanted))))
 }
 
-/// Asks about a manifest. Mirrors are asked first, as for a pull: both must speak of the same image.
+/// Runs a manifest query against the mirrors and then the registry, in the same order as a pull so that both see the
+/// same image.
 async fn ask_first<T>(
     registries: &Registries,
     reference: &Reference,
@@ -77,7 +78,7 @@ async fn ask_first<T>(
     asked.await.map_err(|failure| failure.into_pull_error(reference))
 }
 
-/// All tags that the registry has of a repository.
+/// Lists a repository's tags in its registry.
 pub(crate) async fn remote_tags(
     registries: &Registries,
     reference: &Reference,
@@ -94,7 +95,7 @@ async fn digest_of(client: Client, wanted: String) -> Attempt<String> {
     match client.manifest_digest(&wanted).await {
         Ok(Some(digest)) => Ok(digest.to_string()),
         Err(failure @ (Failure::Unreachable(_) | Failure::BadCredentials(_))) => Err(failure),
-        // Not every registry answers HEAD or states the digest, and only a refusal of GET has a body with the reason.
+        // Not every registry supports HEAD or states the digest, and only a failed GET has a body with the reason.
         Ok(None) | Err(_) => Ok(client.manifest(&wanted).await?.digest.to_string()),
     }
 }
@@ -112,7 +113,7 @@ async fn descriptor_of(client: Client, wanted: String) -> Attempt<RemoteDescript
         media_type: found.media_type,
         digest: found.digest.to_string(),
         size: found.body.len() as u64,
-        // Attestations stand in lists as a platform of their own, which nobody can run.
+        // Attestations appear in lists under the platform "unknown", which cannot be run.
         platforms: platforms
             .into_iter()
             .filter(|platform| platform.os != "unknown")
@@ -121,7 +122,7 @@ async fn descriptor_of(client: Client, wanted: String) -> Attempt<RemoteDescript
     })
 }
 
-/// Reads the config of this machine's platform, or of the first one if the image is for other nodes only.
+/// Returns an image's `VOLUME` paths for the host's platform, or for the first platform if the host's is missing.
 async fn volumes_of(client: Client, wanted: String) -> Attempt<BTreeSet<String>> {
     let mut document = manifest::parse(&client.manifest(&wanted).await?.body)?;
     if let Document::List(list) = &document {
@@ -138,19 +139,18 @@ async fn volumes_of(client: Client, wanted: String) -> Attempt<BTreeSet<String>>
     Ok(ImageConfig::parse(&client.small_blob(&image.config).await?)?.config.to_model().volumes)
 }
 
-/// The last part of a manifest's address: a digest if there is one, else the tag.
+/// Returns the last segment of a manifest's URL: the digest if there is one, otherwise the tag.
 fn wanted(reference: &Reference) -> String {
     reference.digest.clone().or_else(|| reference.tag.clone()).unwrap_or_else(|| "latest".to_owned())
 }
 
-/// Tells one thing; a receiver that went away cancels the work.
+/// Sends a progress report. Fails with `Cancelled` if the receiver was dropped.
 async fn tell(progress: &ProgressSender, id: Option<&str>, status: &str, current: u64, total: u64) -> Attempt<()> {
     let status = Progress::Status { id: id.map(str::to_owned), status: status.to_owned(), current, total };
     progress.send(status).await.map_err(|_| Failure::Cancelled)
 }
 
-/// Tells one thing if there is room for it. For work that others wait for: a client that
-/// does not read must not hold them up.
+/// Sends a progress report unless the channel is full, so that a slow client does not delay work that others wait for.
 fn hint(progress: &ProgressSender, id: &str, status: &str, current: u64, total: u64) -> Attempt<()> {
     let status = Progress::Status { id: Some(id.to_owned()), status: status.to_owned(), current, total };
     match progress.try_send(status) {
@@ -167,7 +167,7 @@ async fn blocking<T: Send + 'static>(work: impl FnOnce() -> super::ImageResult<T
     }
 }
 
-/// Runs store work on what a registry sends.
+/// Runs store work that reads from a registry on a dedicated thread.
 async fn for_registry<T: Send + 'static>(work: impl FnOnce() -> super::ImageResult<T> + Send + 'static) -> Attempt<T> {
     let running = own_thread::start("layer", work).map_err(|error| Failure::Other(error.into()))?;
     match running.await {
@@ -176,7 +176,7 @@ async fn for_registry<T: Send + 'static>(work: impl FnOnce() -> super::ImageResu
     }
 }
 
-/// Drops what an unfinished transfer left in the store. Its error is not worth more than a warning.
+/// Garbage-collects what an unfinished transfer left in the store. A failure is only logged.
 async fn tidy(store: &std::sync::Arc<Store>) {
     let store = std::sync::Arc::clone(store);
     if let Err(failure) = blocking(move || store.collect()).await {

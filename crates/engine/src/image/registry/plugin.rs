@@ -1,4 +1,4 @@
-//! Managed plugins in registries: stored like images, with a config of their own kind.
+//! Pulls managed plugins, which registries store like images but with their own config media type.
 
 use super::super::RegistryAuth;
 use super::super::config::{ImageConfig, RootFs};
@@ -19,16 +19,16 @@ use std::sync::Arc;
 
 pub(crate) const PLUGIN_CONFIG: &str = "application/vnd.docker.plugin.v1+json";
 
-/// A plugin that was brought here.
+/// A plugin that has been pulled into the store.
 #[derive(Debug, Clone)]
 pub(crate) struct PulledPlugin {
-    /// The image that its root filesystem became.
+    /// The ID of the image that holds the plugin's root file system.
     pub(crate) image: Digest,
-    /// `config.json` as the registry has it.
+    /// The plugin's `config.json` as stored in the registry.
     pub(crate) config: Vec<u8>,
 }
 
-/// The config alone, to say what the plugin wants before it is pulled.
+/// Fetches only a plugin's config, to show its required privileges before it is pulled.
 pub(crate) async fn config(
     registries: &Registries,
     reference: &Reference,
@@ -42,7 +42,7 @@ pub(crate) async fn config(
     look.await.map_err(|failure: Failure| failure.into_pull_error(reference))
 }
 
-/// Brings a plugin's layers into the store, as an image that `image ls` does not show.
+/// Pulls a plugin's layers into the store as an image that `image ls` does not show.
 pub(crate) async fn pull(
     store: &Arc<Store>,
     registries: &Registries,
@@ -83,7 +83,7 @@ fn manifest_of_plugin(body: &[u8]) -> Attempt<Manifest> {
     }
 }
 
-/// Layers that a plugin's config names.
+/// Returns the diff IDs listed in a plugin's config.
 fn layers(config: &[u8]) -> Attempt<Vec<Digest>> {
     #[derive(Default, Deserialize)]
     #[serde(default)]
@@ -94,12 +94,12 @@ fn layers(config: &[u8]) -> Attempt<Vec<Digest>> {
     Ok(config.rootfs.diff_ids)
 }
 
-/// The config of the image that a plugin runs from.
+/// Builds the config of the image that a plugin runs from.
 fn image_config(diff_ids: Vec<Digest>) -> Attempt<Vec<u8>> {
     let image = ImageConfig {
         architecture: skep_model::image::host_architecture().to_owned(),
         os: "linux".to_owned(),
-        // Only this makes it differ from an image of the same layers.
+        // The comment is all that distinguishes it from a normal image with the same layers.
         comment: super::super::PLUGIN_COMMENT.to_owned(),
         rootfs: RootFs { kind: "layers".to_owned(), diff_ids },
         ..ImageConfig::default()

@@ -1,4 +1,4 @@
-//! `docker pull`.
+//! Pulls images from a registry (`docker pull`).
 
 use super::super::RegistryAuth;
 use super::super::config::ImageConfig;
@@ -24,19 +24,19 @@ use tokio::task::JoinSet;
 
 const EXTRACT_REPORTS: u64 = 50;
 
-/// One pull: what for and with what.
+/// The parameters of one image pull.
 pub(crate) struct Pull<'a> {
     pub(crate) store: &'a Arc<Store>,
     pub(crate) reference: &'a Reference,
     pub(crate) platform: Option<Platform>,
-    /// The image takes the reference over from what has it here.
+    /// Whether the pulled image takes over the reference from any local image.
     pub(crate) is_named: bool,
     pub(crate) nearer: Option<&'a dyn LayerSource>,
     pub(crate) progress: &'a ProgressSender,
     pub(crate) now: Timestamp,
 }
 
-/// Pulls a reference; gives the image's id.
+/// Pulls an image, trying mirrors first, and returns its ID.
 pub(crate) fn pull<'a>(
     pull: Pull<'a>,
     registries: &'a Registries,
@@ -93,8 +93,8 @@ impl Pull<'_> {
         Ok(id)
     }
 
-    /// Protects an image that is here already from automatic pruning, like a new one. A full disk must not fail the
-    /// pull for that.
+    /// Refreshes an existing image's pull time, which protects it from automatic pruning. A failure, such as a full
+    /// disk, is only logged.
     async fn note_pulled_again(&self, id: &Digest) {
         let (store, id, now) = (Arc::clone(self.store), id.clone(), self.now);
         let note = move |index: &mut index::Index| {
@@ -106,7 +106,8 @@ impl Pull<'_> {
         }
     }
 
-    /// The manifest of one image: the one of our platform if there are several, which then joins `bodies`.
+    /// Resolves a manifest or list to the image manifest for our platform. A manifest fetched from a list is appended
+    /// to `bodies`.
     async fn image_manifest(&self, client: &Client, found: Found, bodies: &mut Vec<Vec<u8>>) -> Attempt<Manifest> {
         let list = match manifest::parse(&found.body)? {
             Document::Image(manifest) => return checked(manifest),
@@ -131,7 +132,7 @@ impl Pull<'_> {
         }
     }
 
-    /// Brings config and layers into the store and makes the image known.
+    /// Downloads the config and layers and adds the image to the store.
     async fn content(&self, client: &Arc<Client>, manifest: &Manifest, bodies: &[Vec<u8>]) -> Attempt<()> {
         let blob = client.small_blob(&manifest.config).await?;
         let config = ImageConfig::parse(&blob)?;
@@ -157,7 +158,7 @@ impl Pull<'_> {
         Ok(())
     }
 
-    /// Only an explicit wish is checked: without one, what the registry has is taken.
+    /// Checks the image's architecture if a platform was requested explicitly.
     fn check_platform(&self, config: &ImageConfig) -> Attempt<()> {
         let Some(wish) = &self.platform else { return Ok(()) };
         if config.architecture == wish.architecture || config.architecture.is_empty() {
@@ -184,7 +185,7 @@ impl Pull<'_> {
         let chain = digest::chain_ids(diff_ids);
         let mut pins: Vec<Pin> = chain.iter().map(|chain_id| self.store.pin(chain_id)).collect();
         let slots = Arc::new(Semaphore::new(client.transfers.downloads_max));
-        // Dropping the set, also when this pull is cancelled, ends the downloads.
+        // Dropping the set aborts the downloads, also when this pull is cancelled.
         let mut downloads = JoinSet::new();
         let mut arrivals = Vec::new();
         for (layer, chain_id) in layers.iter().zip(&chain) {
@@ -200,7 +201,7 @@ impl Pull<'_> {
             let slots = Arc::clone(&slots);
             downloads.spawn(async move {
                 let _slot = slots.acquire_owned().await;
-                // Nobody waits any more if this fails.
+                // Sending fails only if the pull is no longer waiting.
                 let _ = sender.send(work.await);
             });
             arrivals.push(Some(arrival));
@@ -219,7 +220,7 @@ impl Pull<'_> {
         let chain_id = Digest::chain(below, diff_id);
         let busy = self.store.busy(&chain_id);
         let turn = busy.lock().await;
-        // Another pull may have been faster.
+        // Another pull may have unpacked the layer meanwhile.
         if self.store.index().layer(&chain_id).is_none() {
             let (store, progress) = (Arc::clone(self.store), self.progress.clone());
             let (layer, below, diff_id) = (layer.clone(), below.cloned(), diff_id.clone());
@@ -235,7 +236,7 @@ impl Pull<'_> {
         tell(self.progress, Some(layer.digest.short()), "Pull complete", 0, 0).await
     }
 
-    /// Points tag and digest at the image; says whether that changed anything.
+    /// Points the tag and digest references at the image. Returns whether anything changed.
     async fn give_names(&self, id: &Digest, top: &Digest, manifests: Vec<Vec<u8>>) -> Attempt<bool> {
         let mut names = vec![Reference {
             registry: self.reference.registry.clone(),
@@ -261,7 +262,7 @@ impl Pull<'_> {
     }
 }
 
-/// Refuses what is stored like an image but is none.
+/// Rejects manifests of non-image artifacts and of images with foreign layers.
 fn checked(manifest: Manifest) -> Attempt<Manifest> {
     let kind = manifest.config.media_type.as_str();
     if !matches!(kind, "" | "application/octet-stream" | manifest::DOCKER_CONFIG | manifest::OCI_CONFIG) {
@@ -275,7 +276,7 @@ fn checked(manifest: Manifest) -> Attempt<Manifest> {
     Ok(manifest)
 }
 
-/// Tells how much of a blob was read for unpacking.
+/// A blob reader that reports extraction progress.
 struct Watched<R> {
     inner: R,
     id: String,

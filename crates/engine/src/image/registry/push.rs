@@ -1,4 +1,4 @@
-//! `docker push`.
+//! Pushes images to a registry (`docker push`).
 
 use super::super::RegistryAuth;
 use super::super::digest::Digest;
@@ -29,7 +29,7 @@ use tokio_util::io::ReaderStream;
 const CHUNK_BYTES: usize = 128 * 1024;
 const REPORTS_PER_LAYER: u64 = 50;
 
-/// One push: what and where to.
+/// The state of one image push.
 struct Push<'a> {
     store: &'a Arc<Store>,
     client: Client,
@@ -37,7 +37,8 @@ struct Push<'a> {
     progress: &'a ProgressSender,
 }
 
-/// Pushes a tag. `images` are for several platforms, and go under one list; without any, it is the tag's image.
+/// Pushes a tag. If `images` is not empty, they are pushed as a manifest list with one image per platform; otherwise
+/// the tag's image is pushed.
 pub(crate) fn push<'a>(
     store: &'a Arc<Store>,
     registries: &'a Registries,
@@ -70,7 +71,7 @@ pub(crate) fn push<'a>(
         let changed = Arc::clone(store);
         blocking(move || {
             changed.change(|index| {
-                // Removed meanwhile: then there is nothing to remember the digest for.
+                // If the image was removed meanwhile, there is no need to record its digest.
                 if index.image(&image.id).is_some() {
                     index.set_reference(name, &image.id, now);
                 }
@@ -109,7 +110,7 @@ pub(crate) async fn push_plugin(
 /// The config blob of an image or a plugin.
 struct Config {
     blob: Vec<u8>,
-    /// `None`: that of an image.
+    /// The config's media type; `None` for an image config.
     media_type: Option<&'static str>,
 }
 
@@ -119,7 +120,7 @@ impl Config {
     }
 }
 
-/// A manifest as the registry has it.
+/// The media type, digest and size of a pushed manifest.
 struct Pushed {
     media_type: &'static str,
     digest: Digest,
@@ -127,7 +128,7 @@ struct Pushed {
 }
 
 impl Push<'_> {
-    /// Images for several platforms, then the list that makes them one.
+    /// Pushes one image per platform and then their manifest list.
     async fn list(&self, images: &[Arc<Image>], tag: &str) -> Attempt<Pushed> {
         let mut list = ImageList { schema_version: 2, media_type: DOCKER_LIST.into(), manifests: Vec::new() };
         let mut media_type = DOCKER_LIST;
@@ -146,7 +147,7 @@ impl Push<'_> {
         self.manifest(media_type, &list, Some(tag)).await
     }
 
-    /// Gives the registry a manifest under its tag, or its digest alone.
+    /// Uploads a manifest under `tag`, or under its digest if there is no tag.
     async fn manifest(
         &self,
         media_type: &'static str,
@@ -159,7 +160,7 @@ impl Push<'_> {
         Ok(Pushed { media_type, digest, size: body.len() as u64 })
     }
 
-    /// Layers, config, then the manifest that makes them an image.
+    /// Pushes an image's layers, then its config, then its manifest.
     async fn image(&self, image: &Image, config: &Config, tag: Option<&str>) -> Attempt<Pushed> {
         let mut layers = Vec::new();
         let mut pins = vec![self.store.pin(&image.id)];
@@ -172,7 +173,7 @@ impl Push<'_> {
         for layer in layers.iter().rev() {
             tell(self.progress, Some(layer.diff_id.short()), "Preparing", 0, 0).await?;
         }
-        // Made before the stream: a closure over references is not Send for every lifetime.
+        // Collect the futures first: a closure over references is not `Send` for every lifetime.
         let work: Vec<_> = layers.iter().map(|layer| self.layer(layer)).collect();
         let sent: Vec<(Sent, Pin)> =
             stream::iter(work).buffered(self.client.transfers.uploads_max).try_collect().await?;
@@ -218,7 +219,8 @@ impl Push<'_> {
         Ok((sent, pin))
     }
 
-    /// Another repository of the registry that has the layer, by what was pulled and pushed here.
+    /// Returns another repository of this registry known from earlier pulls and pushes to have the layer, for a
+    /// cross-repository mount.
     fn elsewhere(&self, chain_id: &Digest) -> Option<String> {
         let index = self.store.index();
         let images = index.images().filter(|image| image.chain.contains(chain_id));
@@ -228,7 +230,7 @@ impl Push<'_> {
         Some(found.repository.clone())
     }
 
-    /// Sends a blob, several times if need be.
+    /// Uploads a blob, retrying transient failures.
     async fn send(&self, id: &str, blob: &Blob<'_>) -> Attempt<Sending> {
         let mut attempt = 0;
         loop {
@@ -267,7 +269,7 @@ struct Blob<'a> {
     digest: &'a Digest,
     size: u64,
     content: Content<'a>,
-    /// A repository that may have it.
+    /// Another repository from which the registry may be able to mount the blob.
     elsewhere: Option<&'a str>,
 }
 
@@ -281,14 +283,14 @@ enum Sending {
     Mounted,
 }
 
-/// A layer as it lies in the registry.
+/// The digest, size and compression of a pushed layer.
 struct Sent {
     digest: Digest,
     size: u64,
     zstd: bool,
 }
 
-/// A file as a request body that tells how far it got.
+/// Streams a file as a request body and reports upload progress.
 async fn body(path: PathBuf, id: String, size: u64, progress: ProgressSender, flow: Flow) -> Attempt<reqwest::Body> {
     let file = tokio::fs::File::open(&path).await.map_err(ImageError::file("opening", &path))?;
     let step = size / REPORTS_PER_LAYER + 1;
@@ -310,7 +312,7 @@ async fn body(path: PathBuf, id: String, size: u64, progress: ProgressSender, fl
     Ok(reqwest::Body::wrap_stream(chunks))
 }
 
-/// Docker's format where it can say everything, OCI's for zstd layers.
+/// Builds the image manifest: in OCI format if a layer uses zstd, otherwise in Docker's.
 fn manifest<'a>(
     config: &Digest,
     config_size: u64,

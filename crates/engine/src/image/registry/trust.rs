@@ -1,5 +1,5 @@
-//! Verifies a registry's certificate against this machine's roots or a folder of certificates,
-//! as Docker has them below `/etc/docker/certs.d`.
+//! TLS configuration for registries, from the host's root certificates and a per-registry directory like Docker's
+//! `/etc/docker/certs.d`.
 
 use rustls::ClientConfig;
 use rustls::pki_types::CertificateDer;
@@ -8,7 +8,7 @@ use skep_tls::{Own, Trust, certificates};
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-/// Certificates for one registry.
+/// The certificates configured for one registry.
 #[derive(Debug, Default)]
 struct Folder {
     roots: Vec<CertificateDer<'static>>,
@@ -16,8 +16,8 @@ struct Folder {
     own: Option<Own>,
 }
 
-/// TLS towards the registry whose certificates lie in `folder`. Any certificate is taken of one that
-/// the daemon was told is insecure.
+/// Builds the TLS configuration for a registry from the certificates in `folder`. An insecure registry may present any
+/// certificate.
 pub(super) fn tls(folder: &Path, is_insecure: bool) -> Result<ClientConfig> {
     let found = Folder::read(folder)?;
     let trust = if is_insecure { Trust::Anybody } else { Trust::MachineAnd(found.roots) };
@@ -25,7 +25,7 @@ pub(super) fn tls(folder: &Path, is_insecure: bool) -> Result<ClientConfig> {
 }
 
 impl Folder {
-    /// `*.crt` are authorities, `NAME.cert` with `NAME.key` is what we show.
+    /// Reads a certificate directory: `*.crt` are CAs, and `NAME.cert` with `NAME.key` is the client certificate.
     fn read(folder: &Path) -> Result<Self> {
         let unreadable = |e: std::io::Error| Error::internal(format!("cannot read {}: {e}", folder.display()));
         let entries = match std::fs::read_dir(folder) {

@@ -1,4 +1,4 @@
-//! Blobs on their way to a registry.
+//! Uploads blobs to a registry.
 
 use super::super::digest::Digest;
 use super::client::{self, Client};
@@ -11,18 +11,19 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// A registry that keeps its blobs elsewhere answers only when a large one has arrived there.
+/// How long to wait for the response after a blob is sent. A registry with external storage responds only once a large
+/// blob has arrived there.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 
-/// The registry's answer to the start of an upload.
+/// The registry's response to the start of an upload.
 pub(crate) enum Start {
-    /// The blob was there, in another repository.
+    /// The registry mounted the blob from another repository.
     Mounted,
-    /// The address to send to.
+    /// The URL to upload the blob to.
     At(String),
 }
 
-/// Tells when a body was last read on, that is, when some of it went over the line.
+/// The idle deadline of an upload, extended whenever more of the body is sent.
 #[derive(Debug, Clone)]
 pub(crate) struct Flow(Arc<Mutex<Instant>>);
 
@@ -31,13 +32,13 @@ impl Flow {
         Self(Arc::new(Mutex::new(Instant::now() + IDLE_TIMEOUT)))
     }
 
-    /// More was sent; the rest goes on, or `is_end`.
+    /// Extends the deadline after progress. `is_end` selects the longer timeout for the response.
     pub(crate) fn note(&self, is_end: bool) {
         let patience = if is_end { ANSWER_TIMEOUT } else { IDLE_TIMEOUT };
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Instant::now() + patience;
     }
 
-    /// Ends when nothing moved for too long.
+    /// Resolves when the deadline passes.
     async fn stopped(&self) {
         loop {
             let until = *self.0.lock().unwrap_or_else(PoisonError::into_inner);
@@ -50,15 +51,15 @@ impl Flow {
 }
 
 impl Client {
-    /// Starts an upload, unless the registry can take the blob from another of its repositories.
+    /// Starts an upload, unless the registry can mount the blob from the repository `elsewhere`.
     pub(crate) async fn start_upload(&self, digest: &Digest, elsewhere: Option<&str>) -> Attempt<Start> {
         let mut url = self.url("blobs/uploads/");
         if let Some(other) = elsewhere {
             url += &format!("?mount={digest}&from={other}");
         }
-        // Some registries want the length of nothing, too.
+        // Some registries require `Content-Length` even for an empty body.
         let response = match self.exchange(&url, || self.http.post(&url).header(CONTENT_LENGTH, 0)).await {
-            // Who may not read there can still send it.
+            // Without read access to the other repository, upload the blob normally.
             Err(Failure::Denied(_) | Failure::NotFound { .. }) if elsewhere.is_some() => {
                 return Box::pin(self.start_upload(digest, None)).await;
             }
@@ -72,8 +73,8 @@ impl Client {
         response.url().join(location).map(|url| Start::At(url.into())).map_err(|_| bad())
     }
 
-    /// Sends all of a blob to an address of [`Client::start_upload`]. The body can be sent
-    /// only once, so the authorization must be there already, as it is after the start.
+    /// Uploads a whole blob to a URL from [`Client::start_upload`]. The body can be sent only once, so this relies on
+    /// the authorization obtained by that call.
     pub(crate) async fn finish_upload(
         &self,
         location: &str,
@@ -86,7 +87,7 @@ impl Client {
         url.query_pairs_mut().append_pair("digest", &digest.to_string());
         let request = self.http.put(url.clone()).header(CONTENT_TYPE, "application/octet-stream");
         let request = request.header(CONTENT_LENGTH, size).body(body);
-        // Only to the registry itself: the address may lead to a storage that wants none.
+        // Send credentials only to the registry itself; the URL may point to external storage that needs none.
         let is_same_host = url::Url::parse(self.base()).is_ok_and(|base| base.origin() == url.origin());
         let request = if is_same_host { self.authorized(request).await } else { request };
         let response = tokio::select! {

@@ -1,4 +1,4 @@
-//! The volumes that are found at a start. One whose record is damaged keeps its content and its name.
+//! Loads volume records at startup. A volume with a damaged record keeps its content and name.
 
 use super::{DATA, RECORD, Record};
 use crate::folders::{is_dying, subdirectories};
@@ -9,7 +9,7 @@ use skep_os::Durability;
 use std::collections::BTreeMap;
 use std::path::Path;
 
-/// The driver of a volume of which nobody knows where its content is. No plugin has such a name.
+/// The placeholder driver of a volume whose content location is unknown. No plugin can have this name.
 pub(crate) const UNKNOWN: &str = "(unknown)";
 
 /// Reads all records below `root`.
@@ -26,7 +26,7 @@ fn load_one(folder: &Path, name: &str) -> Option<Record> {
         let _ = std::fs::remove_dir_all(folder);
         return None;
     }
-    // Whatever else lies there is not ours.
+    // Ignore entries that are not valid volume names.
     validate::object_name("volume", name).ok()?;
     let path = folder.join(RECORD);
     let error = match state_file::read::<Record>(&path) {
@@ -50,7 +50,8 @@ fn load_one(folder: &Path, name: &str) -> Option<Record> {
     Some(rebuild(folder, name, &error))
 }
 
-/// Points a record from a moved data root at its present folder. It is saved for older versions, which trust the path.
+/// Updates a record's mount point after the data root has moved, and saves it for older versions, which trust that
+/// path.
 fn relocate(folder: &Path, mut record: Record) -> Record {
     let (stored, data) = (Path::new(&record.info.mountpoint), folder.join(DATA));
     if record.info.driver == "local" && stored.ends_with(DATA) && stored != data {
@@ -62,8 +63,7 @@ fn relocate(folder: &Path, mut record: Record) -> Record {
     record
 }
 
-/// Removes what a create left that was cut off before its record was there: an empty folder for
-/// the data, and a part of the record. Whatever holds anything else stays.
+/// Removes the empty data directory and partial record of an interrupted create. Anything with other content is kept.
 fn remove_half_made(folder: &Path) {
     for name in state_file::temporary_names(RECORD) {
         let _ = std::fs::remove_file(folder.join(name));
@@ -72,8 +72,8 @@ fn remove_half_made(folder: &Path) {
     let _ = std::fs::remove_dir(folder);
 }
 
-/// Makes a new record for a directory of ours. If the content may be elsewhere, on another machine
-/// or with a plugin, the volume is only listed, and its record stays as it is.
+/// Rebuilds the damaged record of a local volume. If the content may be remote or in a plugin, the volume is only
+/// listed and its file is left untouched.
 fn rebuild(folder: &Path, name: &str, error: &Unreadable) -> Record {
     let data = folder.join(DATA);
     let mut fields = state_file::fields(&error.bytes);

@@ -1,4 +1,4 @@
-//! The records of volumes, and the directories beside them.
+//! The on-disk records and data directories of volumes.
 
 mod load;
 
@@ -25,13 +25,13 @@ pub(super) const DATA: &str = "_data";
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Use<'a> {
     Named,
-    /// A user who gave no name.
+    /// A volume that a user created without a name.
     Anonymous,
-    /// This container alone: after a crash the volume goes if the container's record is not there.
+    /// A container's own volume. After a crash it is removed if that container has no record.
     Container(&'a ContainerId),
 }
 
-/// All volumes of this machine.
+/// The records of all volumes on this host.
 #[derive(Debug)]
 pub(crate) struct Records {
     root: PathBuf,
@@ -40,22 +40,22 @@ pub(crate) struct Records {
     key: SealingKey,
 }
 
-/// A volume on disk.
+/// A volume's record as stored on disk.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 struct Record {
-    /// With hidden passwords.
+    /// The volume's metadata, with passwords masked.
     #[serde(flatten)]
     info: VolumeInfo,
-    /// All options, if some are hidden in `info`.
+    /// The complete options, encrypted, if any are masked in `info`.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     sealed_options: String,
 }
 
-/// Marks volumes that nobody named, for Docker's tools.
+/// The label by which Docker's tools recognise anonymous volumes.
 const ANONYMOUS_LABEL: &str = "com.docker.volume.anonymous";
 
 impl Records {
-    /// Reads the records. What must be mounted is mounted below `mount_dirs`.
+    /// Loads the volume records. Volumes that need mounting are mounted below `mount_dirs`.
     pub(crate) fn open(root: &Path, mount_dirs: PathBuf) -> Result<Self> {
         crate::roots::make(root)?;
         let table = load::load(root);
@@ -63,7 +63,7 @@ impl Records {
         Ok(Self { root: root.to_owned(), table: Mutex::new(table), mount_dirs: MountDirs::new(mount_dirs), key })
     }
 
-    /// The volume of that name, made if need be. Returns whether it was.
+    /// Returns the named volume, creating its record if needed, and whether it was created.
     pub(crate) fn ensure(&self, volume: VolumeInfo, options: &Options, use_for: Use<'_>) -> Result<(VolumeInfo, bool)> {
         let shown = secrets::hide(options);
         let sealed_options = if shown == *options { String::new() } else { self.key.seal(&volume.name, options)? };
@@ -94,7 +94,7 @@ impl Records {
         std::fs::create_dir_all(&data)?;
         std::fs::set_permissions(&data, std::fs::Permissions::from_mode(0o755))?;
         let record = Record { info: info.clone(), sealed_options };
-        // A container's create syncs its own record; a named volume is an answer by itself.
+        // A named volume must be durable before it is acknowledged; a container's create syncs its own record.
         self.write(&record, if use_for == Use::Named { Durability::Durable } else { Durability::Whole })?;
         table.insert(info.name.clone(), record);
         Ok((info, true))
@@ -105,7 +105,7 @@ impl Records {
         state_file::write(&self.folder(&record.info.name).join(RECORD), &bytes, durability)
     }
 
-    /// Returns the folder of the record.
+    /// Returns the directory that holds a volume's record.
     pub(crate) fn folder(&self, name: &str) -> PathBuf {
         self.root.join(name)
     }
@@ -119,6 +119,8 @@ impl Records {
         lock(&self.table).get(name).map(|record| record.info.clone())
     }
 
+    /// Returns a volume by name.
+    ///
     /// # Errors
     /// `get x: no such volume`
     pub(crate) fn get(&self, name: &str) -> Result<VolumeInfo> {
@@ -129,7 +131,7 @@ impl Records {
         lock(&self.table).values().map(|record| record.info.clone()).collect()
     }
 
-    /// The options as they were given. Never to be shown.
+    /// Returns a volume's options including passwords. Never show these to clients.
     pub(crate) fn secret_options(&self, name: &str) -> Result<Options> {
         let record = lock(&self.table).get(name).cloned();
         let record = record.ok_or_else(|| Error::not_found(format!("get {name}: no such volume")))?;
@@ -139,7 +141,7 @@ impl Records {
         self.key.unseal(name, &record.sealed_options)
     }
 
-    /// Lets a container's own volume live on without it.
+    /// Detaches an anonymous volume from its container, so that it outlives the container.
     pub(crate) fn keep(&self, name: &str) -> Result<()> {
         let mut table = lock(&self.table);
         let Some(volume) = table.get_mut(name).filter(|volume| !volume.info.made_for.is_empty()) else { return Ok(()) };
@@ -150,7 +152,7 @@ impl Records {
         Ok(())
     }
 
-    /// Changes the record of the volume that was `created` then, durably.
+    /// Durably edits a volume's record, provided that its creation time equals `created`.
     pub(crate) fn edit(
         &self,
         name: &str,
@@ -180,18 +182,17 @@ impl Records {
         })
     }
 
-    /// Whether its content is elsewhere than in a directory of this machine.
+    /// Whether the volume must be mounted, because its content is not in a host directory.
     pub(crate) fn needs_mount(volume: &VolumeInfo) -> bool {
         volume.driver != "local" || !(volume.options.is_empty() || filesystem::is_directory(&volume.options))
     }
 
-    /// Whether we mount it, not a plugin.
+    /// Whether the engine mounts the volume itself rather than through a plugin.
     pub(crate) fn is_mounted_by_us(&self, volume: &VolumeInfo) -> bool {
         Path::new(&volume.mountpoint) == self.mount_dirs.of(&volume.name)
     }
 
-    /// Returns the path that a container binds: the volume's directory, its `device`, or the directory
-    /// where it is mounted.
+    /// Returns the host path that containers bind-mount: the volume's directory, its `device`, or its mount point.
     pub(crate) fn mount_source(&self, volume: &VolumeInfo) -> String {
         if Self::needs_mount(volume) {
             return self.mount_dirs.of(&volume.name).to_string_lossy().into_owned();
@@ -202,21 +203,22 @@ impl Records {
         }
     }
 
-    /// Removes record and data. The caller has made sure that nobody uses it.
+    /// Removes a volume's record and data. The caller must ensure that it is unused.
     pub(crate) async fn delete(&self, name: &str) -> Result<()> {
         let dying = self.forget(name)?;
-        // It may have millions of files, and others look for volumes meanwhile.
+        // Delete on a dedicated thread: there may be millions of files, and lookups must not wait.
         let removing = own_thread::start("volume", move || delete_tree(&dying))?;
         removing.await.map_err(|_| Error::internal(format!("the removal of volume {name} was broken off")))?
     }
 
-    /// Takes a volume off the list. Returns where its files are now; the next start removes what is left.
+    /// Unregisters a volume and renames its directory for removal. Returns the new path; the next startup removes any
+    /// leftovers.
     fn forget(&self, name: &str) -> Result<PathBuf> {
         let mut table = lock(&self.table);
         if !table.contains_key(name) {
             return Err(Error::not_found(format!("get {name}: no such volume")));
         }
-        // Another one of this name may still be on its way out.
+        // Add a random suffix, because an earlier volume of this name may still be being removed.
         let dying = self.root.join(format!(".{name}-{:08x}{DYING}", rand::random::<u32>()));
         match std::fs::rename(self.root.join(name), &dying) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
@@ -283,13 +285,13 @@ mod tests {
         let left: Vec<String> = open().list().into_iter().map(|volume| volume.name).collect();
         assert_eq!(left, ["db.removing", "db.v2"]);
         assert_eq!(std::fs::read_to_string(root.join("db.removing/_data/file")).unwrap(), "db.removing");
-        // What an older version left behind when it was killed.
+        // Simulates what an older version left behind when it was killed.
         std::fs::rename(root.join("db.v2"), root.join("db.v2.removing")).unwrap();
         assert_eq!(open().list().len(), 1);
         assert!(!root.join("db.v2.removing").exists());
     }
 
-    /// Damages the record of a volume with these options, and looks at what a start makes of it.
+    /// Damages the record of a volume with these options and returns how it loads.
     fn damaged(options: &[(&str, &str)], content: bool, damage: fn(&str) -> String) -> (VolumeInfo, Option<String>) {
         let dir = tempfile::tempdir().unwrap();
         let root = dir.path().join("volumes");
@@ -317,7 +319,7 @@ mod tests {
             let (volume, refusal) = damaged(&[], true, damage);
             assert_eq!((volume.driver.as_str(), volume.anonymous, refusal), ("local", false, None));
         }
-        // Nobody would find what was written into an empty folder instead.
+        // Using an empty directory instead would silently lose the written data.
         let (volume, refusal) = damaged(&[("type", "nfs"), ("device", ":/x")], false, |_| String::new());
         assert!(refusal.unwrap().contains("nobody knows where its content is"));
         assert!(Records::needs_mount(&volume));
