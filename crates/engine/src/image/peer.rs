@@ -48,7 +48,7 @@ pub struct Offered {
     pub is_trusted: bool,
 }
 
-/// What another node is allowed to fetch from this store.
+/// The content that another node is allowed to fetch from this store.
 #[derive(Debug, Clone, Copy)]
 pub enum Granted<'a> {
     /// A whole image, given by its ID.
