@@ -1,4 +1,4 @@
-//! The planner alone: no Raft, no network, one core.
+//! Benchmarks the planner in isolation: no Raft, no network, one core.
 
 use super::table::{exponent, number, plain};
 use crate::sh::{cmd, output, run, say, target};
