@@ -1,5 +1,5 @@
-//! Containers of no task on the swarm's networks: managers give each its attachment before it is
-//! made or connected.
+//! Attaches standalone containers to swarm networks. A manager allocates each attachment before the container is
+//! created or connected.
 
 use crate::backend::{Attachment, Backend, LocalNodeState};
 use crate::json::network::PREDEFINED;
@@ -9,8 +9,8 @@ use skep_model::node::AttachmentWish;
 use skep_model::{Error, ErrorKind, Result};
 use std::net::IpAddr;
 
-/// Gets the attachments that a new container needs; they are given back if no container has them when
-/// the answer is dropped.
+/// Acquires the swarm network attachments for a new container. Dropping the result releases those that no container
+/// uses.
 pub(crate) async fn acquire_for_new(backend: &Backend, spec: &mut ContainerSpec) -> Result<Vec<Attachment>> {
     let mode = spec.host.network_mode.clone();
     let mut names: Vec<String> = spec.networks.keys().cloned().collect();
@@ -22,7 +22,7 @@ pub(crate) async fn acquire_for_new(backend: &Backend, spec: &mut ContainerSpec)
     for name in ours {
         let config = spec.networks.entry(name.clone()).or_default();
         let attachment = acquire(backend, &name, config).await.map_err(|error| match error.kind {
-            // Clients take "not found" for a missing image and fetch it.
+            // Clients treat "not found" as a missing image and would pull it.
             ErrorKind::NotFound => Error::invalid(error.message),
             _ => error,
         })?;
@@ -36,7 +36,7 @@ pub(crate) async fn acquire_for_new(backend: &Backend, spec: &mut ContainerSpec)
     Ok(attachments)
 }
 
-/// Connects a container that exists.
+/// Connects an existing container to a local or swarm network.
 pub(crate) async fn connect(
     backend: &Backend,
     network: &str,
@@ -47,7 +47,7 @@ pub(crate) async fn connect(
         return backend.engine.network_connect(network, container, config).await;
     }
     let info = backend.engine.inspect(container)?;
-    // Given back if the container does not take it.
+    // Released on drop unless the container uses it.
     let attachment = acquire(backend, network, &mut config).await?;
     let network = attachment.network.as_str();
     backend.engine.network_connect(network, container, config).await?;
@@ -59,9 +59,10 @@ pub(crate) async fn connect(
     Ok(())
 }
 
-/// Whether managers give the addresses of a network. One of this machine comes first.
+/// Whether `name` refers to a swarm network, whose addresses managers allocate. A local network of that name takes
+/// precedence.
 fn is_of_swarm(backend: &Backend, name: &str) -> bool {
-    // What most containers ask for is not even looked up.
+    // Skip the lookup for the most common network modes.
     if name.is_empty() || PREDEFINED.contains(&name) || name.starts_with("container:") {
         return false;
     }
@@ -71,7 +72,7 @@ fn is_of_swarm(backend: &Backend, name: &str) -> bool {
 
 async fn acquire(backend: &Backend, network: &str, config: &mut EndpointConfig) -> Result<Attachment> {
     let addresses = config.ipv4_address.into_iter().chain(config.ipv6_address).collect();
-    // It has names once it is there.
+    // The container's DNS names are added once it exists.
     let wish = AttachmentWish { network: network.to_owned(), addresses, names: Vec::new() };
     let attachment = backend.swarm.request_attachment(wish).await?;
     let addresses = || attachment.addresses.iter().map(ipnet::IpNet::addr);
@@ -82,11 +83,11 @@ async fn acquire(backend: &Backend, network: &str, config: &mut EndpointConfig) 
 }
 
 impl Backend {
-    /// Whether a network leads nowhere else.
+    /// Whether a network has no external connectivity.
     fn is_internal(&self, name: &str) -> bool {
         match self.engine.network_inspect(name) {
             Ok(info) => info.spec.internal || info.spec.driver == "null",
-            // The bridge has names of its own here.
+            // "" and "default" are aliases of the default bridge.
             Err(_) => !matches!(name, "" | "default"),
         }
     }

@@ -17,7 +17,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use tokio::sync::watch;
 
-/// Everything a request may reach.
+/// Handles to the subsystems that request handlers use.
 #[derive(Clone)]
 pub struct Backend {
     pub engine: Engine,
@@ -26,7 +26,7 @@ pub struct Backend {
     pub system: watch::Receiver<SystemInfo>,
 }
 
-/// Facts about this daemon, which change when its configuration is read again.
+/// Information about this daemon, updated when its configuration is reloaded.
 #[derive(Debug, Clone, Default)]
 pub struct SystemInfo {
     /// Stable id of this engine, kept in the data root.
@@ -34,64 +34,64 @@ pub struct SystemInfo {
     pub hostname: String,
     pub data_root: PathBuf,
     pub labels: BTreeMap<String, String>,
-    /// Generic resources that tasks may reserve here: counts and names by kind.
+    /// Generic resources that tasks may reserve on this node, as counts by kind. `named_resources` holds the named
+    /// ones.
     pub counted_resources: BTreeMap<String, i64>,
     pub named_resources: BTreeMap<String, BTreeSet<String>>,
-    /// Access to this machine that its operator allows services.
+    /// Kinds of host access that this node's operator allows for services.
     pub allowed: BTreeSet<String>,
     /// The directories that CDI files are read from.
     pub cdi_directories: Vec<PathBuf>,
     pub insecure_registries: Vec<String>,
     pub registry_mirrors: Vec<String>,
     pub debug: bool,
-    /// Containers have users of their own.
+    /// Whether containers run in user namespaces.
     pub maps_users: bool,
-    /// The host is going down.
+    /// Whether the host is shutting down.
     pub shutting_down: bool,
 }
 
-/// This node's membership. The daemon implements it, since joining and leaving start
-/// and stop whole roles.
+/// Manages this node's swarm membership. The daemon implements it, because joining and leaving start and stop the agent
+/// and the manager.
 #[async_trait]
 pub trait Swarm: Send + Sync + 'static {
-    /// Returns the node id. 503 `This node is already part of a swarm. ...`
+    /// Initializes a swarm and returns the node ID. Fails with 503 if the node is already part of a swarm.
     async fn init(&self, request: InitRequest) -> Result<NodeId>;
     async fn join(&self, request: JoinRequest) -> Result<()>;
     async fn leave(&self, force: bool) -> Result<()>;
-    /// Unlocks this node's manager with the key that the user gives. 409 when it is not locked,
-    /// 401 when it is not the key.
+    /// Unlocks this node's manager. Fails with 409 if it is not locked, and with 401 if the key is wrong.
     async fn unlock(&self, _key: String) -> Result<()> {
         Err(Error::not_implemented("this node cannot be locked"))
     }
     /// Changes the addresses that this node joined with.
     ///
     /// # Errors
-    /// It is in no swarm, or an address is none.
+    /// The node is not in a swarm, or an address is invalid.
     async fn readdress(&self, _request: AddressRequest) -> Result<()> {
         Err(Error::not_implemented("this node has no addresses"))
     }
-    /// Attaches a container that belongs to no task, and is about to be made, to a network of the swarm.
+    /// Requests a swarm network attachment for a standalone container that is about to be created.
     ///
     /// # Errors
-    /// There is no such network, or it is not open to containers.
+    /// The network does not exist or is not attachable.
     async fn request_attachment(&self, wish: AttachmentWish) -> Result<Attachment> {
         Err(Error::not_found(format!("network {} not found", wish.network)))
     }
-    /// The manager on this node, or 503 with the reference's text.
+    /// Returns the control handle of this node's manager. Fails with 503 and Docker's message if there is none.
     fn control(&self) -> Result<Control>;
     fn status(&self) -> SwarmStatus;
-    /// The backup plans of services, on a manager.
+    /// Returns the interface to services' backup plans. Only available on a manager.
     fn backup_plans(&self) -> Result<Box<dyn BackupPlans>> {
         Err(Error::not_implemented("this node does not back up services"))
     }
 }
 
-/// Users' requests about the backup plan of a service.
+/// Operations that users can request on a service's backup plan.
 #[async_trait]
 pub trait BackupPlans: Send + Sync {
     /// Tests the destination and the credentials, within a few seconds.
     async fn check(&self, service: &Service) -> Result<()>;
-    /// Has the leader run the plan, and waits for the end.
+    /// Asks the leader to run the backup now, and waits until it finishes.
     async fn run_now(&self, service: &str) -> Result<BackupReport>;
 }
 
@@ -103,50 +103,51 @@ pub struct BackupReport {
     pub warnings: Vec<String>,
 }
 
-/// This node's network daemon, for those who look and change nothing.
+/// Read-only access to this node's network daemon (netd).
 #[async_trait]
 pub trait NodeNetwork: Send + Sync + 'static {
     /// Returns netd's status.
     async fn status(&self) -> Result<NetdStatus>;
-    /// Lists the differences between the kernel and netd's desired state, a line each.
+    /// Lists the differences between the kernel and netd's desired state, one per line.
     async fn verify(&self) -> Result<Vec<String>>;
-    /// The path of a service's packets on this node; the service by its id or name.
+    /// Traces the path of a service's packets on this node. `service` is an ID or a name.
     async fn trace(&self, service: &str) -> Result<ServiceTrace>;
-    /// Counts the requests that came to this node's HTTPS proxy, by service; none if it does not run.
+    /// Returns the request counts of this node's HTTPS proxy by service. Empty if the proxy is not running.
     async fn requests(&self) -> BTreeMap<String, RequestCounts> {
         BTreeMap::new()
     }
 }
 
-/// The addresses that managers gave a container on a network of the swarm.
+/// The addresses that a manager allocated to a container on a swarm network.
 pub struct Attachment {
     pub id: AttachmentId,
     pub network: NetworkId,
     pub addresses: Vec<IpNet>,
-    /// Dropped with this; all of it is given back then, unless a container has it.
+    /// Guard that releases the attachment on drop, unless a container uses it.
     pub hold: Box<dyn Send + Sync>,
 }
 
 #[derive(Debug, Clone, Default)]
 pub struct InitRequest {
-    /// `0.0.0.0:2377` when empty.
+    /// The listen address. Empty means `0.0.0.0:2377`.
     pub listen_addr: String,
-    /// Address or interface, with or without port; empty asks for the only candidate.
+    /// An address or interface, with optional port. If empty, the host's only candidate address is used.
     pub advertise_addr: String,
     pub data_path_addr: String,
-    /// 0 is 4789.
+    /// The UDP port for overlay traffic. 0 means the default, 4789.
     pub data_path_port: u16,
     pub default_addr_pool: Vec<IpNet>,
-    /// 0 is 24.
+    /// The prefix length of subnets taken from the pool. 0 means the default, 24.
     pub subnet_size: u8,
     pub availability: Availability,
     pub force_new_cluster: bool,
     pub spec: ClusterSpec,
-    /// Make the swarm of a backup instead of a new one; `spec`, pools and ports are the backup's then.
+    /// Restores the swarm from a backup instead of creating a new one. `spec`, address pools and ports then come from
+    /// the backup.
     pub restore: Option<Restore>,
 }
 
-/// A backup, and the passphrase or unlock key it is sealed with.
+/// A swarm backup and the passphrase or unlock key that decrypts it.
 #[derive(Clone)]
 pub struct Restore {
     pub file: Vec<u8>,
@@ -169,12 +170,12 @@ pub struct JoinRequest {
     pub availability: Availability,
 }
 
-/// Addresses of a node in a swarm, written as for a join; empty ones stay.
+/// New addresses for a swarm node, in the same format as for a join. Empty fields are left unchanged.
 #[derive(Debug, Clone)]
 pub struct AddressRequest {
     pub advertise_addr: String,
     pub data_path_addr: String,
-    /// The manager to ask first.
+    /// The address of the manager to contact first.
     pub manager_addr: String,
 }
 
@@ -188,7 +189,7 @@ pub enum LocalNodeState {
     Locked,
 }
 
-/// `/info`'s Swarm section, without what the store knows.
+/// The node-local part of the `Swarm` section of `/info`, without data from the cluster store.
 #[derive(Debug, Clone, Default)]
 pub struct SwarmStatus {
     pub state: LocalNodeState,
@@ -196,8 +197,8 @@ pub struct SwarmStatus {
     pub node_addr: String,
     pub control_available: bool,
     pub error: String,
-    /// The leader's remark that this node's version does not fit.
+    /// The leader's warning that this node's version is incompatible.
     pub warning: Option<String>,
-    /// (node id, address)
+    /// The node ID and address of each known manager.
     pub remote_managers: Vec<(NodeId, String)>,
 }

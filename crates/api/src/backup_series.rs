@@ -1,26 +1,27 @@
-//! Names of backups, and which of them are rotated out. The same rules hold in directories and buckets.
+//! Naming and rotation of volume backups, for both directories and buckets.
 
 use serde::{Deserialize, Serialize};
 use skep_model::Timestamp;
 use std::collections::BTreeSet;
 
 const EXTENSION: &str = ".tar.zst";
-/// The form of the time in a name, with `0` for any digit. Such times sort as text.
+/// The timestamp format in backup names, where `0` matches any digit. These timestamps sort lexicographically.
 const TIME_PATTERN: &str = "00000000T000000Z";
 
-/// The backups of one volume of one slot.
+/// The series of backups of one volume in one service slot.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct Series {
     pub volume: String,
-    /// Such as `db.1.data`.
+    /// The series name, such as `db.1.data`.
     pub name: String,
-    /// Backups from before this second hold the data of another volume: they are neither removed nor counted.
+    /// Backups older than this (to the second) belong to a different volume, so rotation neither removes nor counts
+    /// them.
     pub since: Timestamp,
 }
 
 impl Series {
-    /// Returns what all file names of the series begin with.
+    /// Returns the prefix shared by all file names of the series.
     #[must_use]
     pub fn prefix(&self) -> String {
         format!("{}@", self.name)
@@ -37,7 +38,7 @@ impl Series {
         self.time_of(file_name).is_some()
     }
 
-    /// Selects the files to remove, so that `keep` backups remain, among them the one just written `at`.
+    /// Selects the files to remove so that `keep` backups remain, including the one just written at time `at`.
     pub fn expired<'a>(
         &self,
         file_names: impl IntoIterator<Item = &'a str>,
@@ -70,7 +71,7 @@ mod tests {
         Timestamp::parse_rfc3339(&format!("2027-01-{number:02}T03:00:00.5Z")).unwrap()
     }
 
-    /// Returns the days whose backups are removed after that of day `newest`, if days 1 to 6 have one.
+    /// Given backups for days 1 to 6, returns the days that expire after the backup of day `newest`.
     fn expired_days(since: Timestamp, newest: u32, keep: usize) -> Vec<u32> {
         let series = Series { name: "db.1.data".into(), since, ..Series::default() };
         let names: Vec<String> = (1..=6).map(|number| series.file_name(day(number))).collect();

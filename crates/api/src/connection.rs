@@ -4,9 +4,9 @@ use hyper::server::conn::http1;
 use hyper_util::rt::TokioTimer;
 use std::time::Duration;
 
-/// A client that sends its request line and headers slower than this is dropped.
+/// Timeout for a client to send its request line and headers.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(30);
-/// Request line and headers together; credentials travel in headers.
+/// Maximum size of the request line plus headers. It is large because credentials are sent in headers.
 const HEADER_BYTES_MAX: usize = 256 << 10;
 
 /// Returns the settings with which every connection is served.
@@ -15,7 +15,7 @@ pub(crate) fn connection_builder() -> http1::Builder {
     builder.timer(TokioTimer::new());
     builder.header_read_timeout(HEADER_TIMEOUT);
     builder.max_buf_size(HEADER_BYTES_MAX);
-    // A client that closes has given up: its stream must end even if nothing happens on it.
+    // Treat a client's close as a disconnect, so that even an idle stream ends.
     builder.half_close(false);
     builder
 }

@@ -1,8 +1,8 @@
-//! Detach keys: the sequence that ends an attach without ending the process.
+//! Detach keys: the key sequence that ends an attach session without stopping the process.
 
 use skep_model::{Error, Result};
 
-/// ctrl-p, ctrl-q
+/// The default detach sequence: ctrl-p, ctrl-q.
 const DEFAULT_KEYS: [u8; 2] = [16, 17];
 
 /// Watches a client's input for the detach sequence.
@@ -13,10 +13,10 @@ pub(crate) struct DetachKeys {
 }
 
 impl DetachKeys {
-    /// Parses `ctrl-p,ctrl-q`; empty is that default.
+    /// Parses a sequence like `ctrl-p,ctrl-q`, which is also the default for empty input.
     ///
     /// # Errors
-    /// Docker's text for keys nobody can press.
+    /// A key is invalid. The message matches Docker's.
     pub(crate) fn parse(text: &str) -> Result<Self> {
         if text.is_empty() {
             return Ok(Self { keys: DEFAULT_KEYS.to_vec(), matched: 0 });
@@ -28,8 +28,8 @@ impl DetachKeys {
         }
     }
 
-    /// Returns the bytes to pass on, and whether the sequence is complete. A begun sequence is held back until it
-    /// is completed or broken.
+    /// Returns the bytes to forward, and whether the detach sequence is complete. A partial match is buffered until it
+    /// completes or fails.
     pub(crate) fn feed(&mut self, input: &[u8]) -> (Vec<u8>, bool) {
         let mut passed = Vec::with_capacity(input.len() + self.matched);
         for &byte in input {

@@ -5,11 +5,11 @@ use http::{StatusCode, header};
 use skep_json::json;
 use skep_model::{Error, ErrorKind};
 
-/// A handler's error: `{"message": ...}` and the status of the error's kind.
+/// A handler error, sent as `{"message": ...}` with the HTTP status for its kind.
 #[derive(Debug)]
 pub(crate) struct ApiError(pub(crate) Error);
 
-/// A handler's answer.
+/// The result of a request handler.
 pub(crate) type Reply = Result<Response, ApiError>;
 
 impl From<Error> for ApiError {
@@ -46,7 +46,7 @@ pub(crate) fn status_of(kind: ErrorKind) -> StatusCode {
     }
 }
 
-/// A JSON body the way Go's encoder ends it: with a newline.
+/// Builds a JSON response with a trailing newline, like Go's encoder.
 pub(crate) fn json_reply(status: StatusCode, value: &impl serde::Serialize) -> Response {
     match serde_json::to_vec(value) {
         Ok(mut body) => {
@@ -60,12 +60,12 @@ pub(crate) fn json_reply(status: StatusCode, value: &impl serde::Serialize) -> R
     }
 }
 
-/// 200 with a JSON body.
+/// Returns a 200 response with a JSON body.
 pub(crate) fn ok(value: &impl serde::Serialize) -> Reply {
     Ok(json_reply(StatusCode::OK, value))
 }
 
-/// 204.
+/// Returns a 204 No Content response.
 pub(crate) fn no_content() -> Reply {
     Ok(StatusCode::NO_CONTENT.into_response())
 }

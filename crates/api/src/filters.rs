@@ -1,14 +1,14 @@
-//! The `filters` query parameter: JSON of key to values, in two historical shapes.
+//! The `filters` query parameter: a JSON map from key to values, in either of Docker's two formats.
 
 use regex::RegexBuilder;
 use serde::Deserialize;
 use skep_model::{Error, Result};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Bytes of one compiled `name` pattern, so that a pattern cannot eat the daemon's memory.
+/// Maximum size in bytes of a compiled `name` regex, which bounds its memory use.
 const PATTERN_SIZE_MAX: usize = 64 << 10;
 
-/// Key to values. All keys must match; of one key's values any.
+/// Filter values by key. An object matches if, for every key, it matches at least one value.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Filters(BTreeMap<String, BTreeSet<String>>);
 
@@ -34,12 +34,12 @@ impl Filters {
         Ok(Self(parsed.into_iter().map(|(key, v)| (key, values(v))).collect()))
     }
 
-    /// One key with one value.
+    /// Creates a filter with a single key and value.
     pub(crate) fn single(key: &str, value: &str) -> Self {
         Self(BTreeMap::from([(key.to_owned(), BTreeSet::from([value.to_owned()]))]))
     }
 
-    /// Refuses keys that the list does not know.
+    /// Rejects filter keys that are not in `known`.
     pub(crate) fn check(&self, known: &[&str]) -> Result<()> {
         match self.0.keys().find(|key| !known.contains(&key.as_str())) {
             Some(key) => Err(Error::invalid(format!("invalid filter '{key}'"))),
@@ -55,7 +55,7 @@ impl Filters {
         self.0.get(key).into_iter().flatten().map(String::as_str)
     }
 
-    /// No such filter, or one of its values satisfies `matches`.
+    /// Returns `true` if the filter `key` is absent or any of its values satisfies `matches`.
     pub(crate) fn any(&self, key: &str, matches: impl Fn(&str) -> bool) -> bool {
         !self.has(key) || self.values(key).any(matches)
     }
@@ -68,7 +68,8 @@ impl Filters {
         self.any(key, |wanted| value.starts_with(wanted))
     }
 
-    /// Values are regular expressions, or substrings where they are not valid ones.
+    /// Matches `value` against the filter's values as regular expressions. An invalid expression is matched as a
+    /// substring.
     pub(crate) fn pattern(&self, key: &str, value: &str) -> bool {
         self.any(key, |wanted| match RegexBuilder::new(wanted).size_limit(PATTERN_SIZE_MAX).build() {
             Ok(pattern) => pattern.is_match(value),
@@ -76,20 +77,20 @@ impl Filters {
         })
     }
 
-    /// Labels: `key` or `key=value`; every one must be there.
+    /// Whether `labels` contains every `key` or `key=value` in the filter.
     pub(crate) fn labels(&self, key: &str, labels: &BTreeMap<String, String>) -> bool {
         self.values(key).all(|wanted| has_label(labels, wanted))
     }
 
-    /// `label` and `label!` together, as the prune calls have them.
+    /// Applies both the `label` and the negated `label!` filter, as the prune endpoints do.
     pub(crate) fn labels_and_not(&self, labels: &BTreeMap<String, String>) -> bool {
         self.labels("label", labels) && !self.values("label!").any(|unwanted| has_label(labels, unwanted))
     }
 
-    /// A boolean filter; `None` when absent.
+    /// Parses a boolean filter. Returns `None` if it is absent.
     ///
     /// # Errors
-    /// Both values at once, or another word.
+    /// The filter has both `true` and `false`, or a non-boolean value.
     pub(crate) fn boolean(&self, key: &str) -> Result<Option<bool>> {
         let mut answer = None;
         for value in self.values(key) {

@@ -1,13 +1,13 @@
-//! JSON as Go reads it: names of fields match whatever their case. Clients rely on it; the
-//! SDK for Python calls the mode of a service `replicated`.
+//! Case-insensitive matching of JSON field names, as in Go. Clients rely on it: the Python SDK, for example, sends a
+//! service's mode as `replicated`.
 
 use serde::de::value::{MapDeserializer, SeqDeserializer};
 use serde::de::{Deserializer, Error as _, Expected, IntoDeserializer, MapAccess, Unexpected, Visitor};
 use serde::forward_to_deserialize_any;
 use serde_json::{Error, Map, Value};
 
-/// A value whose objects may spell the fields of a struct in any case. An exact name wins.
-/// Keys of maps, such as labels, stay as they are.
+/// A JSON deserializer that matches struct fields case-insensitively, preferring exact matches. Map keys, such as
+/// labels, are unchanged.
 pub(crate) struct Folded(pub(crate) Value);
 
 impl<'de> Deserializer<'de> for Folded {
@@ -40,7 +40,7 @@ impl<'de> Deserializer<'de> for Folded {
         fields: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, Error> {
-        // Always as a map: a struct's second reader, for lists, would be as much code again.
+        // Always visit a map: also generating each struct's sequence visitor would double the code size.
         let map = fields_of(self.0, fields, &visitor)?;
         visitor.visit_map(entries(map))
     }
@@ -72,7 +72,8 @@ fn entries<'de>(map: Map<String, Value>) -> impl MapAccess<'de, Error = Error> {
     MapDeserializer::new(map.into_iter().map(|(key, value)| (key, Folded(value))))
 }
 
-/// Names the fields of a struct. A list gives them in order: PHP and Lua write an empty object as `[]`.
+/// Converts a value to a map keyed by the struct's field names. An array supplies the fields in order, because PHP and
+/// Lua encode an empty object as `[]`.
 fn fields_of(value: Value, fields: &[&'static str], expected: &dyn Expected) -> Result<Map<String, Value>, Error> {
     let found = match value {
         Value::Object(map) => return Ok(with_field_names(map, fields)),

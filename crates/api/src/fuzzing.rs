@@ -1,11 +1,11 @@
-//! Entry points for fuzzers: the parts of requests.
+//! Fuzzing entry points for the request parsers.
 
 use crate::detach::DetachKeys;
 use crate::filters::Filters;
 use crate::json::feed::feed_all;
 use crate::request::{Query, parse_time};
 
-/// A body, or whatever else stands in a request, from the same bytes.
+/// Feeds `bytes` to the parsers for request bodies, queries, filters, timestamps and detach keys.
 pub fn request(bytes: &[u8]) {
     if let Ok(value) = serde_json::from_slice(bytes) {
         feed_all(&value);

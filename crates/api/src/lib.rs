@@ -1,10 +1,9 @@
-//! The Docker Engine HTTP API: routes, JSON types, stream framing, error bodies. The
-//! only crate that knows the outside protocol; it decides nothing.
+//! The Docker Engine HTTP API: routes, JSON types, stream framing and error bodies. This is the only crate that knows
+//! the external protocol, and it contains no business logic.
 //!
-//! [`serve`] owns the listeners and one task per connection, all of which end with it.
-//! A request is a path through `version` (prefix and headers), `router` (table),
-//! `route::*` (one thin handler each) and `json::*` (pure conversions); `reach` sends what
-//! is about containers of other nodes' tasks there.
+//! [`serve`] owns the listeners and one task per connection, all of which stop with it. A request passes through
+//! `version` (path prefix and headers), `router` (route table), `route::*` (thin handlers) and `json::*` (pure
+//! conversions). `reach` forwards requests for task containers on other nodes.
 
 mod attachment;
 pub mod backend;

@@ -1,7 +1,8 @@
-//! Finds the image that a service's tag means, where no registry knows it.
+//! Resolves a service's image tag to an image built on a node, for images that are not in a registry.
 //!
-//! A worker must not choose what other nodes run. Its build counts only for a user's request, whose response names
-//! the worker, or where the service follows that worker by name; and never for a name with a registry host.
+//! A worker must not be able to choose what other nodes run. Its build is used only on a user's request, whose response
+//! names the worker, or if the service explicitly follows that worker. It is never used for an image name with a
+//! registry host.
 
 mod age;
 
@@ -16,32 +17,32 @@ use skep_model::service::{PullAuth, Service, ServiceSpec};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A registry that takes longer counts as not knowing the image.
+/// Timeout for the registry lookup. On timeout, the registry is assumed not to have the image.
 const REGISTRY_ANSWER_MAX: Duration = Duration::from_secs(3);
 
-/// The reason for looking an image up.
+/// What triggered an image lookup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Occasion {
-    /// A user creates or updates the service, and reads the response.
+    /// A user is creating or updating the service and will see the response.
     Request,
-    /// The leader follows the tag.
+    /// The leader is checking a followed tag for a new build.
     Following,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Pinned {
-    /// `worker` is the host name of the node that built it, unless that is a manager.
+    /// Pin the service to this build. `worker` is the hostname of the node that built it, or `None` for a manager.
     To { pin: ImagePin, worker: Option<String> },
-    /// The best build of that name must not be used.
+    /// The best build with that name must not be used, for the given reason.
     Refused { pin: ImagePin, reason: String },
-    /// A registry has it, or it is named by a digest.
+    /// No pin is needed: the image is in a registry or is referenced by digest.
     Needless,
-    /// No node that is up has an image of that name.
+    /// No live node has an image with that name.
     Nowhere,
 }
 
-/// Looks for the image of `spec` among the nodes' own builds. `present` is the service that `spec` is for, if it
-/// exists: a build that is older than the one it runs is refused.
+/// Looks for the image of `spec` among the images built on nodes. `present` is the existing service, if any. A build
+/// older than the one it runs is rejected.
 pub async fn pin_image(
     engine: &Engine,
     control: &Control,
@@ -51,19 +52,19 @@ pub async fn pin_image(
 ) -> Pinned {
     let container = &spec.task.container;
     let image = container.image.as_str();
-    // An older node would run whatever it has under the name.
+    // A node with an older version would ignore the pin and run whatever it has under that name.
     if image.contains('@') || image.is_empty() || control.level() < Level::INVENTORIES {
         return Pinned::Needless;
     }
     let mut holdings = Box::pin(control.holdings(image)).await.unwrap_or_default();
-    // The report of a build that has just ended here may be on its way.
+    // A build that just finished on this node may not have been reported yet.
     holdings.insert(control.node_id().clone(), engine.images().inventory_of(image));
     let find = |node: &NodeId| control.node(node.as_str()).ok();
     let Some((node, held)) = best_build(&holdings, spec, find) else { return Pinned::Nowhere };
     if held.is_in_registry_of(image) {
         return Pinned::Needless;
     }
-    // An image of this node is the one that the user sees. A tag on another must not outweigh the registry.
+    // Prefer this node's image, which is the one the user sees. A tag on another node must not override the registry.
     let is_same = |own: &HeldImage| own.id == held.id || (own.content == held.content && node.role == Role::Manager);
     let mut own = holdings.get(control.node_id()).into_iter().flatten();
     let is_own = node.id == *control.node_id() || own.any(|own| is_same(own) && own.is_meant(image, None));
@@ -93,7 +94,7 @@ pub async fn pin_image(
     Pinned::To { pin, worker: (node.role == Role::Worker).then(|| hostname.clone()) }
 }
 
-/// Finds the last build on a manager or followed node, else on another worker.
+/// Finds the newest build on a manager or followed node, falling back to other workers.
 fn best_build<'a>(
     holdings: &'a Holdings,
     spec: &ServiceSpec,
@@ -109,7 +110,7 @@ fn is_trusted(node: &Node, spec: &ServiceSpec) -> bool {
     node.role == Role::Manager || (is_followed && !has_registry_host(&spec.task.container.image))
 }
 
-/// Says why the build on `node` must not be used.
+/// Returns the reason why the build on `node` must not be used, or `None` if it may be used.
 fn refusal(node: &Node, spec: &ServiceSpec, occasion: Occasion) -> Option<String> {
     let (image, name) = (&spec.task.container.image, &node.description.hostname);
     if node.status.state == NodeState::Down {
@@ -133,7 +134,8 @@ fn refusal(node: &Node, spec: &ServiceSpec, occasion: Occasion) -> Option<String
 }
 
 impl Pinned {
-    /// Returns the pin of a service that had `before` for the same name. An equal build changes nothing.
+    /// Returns the service's new pin, given its previous pin `before` for the same image name. An identical build keeps
+    /// the previous pin.
     pub fn after(self, before: Option<&ImagePin>) -> Option<ImagePin> {
         match self {
             Self::To { pin, .. } if before.is_none_or(|before| before.content != pin.content) => Some(pin),
@@ -150,7 +152,7 @@ impl Pinned {
         }
     }
 
-    /// Returns what the user must be told about this choice for `image`.
+    /// Returns the warning to show the user about the build chosen for `image`, if any.
     pub(crate) fn warning(&self, image: &str) -> Option<String> {
         match self {
             Self::To { pin, worker: Some(worker) } => Some(format!(
@@ -175,7 +177,8 @@ mod tests {
     use skep_model::Timestamp;
     use skep_model::inventory::held_name;
 
-    /// Returns the node whose build is used. `builders` have built in this order; `ci` is a followed worker.
+    /// Returns the node whose build is used. `builders` built the image in the given order, and `ci` is a followed
+    /// worker.
     fn used(image: &str, builders: &[&str], occasion: Occasion) -> Option<String> {
         let mut spec = ServiceSpec { followed_nodes: [("ci".into(), "ci".into())].into(), ..ServiceSpec::default() };
         spec.task.container.image = image.into();

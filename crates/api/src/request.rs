@@ -18,12 +18,12 @@ use skep_engine::image::RegistryAuth;
 use skep_model::{Error, Result, Timestamp};
 use std::collections::BTreeMap;
 
-/// Bytes of a JSON body. A service spec with its largest config is below 2 MiB in base64.
+/// Maximum size of a JSON body in bytes. A service spec with the largest config is below 2 MiB in base64.
 const JSON_BODY_MAX: usize = 4 << 20;
-/// Bytes of an `X-Registry-Auth` or `X-Registry-Config` header's content.
+/// Maximum size in bytes of an `X-Registry-Auth` or `X-Registry-Config` header value.
 const REGISTRY_AUTH_MAX: usize = 64 << 10;
 
-/// The one name in a path.
+/// Extracts the single name parameter from the request path.
 pub(crate) struct Name(pub(crate) String);
 
 impl<S: Send + Sync> FromRequestParts<S> for Name {
@@ -55,12 +55,12 @@ impl Query {
         Self(url::form_urlencoded::parse(text.as_bytes()).into_owned().collect())
     }
 
-    /// The first value of a key, empty if there is none.
+    /// Returns the first value of `key`, or an empty string if it is absent.
     pub(crate) fn get(&self, key: &str) -> &str {
         self.find(key).unwrap_or_default()
     }
 
-    /// The first value of a key, if it is there and not empty.
+    /// Returns the first value of `key`, or `None` if it is absent or empty.
     pub(crate) fn nonempty(&self, key: &str) -> Option<&str> {
         self.find(key).filter(|value| !value.is_empty())
     }
@@ -73,12 +73,12 @@ impl Query {
         self.0.iter().filter(|(k, _)| k == key).map(|(_, v)| v.clone()).collect()
     }
 
-    /// A boolean as the daemon reads one: anything but a few words for "no" is yes.
+    /// Parses a boolean parameter like Docker: it is true unless absent, empty, `0`, `no`, `false` or `none`.
     pub(crate) fn flag(&self, key: &str) -> bool {
         self.flag_or(key, false)
     }
 
-    /// Like [`Query::flag`], with another value for an absent key.
+    /// Like [`Query::flag`], but returns `default` if the key is absent.
     pub(crate) fn flag_or(&self, key: &str, default: bool) -> bool {
         match self.find(key) {
             None => default,
@@ -94,7 +94,7 @@ impl Query {
         }
     }
 
-    /// Terminal size from `h` and `w`.
+    /// Parses the terminal size from the `h` and `w` parameters.
     pub(crate) fn terminal_size(&self) -> Result<(u16, u16)> {
         let side = |key: &str| {
             let text = self.get(key);
@@ -103,7 +103,8 @@ impl Query {
         Ok((side("h")?, side("w")?))
     }
 
-    /// `since` and `until`: seconds with optional nanoseconds, or RFC 3339; 0 and absence are `None`.
+    /// Parses a timestamp parameter such as `since` or `until`, given as Unix seconds with optional nanoseconds or as
+    /// RFC 3339. Returns `None` if it is absent or 0.
     pub(crate) fn time(&self, key: &str) -> Result<Option<Timestamp>> {
         let Some(text) = self.nonempty(key) else { return Ok(None) };
         match parse_time(text) {
@@ -113,13 +114,13 @@ impl Query {
         }
     }
 
-    /// The version an update is based on.
+    /// Parses the `version` parameter: the object version that an update is based on.
     pub(crate) fn object_version(&self) -> Result<u64> {
         let text = self.get("version");
         text.parse().map_err(|_| Error::invalid(format!("invalid version {text:?}: a number is needed")))
     }
 
-    /// The `filters` parameter; keys outside `known` are refused.
+    /// Parses the `filters` parameter, rejecting keys that are not in `known`.
     pub(crate) fn filters(&self, known: &[&str]) -> Result<Filters> {
         let filters = Filters::parse(self.get("filters"))?;
         filters.check(known)?;
@@ -127,8 +128,8 @@ impl Query {
     }
 }
 
-/// `1500000000`, `1500000000.000000012`, RFC 3339 or the beginning of it: a day, or a day with a time of the
-/// machine's own zone.
+/// Parses a Unix timestamp (`1500000000`, `1500000000.000000012`), RFC 3339, or a date with an optional time in the
+/// host's time zone.
 pub(crate) fn parse_time(text: &str) -> Option<Timestamp> {
     if let Some(at) = Timestamp::parse_rfc3339(text).or_else(|| parse_local_time(text)) {
         return Some(at);
@@ -150,7 +151,7 @@ fn parse_local_time(text: &str) -> Option<Timestamp> {
     Some(Timestamp::from_chrono(local.to_utc()))
 }
 
-/// A JSON body that must be there.
+/// Extracts a required JSON body.
 pub(crate) struct Json<T>(pub(crate) T);
 
 impl<S: Send + Sync, T: DeserializeOwned> FromRequest<S> for Json<T> {
@@ -165,7 +166,7 @@ impl<S: Send + Sync, T: DeserializeOwned> FromRequest<S> for Json<T> {
     }
 }
 
-/// A JSON body that may be left out.
+/// Extracts an optional JSON body, using the default value if it is absent.
 pub(crate) struct OptionalJson<T>(pub(crate) T);
 
 impl<S: Send + Sync, T: DeserializeOwned + Default> FromRequest<S> for OptionalJson<T> {
@@ -173,7 +174,7 @@ impl<S: Send + Sync, T: DeserializeOwned + Default> FromRequest<S> for OptionalJ
 
     async fn from_request(request: Request, _: &S) -> Result<Self, ApiError> {
         let body = read_json_body(request).await?;
-        // Some clients encode a body that they do not have.
+        // Some clients send `null` instead of an empty body.
         if body.is_empty() || body.trim_ascii() == b"null" {
             return Ok(Self(T::default()));
         }
@@ -181,7 +182,7 @@ impl<S: Send + Sync, T: DeserializeOwned + Default> FromRequest<S> for OptionalJ
     }
 }
 
-/// A JSON body that is a list; left out it is empty.
+/// Extracts a JSON array body. An absent body is an empty list.
 pub(crate) struct JsonList<T>(pub(crate) Vec<T>);
 
 impl<S: Send + Sync, T: DeserializeOwned> FromRequest<S> for JsonList<T> {
@@ -197,9 +198,9 @@ impl<S: Send + Sync, T: DeserializeOwned> FromRequest<S> for JsonList<T> {
     }
 }
 
-/// Decodes a JSON value; the message never repeats the body, which may hold a secret.
+/// Decodes a JSON object. Error messages never quote the body, which may contain a secret.
 pub(crate) fn decode<T: DeserializeOwned>(body: &[u8]) -> Result<T> {
-    // Two steps: the second one's messages name the field instead of a byte.
+    // Parse in two steps, so that type errors name the field instead of a byte offset.
     let value: serde_json::Value = serde_json::from_slice(body).map_err(|e| {
         Error::invalid(format!("invalid JSON: syntax error at line {} column {}", e.line(), e.column()))
     })?;
@@ -210,7 +211,7 @@ pub(crate) fn decode<T: DeserializeOwned>(body: &[u8]) -> Result<T> {
         .map_err(|e| Error::invalid(format!("invalid JSON: {}", without_quotes(&e.to_string()))))
 }
 
-/// serde quotes offending strings; they may be secret, so cut them out.
+/// Removes quoted string values from a serde error message, because they may be secret.
 fn without_quotes(message: &str) -> String {
     match (message.find("string \""), message.find(", expected")) {
         (Some(start), Some(end)) if start < end => format!("{}string{}", &message[..start], &message[end..]),
@@ -270,14 +271,15 @@ fn decode_basic(text: &str) -> Option<(String, String)> {
     text.split_once(':').map(|(user, pass)| (user.to_owned(), pass.to_owned()))
 }
 
-/// Credentials from `X-Registry-Auth`. What cannot be read is none, as for Docker: many programs send `null` or
-/// rubbish where they have no credentials, and a registry that needs some says so.
+/// Reads credentials from `X-Registry-Auth`. Like Docker, returns `None` for a malformed header: many clients send
+/// `null` or garbage when they have no credentials, and the registry reports an error if it needs them.
 pub(crate) fn registry_auth(headers: &http::HeaderMap) -> Option<RegistryAuth> {
     let json = decoded_header(headers, "X-Registry-Auth").ok()??;
     serde_json::from_slice::<AuthHeader>(&json).ok()?.into_auth()
 }
 
-/// Credentials for several registries from `X-Registry-Config`, by host. As above: Go's SDK sends `null` for none.
+/// Reads credentials by registry host from `X-Registry-Config`. A malformed header counts as empty, because the Go SDK
+/// sends `null` for no credentials.
 pub(crate) fn registry_config(headers: &http::HeaderMap) -> BTreeMap<String, RegistryAuth> {
     let json = decoded_header(headers, "X-Registry-Config").ok().flatten().unwrap_or_default();
     let all: Option<BTreeMap<String, AuthHeader>> = serde_json::from_slice(&json).unwrap_or_default();
@@ -286,7 +288,7 @@ pub(crate) fn registry_config(headers: &http::HeaderMap) -> BTreeMap<String, Reg
 }
 
 fn decoded_header(headers: &http::HeaderMap, name: &str) -> Result<Option<Vec<u8>>> {
-    /// Clients differ in whether they pad.
+    /// Accepts base64 with or without padding, since clients differ.
     const LENIENT: GeneralPurpose = GeneralPurpose::new(
         &URL_SAFE,
         GeneralPurposeConfig::new().with_decode_padding_mode(DecodePaddingMode::Indifferent),

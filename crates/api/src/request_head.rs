@@ -1,10 +1,10 @@
-//! Requests that Docker takes and the HTTP library does not, brought into its form before it reads them.
+//! Rewrites requests that Docker accepts but hyper does not, before hyper reads them.
 //!
-//! * **Long addresses** (over 64 kB): build arguments, lists of hundreds of images. What stands behind the question
-//!   mark is taken out, and handed to the handler beside the request.
-//! * **Addresses as people type them**, with quotation marks and letters of all scripts in them.
-//! * **Conversations that nobody asked an upgrade for.** `attach` and `exec` take the connection over whether or not
-//!   the request says so: it is made to say so, and the answer to say nothing of it.
+//! * **Long URLs** (over 64 kB), from build arguments or lists of hundreds of images. The query string is removed and
+//!   passed to the handler as a request extension.
+//! * **Unescaped URLs**, as typed by hand with quotation marks or non-ASCII characters. They are percent-encoded.
+//! * **Hijacking without an upgrade request.** `attach` and `exec` take over the connection even if the client did not
+//!   ask for an upgrade. The upgrade headers are added to the request, and the upgrade is hidden in the response.
 
 use http::Request;
 use std::io;
@@ -13,28 +13,28 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll, ready};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// Longer request lines are shortened.
+/// Request lines longer than this have their query string removed.
 const LINE_BYTES: usize = 60_000;
-/// As much as Docker takes. Longer ones reach the library, which refuses them.
+/// Docker's limit for a request line. Longer lines are passed to hyper, which rejects them.
 const LINE_BYTES_MAX: usize = 1 << 20;
-/// A first piece without a line's end that is shorter comes from somebody who types.
+/// A first chunk that is shorter than this and has no newline is assumed to be typed by hand.
 const PIECE_BYTES: usize = 1024;
 /// The headers with which a client asks to hijack the connection.
 const UPGRADE: &[u8; 35] = b"Connection: Upgrade\r\nUpgrade: tcp\r\n";
 const READ_BYTES: usize = 64 << 10;
-/// Stands in the address for what was taken out.
+/// The placeholder that replaces a removed query string in the URL.
 const MARK: &str = "taken-out";
 
-/// The whole query of a request whose address has the mark.
+/// Request extension that holds the original query string when the URL has the placeholder.
 #[derive(Debug, Clone)]
 pub(crate) struct LongQuery(pub(crate) Arc<str>);
 
-/// Holds the text taken out of a request's head until the request is read.
+/// Holds a removed query string until hyper has parsed the request.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Taken(Arc<Mutex<Option<String>>>);
 
 impl Taken {
-    /// Gives the request that has the mark its query back.
+    /// Attaches the removed query string as a [`LongQuery`] if the request has the placeholder.
     pub(crate) fn give_back<B>(&self, mut request: Request<B>) -> Request<B> {
         if request.uri().query() == Some(MARK)
             && let Some(query) = self.0.lock().unwrap_or_else(PoisonError::into_inner).take()
@@ -44,7 +44,7 @@ impl Taken {
         request
     }
 
-    /// The beginning of a request, with its line short enough if that can be.
+    /// Percent-encodes the URL and, if the request line is too long, replaces the query string with the placeholder.
     fn shorten(&self, request: Vec<u8>) -> Vec<u8> {
         let request = escaped(request);
         let line = request.split(|byte| *byte == b'\n').next().unwrap_or_default();
@@ -57,9 +57,9 @@ impl Taken {
     }
 }
 
-/// A client's connection. Only the requests before the first with a body are looked at: behind one, it cannot
-/// be told from here where the next begins. Clients that ask for something long have at most asked for the
-/// daemon's version before.
+/// Wraps a client connection and rewrites its request heads. Rewriting stops after the first request with a body,
+/// because the start of the next request is then unknown. In practice, clients send at most a version check before a
+/// long request.
 pub(crate) struct Heads<S> {
     inner: S,
     state: State,
@@ -67,22 +67,22 @@ pub(crate) struct Heads<S> {
     answer: Answer,
 }
 
-/// The treatment of the next answer.
+/// How the next response is rewritten.
 #[derive(Debug, PartialEq, Eq)]
 enum Answer {
     AsItIs,
-    /// The client did not ask for the upgrade that the answer would tell it of.
+    /// Turn a 101 response into a 200, because the client did not ask for an upgrade.
     WithoutUpgrade,
-    /// The unsent rest of a rewritten answer.
+    /// The unsent remainder of a rewritten response.
     Rest(Vec<u8>),
 }
 
 enum State {
-    /// A request begins with the next byte.
+    /// The next byte starts a new request.
     Start,
-    /// The beginning of a long line.
+    /// Buffering a request line that needs rewriting.
     Line(Vec<u8>),
-    /// Bytes still to be handed on, and the offset reached in them.
+    /// Buffered bytes to pass to hyper, and the offset of the first unread byte.
     Rest(Vec<u8>, usize),
     Passing,
 }
@@ -97,7 +97,7 @@ fn has_line(head: &[u8], name: &[u8]) -> bool {
     head.windows(name.len()).any(|found| found.eq_ignore_ascii_case(name))
 }
 
-/// Bytes of an address that strict rules want escaped.
+/// Whether a URL byte must be percent-encoded under strict parsing.
 fn is_odd(byte: u8) -> bool {
     byte >= 0x7f || b"\"<>\\^`{|}".contains(&byte)
 }
@@ -110,7 +110,7 @@ fn address(request: &[u8]) -> Option<std::ops::Range<usize>> {
     (from < to).then_some(from..to)
 }
 
-/// The same request with a strict address.
+/// Percent-encodes the bytes in the request's URL that strict parsing would reject.
 fn escaped(request: Vec<u8>) -> Vec<u8> {
     let Some(address) = address(&request).filter(|found| request[found.clone()].iter().copied().any(is_odd)) else {
         return request;
@@ -123,7 +123,8 @@ fn escaped(request: Vec<u8>) -> Vec<u8> {
     out
 }
 
-/// Where headers can be put in to ask for the upgrade, if the request is one for a conversation and does not.
+/// For an attach or exec start request without an `Upgrade` header, returns the offset at which to insert the upgrade
+/// headers.
 fn lacks_upgrade(request: &[u8]) -> Option<usize> {
     let address = &request[address(request).filter(|_| request.starts_with(b"POST "))?];
     let path = address.split(|byte| *byte == b'?').next().unwrap_or_default();
@@ -132,7 +133,7 @@ fn lacks_upgrade(request: &[u8]) -> Option<usize> {
     (talks && !has_line(&request[..head], b"\nupgrade:")).then_some(head + 2)
 }
 
-/// Returns the state after the first piece of a request.
+/// Returns the next state, given the first chunk of a request.
 fn after(piece: &[u8]) -> State {
     let line = piece.iter().position(|byte| *byte == b'\n');
     let is_typed = || address(piece).is_some_and(|address| piece[address].iter().copied().any(is_odd));
@@ -204,7 +205,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for Heads<S> {
 }
 
 impl<S: AsyncWrite + Unpin> Heads<S> {
-    /// Sends what is left of a changed answer.
+    /// Writes the remainder of a rewritten response.
     fn poll_rest(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         while let Answer::Rest(rest) = &mut self.answer {
             if rest.is_empty() {
@@ -258,7 +259,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Heads<S> {
     }
 }
 
-/// The head of an answer for a client that expects an ordinary one, which goes on until the connection ends.
+/// Rewrites a `101 UPGRADED` response to a `200 OK` whose body lasts until the connection closes.
 fn without_upgrade(answer: &[u8]) -> Vec<u8> {
     let Some(rest) = answer.strip_prefix(b"HTTP/1.1 101 UPGRADED\r\n") else { return answer.to_vec() };
     [b"HTTP/1.1 200 OK\r\n", rest].concat()
@@ -269,7 +270,7 @@ mod tests {
     use super::*;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-    /// Returns the bytes that the HTTP library reads from these pieces, and the text taken out.
+    /// Returns the bytes that hyper would read from these chunks, and the removed query string.
     async fn read(pieces: Vec<Vec<u8>>) -> (Vec<u8>, Option<String>) {
         let (mut client, ours) = tokio::io::duplex(4 << 20);
         let taken = Taken::default();
@@ -277,7 +278,7 @@ mod tests {
         let (mut found, mut buffer) = (Vec::new(), vec![0; 8192]);
         for piece in pieces {
             client.write_all(&piece).await.unwrap();
-            // Each by itself, as a connection that waits for answers brings them.
+            // Read each chunk separately, as on a connection that waits for responses.
             while let Ok(read) = tokio::time::timeout(std::time::Duration::ZERO, ours.read(&mut buffer)).await {
                 found.extend_from_slice(&buffer[..read.unwrap()]);
             }
@@ -326,7 +327,7 @@ mod tests {
         let mut told = String::new();
         client.read_to_string(&mut told).await.unwrap();
         assert_eq!(told, "HTTP/1.1 200 OK\r\nA: b\r\n\r\noutput");
-        // One that asks for it is told of it.
+        // A client that asks for the upgrade gets the upgrade response.
         let asked = b"POST /exec/a/start HTTP/1.1\r\nUpgrade: tcp\r\n\r\n";
         assert!(
             lacks_upgrade(asked).is_none() && lacks_upgrade(b"POST /containers/a/start HTTP/1.1\r\n\r\n").is_none()
@@ -339,7 +340,7 @@ mod tests {
         check(vec![line("GET", 10), line("POST", 50_000)]).await;
         check(vec![line("GET", 2 << 20)]).await;
         check(vec![b"G".to_vec(), b"ET / HTTP/1.1\r\n\r\n".to_vec()]).await;
-        // Behind an upgrade, or in a body, nothing is a request.
+        // Bytes after an upgrade or inside a body are not treated as a request.
         check(vec![b"GET /ws HTTP/1.1\r\nUpgrade: websocket\r\n\r\n".to_vec(), line("GET", 100_000)]).await;
         check(vec![b"POST /load HTTP/1.1\r\nContent-Length: 200000\r\n\r\n".to_vec(), line("GET", 100_000)]).await;
     }

@@ -1,4 +1,4 @@
-//! The table of paths.
+//! The API's route table.
 
 use crate::backend::Backend;
 use crate::reach::Reaching;
@@ -16,7 +16,7 @@ use axum::routing::{any, delete, get, post};
 use axum::{Extension, Router};
 use skep_buildkit::BuildKit;
 
-/// All paths, with and without `/vX.Y` before them.
+/// Builds the router for all endpoints, with or without the `/vX.Y` prefix.
 pub fn router(backend: Backend) -> Router {
     let inner = Router::new()
         .merge(system_paths())
@@ -89,7 +89,7 @@ fn container_paths() -> Router<Backend> {
         .merge(unsupported_container_paths())
 }
 
-/// Known paths whose work the engine does not offer: a clear 501 instead of a 404.
+/// Routes for known endpoints that the engine does not implement, so that they return 501 instead of 404.
 fn unsupported_container_paths() -> Router<Backend> {
     Router::new()
         .route("/containers/{name}/attach/ws", get(containers::unsupported))

@@ -22,30 +22,30 @@ use tokio::task::JoinSet;
 use tokio_rustls::TlsAcceptor;
 use tower::ServiceExt;
 
-/// Connections at a time, over all listeners. Each attach, log follow and event stream
-/// holds one, so this is far above what a busy machine uses.
+/// Maximum number of concurrent connections across all listeners. Each attach, followed log and event stream holds one,
+/// so the limit is far above what a busy host uses.
 const CONNECTIONS_MAX: usize = 4096;
-/// The same for the handshake of TLS.
+/// Timeout for the TLS handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long requests under way may go on after shutdown was asked for. Streams that
-/// follow (logs, events, attach) never end by themselves and are cut then.
+/// Grace period for in-flight requests during shutdown. Endless streams (logs, events, attach) are closed when it
+/// expires.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(3);
-/// Pause after `accept` failed, which mostly means that descriptors ran out.
+/// Delay after a failed `accept`, which usually means that file descriptors ran out.
 const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 
 /// A socket on which the API listens.
 pub enum Listener {
     Unix(UnixListener),
-    /// Without TLS: for loopback and tests.
+    /// Plain TCP without TLS, for loopback and tests.
     Tcp(TcpListener),
     Tls(TcpListener, TlsAcceptor),
 }
 
 impl Listener {
-    /// Binds a unix socket of mode 0660, over a stale file of the same name.
+    /// Binds a Unix socket with mode 0660, replacing a stale socket file.
     ///
     /// # Errors
-    /// The path is in use by a living daemon, or cannot be made.
+    /// A running daemon uses the path, or the socket cannot be created.
     pub fn bind_unix(path: &Path) -> Result<Self> {
         use std::os::unix::fs::PermissionsExt;
         let what = |e: std::io::Error| Error::from(e).context(format!("cannot listen on {}", path.display()));
@@ -56,8 +56,7 @@ impl Listener {
             Err(e) if e.kind() != std::io::ErrorKind::NotFound => return Err(what(e)),
             _ => {}
         }
-        // Bound under another name first, so that the socket is never reachable with
-        // wider permissions than it ends up with.
+        // Bind under a temporary name first, so that the socket is never reachable with wider permissions.
         let hidden = path.with_extension(format!("{}.new", std::process::id()));
         let _ = std::fs::remove_file(&hidden);
         let listener = UnixListener::bind(&hidden).map_err(what)?;
@@ -67,10 +66,10 @@ impl Listener {
     }
 }
 
-/// Serves until `shutdown` resolves, then lets requests under way finish.
+/// Serves the API until `shutdown` resolves, then lets in-flight requests finish.
 ///
 /// # Errors
-/// None at present: a listener that fails is retried.
+/// Currently never fails: listener errors are retried.
 pub async fn serve<F: Future>(backend: Backend, listeners: Vec<Listener>, shutdown: F) -> Result<()> {
     let app = router(backend);
     let (stop, stopped) = watch::channel(false);
@@ -96,7 +95,7 @@ async fn accept_all(listener: Listener, app: axum::Router, slots: Arc<Semaphore>
             _ = stopped.wait_for(|stop| *stop) => break,
             accepted = accept(&listener) => accepted,
         };
-        // Reap what has ended, so that the set stays as small as the number of live connections.
+        // Reap finished tasks, so that the set only holds live connections.
         while connections.try_join_next().is_some() {}
         let accepted = match accepted {
             Ok(accepted) => accepted,
@@ -142,7 +141,7 @@ async fn serve_connection(
         result = connection.as_mut() => return result,
         _ = stopped.wait_for(|stop| *stop) => {}
     }
-    // Idle ones close at once, others after the answer they are at.
+    // Idle connections close immediately, others after their current response.
     connection.as_mut().graceful_shutdown();
     connection.await
 }
@@ -150,14 +149,14 @@ async fn serve_connection(
 trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
 
-/// A client that came in, before its handshake: others need not wait for that.
+/// An accepted connection before its TLS handshake, which must not block the accept loop.
 enum Accepted {
     Plain(Box<dyn Stream>),
     Tls(TcpStream, SocketAddr, TlsAcceptor),
 }
 
 impl Accepted {
-    /// Shakes hands where that is asked for; the error says who was refused, and why.
+    /// Performs the TLS handshake if needed. The error names the rejected client and the reason.
     async fn into_stream(self) -> std::result::Result<Box<dyn Stream>, String> {
         let (stream, client, acceptor) = match self {
             Self::Plain(stream) => return Ok(stream),

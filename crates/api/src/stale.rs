@@ -1,4 +1,4 @@
-//! Answers about the swarm say when they may be old.
+//! Adds a `Warning` header to swarm responses that may be stale.
 
 use crate::backend::Backend;
 use axum::extract::{Request, State};
@@ -6,10 +6,10 @@ use axum::middleware::Next;
 use axum::response::Response;
 use http::{HeaderValue, Method, header};
 
-/// The code for what may be stale, the agent that says so, and why (RFC 7234, 5.5).
+/// The `Warning` header value for stale responses: code, agent and text (RFC 7234, section 5.5).
 const WARNING: &str = "110 - \"the swarm does not have a leader: this may be stale\"";
 
-/// While there is no leader, a manager answers what it knew last.
+/// Middleware that marks successful GET responses as stale while the swarm has no leader.
 pub(crate) async fn say_when_stale(State(backend): State<Backend>, request: Request, next: Next) -> Response {
     let reads = request.method() == Method::GET;
     let mut response = next.run(request).await;

@@ -1,4 +1,4 @@
-//! Bodies that go on: multiplexed output, hijacked connections, progress lines.
+//! Streaming response bodies: multiplexed output, hijacked connections and progress lines.
 
 use crate::detach::DetachKeys;
 use crate::error::ApiError;
@@ -26,15 +26,15 @@ pub(crate) const RAW_STREAM: &str = "application/vnd.docker.raw-stream";
 pub(crate) const MULTIPLEXED_STREAM: &str = "application/vnd.docker.multiplexed-stream";
 /// Bytes read from a client at a time.
 const INPUT_CHUNK: usize = 32 << 10;
-/// Progress reports that may wait for a slow client before the work waits too.
+/// Number of progress reports queued for a slow client before the operation blocks.
 pub(crate) const PROGRESS_QUEUE: usize = 64;
 
-/// The content type of a stream; the multiplexed one has a name of its own since 1.42.
+/// Returns the content type of an output stream. Multiplexed streams have their own type since API 1.42.
 pub(crate) fn stream_type(tty: bool, version: ApiVersion) -> &'static str {
     if !tty && version.at_least(42) { MULTIPLEXED_STREAM } else { RAW_STREAM }
 }
 
-/// One frame: stream number, three zero bytes, big-endian length, content.
+/// Encodes a frame of Docker's multiplexed stream: stream number, three zero bytes, big-endian length and payload.
 pub(crate) fn frame(stream: OutputStream, data: &[u8]) -> Bytes {
     let mut out = BytesMut::with_capacity(8 + data.len());
     out.put_u8(match stream {
@@ -48,7 +48,7 @@ pub(crate) fn frame(stream: OutputStream, data: &[u8]) -> Bytes {
     out.freeze()
 }
 
-/// A frame of stream 3: the daemon's own trouble, which clients fail with.
+/// Encodes a daemon error as a frame on stream 3, which makes the client fail.
 pub(crate) fn system_error(message: &str) -> Bytes {
     let mut out = BytesMut::with_capacity(8 + message.len());
     out.put_slice(&[3, 0, 0, 0]);
@@ -61,7 +61,7 @@ fn encode(chunk: Chunk, tty: bool) -> Bytes {
     if tty { chunk.data } else { frame(chunk.stream, &chunk.data) }
 }
 
-/// A body that ends with the stream.
+/// Builds a 200 response with a streaming body.
 pub(crate) fn streamed(content_type: &'static str, pieces: impl Stream<Item = Bytes> + Send + 'static) -> Response {
     let body = Body::from_stream(pieces.map(Ok::<_, Infallible>));
     (StatusCode::OK, [(header::CONTENT_TYPE, content_type)], body).into_response()
@@ -75,7 +75,7 @@ pub(crate) struct LogFormat {
     pub(crate) details: bool,
 }
 
-/// One log line as a client gets it.
+/// Encodes a log line for the client.
 pub(crate) fn log_line(line: &LogLine, details: &str, format: LogFormat) -> Bytes {
     let mut text = Vec::with_capacity(line.data.len() + 64);
     if format.timestamps {
@@ -90,12 +90,12 @@ pub(crate) fn log_line(line: &LogLine, details: &str, format: LogFormat) -> Byte
     if format.tty { text.into() } else { frame(line.stream, &text) }
 }
 
-/// Log times always show nine digits, so that columns align.
+/// Formats a log timestamp with nine fractional digits, so that columns align.
 fn log_time(at: Timestamp) -> String {
     at.to_chrono().to_rfc3339_opts(chrono::SecondsFormat::Nanos, true)
 }
 
-/// The lines of one container, each with the same `details`.
+/// Encodes a container's log lines as a body stream, adding the same `details` to each.
 pub(crate) fn log_body(
     lines: mpsc::Receiver<LogLine>,
     details: String,
@@ -104,18 +104,18 @@ pub(crate) fn log_body(
     ReceiverStream::new(lines).map(move |line| log_line(&line, &details, format))
 }
 
-/// Options of the streams to an attached process.
+/// Options for the bidirectional stream of an attach or exec.
 pub(crate) struct Conversation {
     pub(crate) tty: bool,
     pub(crate) keys: DetachKeys,
     pub(crate) version: ApiVersion,
 }
 
-/// Turns the connection into a two-way stream: by upgrade if the client asked for one,
-/// else with the request body as input and the response body as output.
+/// Connects the client to a process. Hijacks the connection if the client asked for an upgrade, and otherwise uses the
+/// request and response bodies for input and output.
 ///
-/// The process is taken only when an upgraded client has its answer: what an SDK reads
-/// together with the answer's head it loses.
+/// On an upgrade, `process` is awaited only after the response is sent, because SDKs lose output that they read
+/// together with the response head.
 pub(crate) async fn converse(
     mut request: Request,
     conversation: Conversation,
@@ -141,7 +141,7 @@ pub(crate) async fn converse(
     }
 }
 
-/// Whether the client can take an upgraded connection.
+/// Whether the request asks to hijack the connection (`Upgrade: tcp`).
 pub(crate) fn wants_upgrade(headers: &HeaderMap) -> bool {
     let upgrade = headers.get(header::UPGRADE).is_some_and(|v| v.as_bytes().eq_ignore_ascii_case(b"tcp"));
     let connection = headers
@@ -168,11 +168,11 @@ fn plain_conversation(request: Request, attached: Attached, content_type: &'stat
     streamed(content_type, ReceiverStream::new(attached.output).map(move |chunk| encode(chunk, tty)))
 }
 
-/// How long late input of a client is still read after the output has ended.
+/// How long to keep reading client input after the output has ended.
 pub(crate) const LINGER: std::time::Duration = std::time::Duration::from_millis(250);
 
-/// Moves bytes both ways until the output ends, the client detaches or cannot be
-/// written to. The end of the client's input closes the process's stdin and no more.
+/// Copies bytes in both directions until the output ends, the client detaches or a write fails. EOF from the client
+/// only closes the process's stdin.
 async fn pump(stream: impl AsyncRead + AsyncWrite, attached: Attached, keys: DetachKeys) {
     let Attached { tty, mut output, input } = attached;
     let (mut reader, mut writer) = tokio::io::split(stream);
@@ -184,7 +184,7 @@ async fn pump(stream: impl AsyncRead + AsyncWrite, attached: Attached, keys: Det
             }
         }
         let _ = writer.shutdown().await;
-        // Closed with input unread, the kernel would reset the connection under the client.
+        // Closing with unread input would make the kernel reset the client's connection.
         tokio::time::sleep(LINGER).await;
     };
     let inward = async {
@@ -192,7 +192,7 @@ async fn pump(stream: impl AsyncRead + AsyncWrite, attached: Attached, keys: Det
             return;
         }
         let _ = tokio::io::copy(&mut reader, &mut tokio::io::sink()).await;
-        // Half-closed: the output goes on.
+        // The client half-closed the connection. Output continues.
         std::future::pending::<()>().await;
     };
     tokio::select! {
@@ -214,7 +214,7 @@ async fn forward_input(
     mut keys: Option<DetachKeys>,
 ) -> InputEnd {
     let Some(input) = input else {
-        // Nobody reads it, yet a client that sends must not block for ever.
+        // Discard the input, so that a client that sends some does not block forever.
         let _ = tokio::io::copy(&mut reader, &mut tokio::io::sink()).await;
         return InputEnd::Closed;
     };
@@ -238,7 +238,7 @@ async fn forward_input(
     }
 }
 
-/// A progress report as its JSON line.
+/// Encodes a progress report as a JSON line.
 pub(crate) fn progress_line(progress: &Progress) -> Bytes {
     let value = match progress {
         Progress::Stream(text) => skep_json::json!({ "stream": text }),
@@ -269,7 +269,7 @@ fn status_line(id: Option<&str>, status: &str, current: u64, total: u64) -> serd
     line.into()
 }
 
-/// The bar that old clients print as it is: `[==>    ]  12.3MB/45MB`.
+/// Renders the progress bar that old clients print verbatim: `[==>    ]  12.3MB/45MB`.
 fn progress_bar(current: u64, total: u64) -> String {
     if total == 0 {
         return format!("{:>8}", size::precise(current as f64));
@@ -280,26 +280,25 @@ fn progress_bar(current: u64, total: u64) -> String {
     format!("[{bar}>{gap}] {:>8}/{}", size::precise(shown as f64), size::precise(total as f64))
 }
 
-/// An error after the 200: `errorDetail` and `error` in the stream.
+/// Encodes an error as a stream line with `errorDetail` and `error`, for failures after the 200 status was sent.
 pub(crate) fn error_line(error: &Error) -> Bytes {
     let mut detail = skep_json::json!({ "message": error.message });
     if let Some(code) = error.exit_code {
-        // The client ends with it.
+        // The client exits with this code.
         detail["code"] = code.into();
     }
     json_line(&skep_json::json!({ "errorDetail": detail, "error": error.message }))
 }
 
-/// One JSON value and CR LF, as progress streams separate theirs.
+/// Encodes a JSON value followed by CRLF, the separator in progress streams.
 pub(crate) fn json_line(value: &serde_json::Value) -> Bytes {
     let mut line = value.to_string();
     line.push_str("\r\n");
     line.into()
 }
 
-/// Runs work that reports progress. An error before the first report is a plain error
-/// answer; after it, it is a line of the stream. `quiet` leaves out the progress bars.
-/// `finish` gives the last lines.
+/// Runs `work` and streams its progress. An error before the first report becomes an HTTP error response, and a later
+/// error becomes a line in the stream. `quiet` omits progress bars, and `finish` produces the final lines.
 pub(crate) async fn with_progress<T, F>(
     work: impl FnOnce(mpsc::Sender<Progress>) -> F,
     quiet: bool,
@@ -313,12 +312,12 @@ where
     let task = tokio::spawn(work(sender));
     let is_told = move |progress: &Progress| !(quiet && matches!(progress, Progress::Status { .. }));
     let mut first = reports.recv().await;
-    // The answer's head tells some clients that the work is done: it waits for something to tell.
+    // Some clients treat the response head as completion, so delay it until there is something to send.
     while first.as_ref().is_some_and(|report| !is_told(report)) {
         first = reports.recv().await;
     }
     if first.is_none() {
-        // The work dropped its sender: it is over or about to be.
+        // The work dropped its sender, so it has finished or is about to.
         let lines = finish(joined(task.await)?);
         return Ok(streamed("application/json", futures_util::stream::iter(lines)));
     }
@@ -326,7 +325,7 @@ where
     tokio::spawn(async move {
         let mut report = first;
         while let Some(progress) = report {
-            // A client that left cancels the work: it fails at its next report.
+            // A client disconnect cancels the work, which fails at its next report.
             if is_told(&progress) && lines.send(progress_line(&progress)).await.is_err() {
                 return;
             }

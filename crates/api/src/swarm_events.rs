@@ -1,5 +1,4 @@
-//! Tells the engine's event bus what happens in the swarm, so that all who listen there hear of it,
-//! and those who ask for the past.
+//! Publishes swarm changes to the engine's event bus, for both live subscribers and the event history.
 
 use crate::json::event::{Seen, event_between, see_node, see_plain, see_service};
 use skep_engine::Engine;
@@ -9,8 +8,8 @@ use skep_os::now;
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 
-/// Looks at what changes in a manager's store. Never ends: who calls this drops it when the manager is
-/// gone.
+/// Watches the manager's store and emits an event for each change. Never returns: the caller drops the future when the
+/// manager stops.
 pub async fn tell_swarm_events(engine: &Engine, control: &Control) -> Infallible {
     let mut changes = control.changes();
     let first = control.watched().into_iter().filter_map(|key| Some((key.clone(), look(control, &key)?)));
@@ -21,7 +20,7 @@ pub async fn tell_swarm_events(engine: &Engine, control: &Control) -> Infallible
             Changed::Anything => last.keys().cloned().chain(control.watched()).collect(),
         };
         let mut changed = Vec::from_iter(changed);
-        // By name a service comes after the configs, networks and secrets that were made for it.
+        // Sorting by kind name puts a service after the configs, networks and secrets created for it.
         changed.sort_by_key(|(kind, _)| kind.name());
         for key in changed {
             let present = look(control, &key);
@@ -37,13 +36,13 @@ pub async fn tell_swarm_events(engine: &Engine, control: &Control) -> Infallible
 
 type Key = (ObjectKind, String);
 
-/// `None`: it is gone.
+/// Takes a snapshot of a swarm object. Returns `None` if it no longer exists or its kind has no events.
 fn look(control: &Control, (kind, id): &Key) -> Option<Seen> {
     match kind {
         ObjectKind::Cluster | ObjectKind::Task | ObjectKind::Volume | ObjectKind::Unknown => None,
         ObjectKind::Service => control.service(id).ok().map(|service| see_service(&service)),
         ObjectKind::Node => control.node(id).ok().map(|node| see_node(&node)),
-        // Nobody can update one; what changes is the address that was given out last.
+        // Networks cannot be updated. Their version only changes with the last allocated address.
         ObjectKind::Network => control.network(id).ok().map(|network| see_plain(0, &network.spec.name)),
         ObjectKind::Secret => control.secret(id).ok().map(|one| see_plain(one.meta.version, &one.spec.name)),
         ObjectKind::Config => control.config(id).ok().map(|one| see_plain(one.meta.version, &one.spec.name)),

@@ -1,7 +1,6 @@
-//! The node's end of tunnels: this engine's API for the containers of tasks, whether the
-//! node's network is as wanted and the paths in it, its load, copies of volumes, and removal of what
-//! is unused; nothing else.
-//! No call looks into, or stops, another container of this node.
+//! The restricted API that a node serves to managers through tunnels. It covers only task containers, network
+//! verification and tracing, resource usage, volume copies and the removal of unused objects. No call can access or
+//! stop other containers on the node.
 
 use crate::backend::{Backend, InitRequest, JoinRequest, NodeNetwork, Swarm, SwarmStatus, SystemInfo};
 use crate::connection::connection_builder;
@@ -79,7 +78,7 @@ impl TaskService {
         Self { app: Router::new().fallback_service(Versioned::new(inner)).layer(map_request(to_the_end)) }
     }
 
-    /// Serves one connection to its end.
+    /// Serves one connection until it closes.
     pub async fn serve(&self, connection: impl AsyncRead + AsyncWrite + Send + Unpin + 'static) {
         let service = TowerToHyperService::new(self.app.clone());
         let served = connection_builder().serve_connection(TokioIo::new(connection), service).with_upgrades().await;
@@ -89,7 +88,7 @@ impl TaskService {
     }
 }
 
-/// Lets only calls through that are about a task's container, or that serve upkeep.
+/// Middleware that only allows requests for task containers and for maintenance.
 async fn only_tasks(State(backend): State<Backend>, request: Request, next: Next) -> Response {
     let checked = check(&backend.engine, request.method(), request.uri().path());
     match checked {

@@ -1,4 +1,4 @@
-//! Request bodies, which are read to their end whatever becomes of the request.
+//! Ensures that request bodies are read to the end, even if the request fails.
 
 use axum::body::{Body, BodyDataStream, Bytes, HttpBody};
 use axum::extract::Request;
@@ -10,18 +10,17 @@ use tokio::io::AsyncBufRead;
 use tokio::runtime::Handle;
 use tokio_util::io::StreamReader;
 
-/// A client that goes on sending after a failure is listened to so long.
+/// How long to keep draining a request body after its handler has dropped it.
 const DRAIN_MAX: Duration = Duration::from_secs(60);
 
-/// A body that is read to its end even when its reader gave up half-way: stock clients
-/// send all they have before they look at the answer, and would report a broken
-/// connection instead of the reason.
+/// A request body that is drained when dropped early. Docker clients send the whole body before reading the response,
+/// and would otherwise report a broken connection instead of the real error.
 struct Upload {
-    /// `None` at the end.
+    /// `None` once the body has ended.
     stream: Option<BodyDataStream>,
 }
 
-/// Has a request's body read to its end.
+/// Middleware that wraps the request body so that it is drained on drop.
 pub(crate) async fn to_the_end(request: Request) -> Request {
     request.map(|body| match body.is_end_stream() {
         true => body,
@@ -29,7 +28,7 @@ pub(crate) async fn to_the_end(request: Request) -> Request {
     })
 }
 
-/// A request body as bytes to read.
+/// Adapts a request body to an async reader.
 pub(crate) fn reader(body: Body) -> impl AsyncBufRead + Send + Unpin + 'static {
     StreamReader::new(body.into_data_stream().map_err(std::io::Error::other))
 }

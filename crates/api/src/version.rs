@@ -1,4 +1,4 @@
-//! API versions: the `/vX.Y` prefix, its limits, and the headers on every answer.
+//! API versioning: the `/vX.Y` path prefix, the supported range and the headers sent with every response.
 
 use crate::error::{ApiError, json_reply};
 use axum::Router;
@@ -14,19 +14,19 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 use tower::{Service, ServiceExt};
 
-/// A version of the API, `1.50`.
+/// A Docker Engine API version, such as `1.50`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ApiVersion {
     pub major: u32,
     pub minor: u32,
 }
 
-/// The newest version we speak, and what an unversioned request gets.
+/// The newest supported API version, also used for requests without a version prefix.
 pub const API_VERSION: ApiVersion = ApiVersion { major: 1, minor: 50 };
-/// The oldest.
+/// The oldest supported API version.
 pub const API_VERSION_MIN: ApiVersion = ApiVersion { major: 1, minor: 24 };
-/// The engine version we tell. Clients compare its number with Docker's releases to
-/// decide what a daemon can do, so it names the release whose behaviour we match.
+/// The engine version reported to clients. They use it to detect features, so it names the Docker release whose
+/// behaviour skep matches.
 pub const SERVER_VERSION: &str = concat!("28.2.2+skep-", env!("CARGO_PKG_VERSION"));
 
 const SERVER_HEADER: &str = concat!("Docker/28.2.2+skep-", env!("CARGO_PKG_VERSION"), " (linux)");
@@ -38,7 +38,7 @@ impl fmt::Display for ApiVersion {
 }
 
 impl ApiVersion {
-    /// Whether the client knows what came with `1.minor`.
+    /// Whether this version is at least `1.minor`.
     pub(crate) fn at_least(self, minor: u32) -> bool {
         self >= Self { major: 1, minor }
     }
@@ -64,7 +64,7 @@ impl ApiVersion {
     }
 }
 
-/// Takes the version off the path before routing and puts the common headers on every answer.
+/// Middleware that strips the version prefix before routing and adds the common headers to every response.
 #[derive(Clone)]
 pub(crate) struct Versioned {
     inner: Router,
@@ -103,8 +103,8 @@ impl Service<Request> for Versioned {
     }
 }
 
-/// The version a path asks for and the rest of it. Doubled slashes, which clients
-/// produce from names such as `/web`, become one.
+/// Splits a URI into the requested API version and the remaining URI. Collapses double slashes, which clients produce
+/// from names such as `/web`.
 fn split_version(uri: &Uri) -> Result<(ApiVersion, Uri), Error> {
     let path = uri.path();
     let mut version = API_VERSION;
@@ -136,7 +136,7 @@ fn put_common_headers(response: &mut Response<Body>) {
     headers.insert("Server", HeaderValue::from_static(SERVER_HEADER));
 }
 
-/// The answer to a path nobody serves.
+/// The 404 response for unknown paths.
 pub(crate) async fn page_not_found() -> Response {
     json_reply(StatusCode::NOT_FOUND, &skep_json::json!({ "message": "page not found" }))
 }

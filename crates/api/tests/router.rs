@@ -1,5 +1,4 @@
-//! The whole table over a real engine in a directory of its own: what clients get without
-//! a container ever running, and how the listener behaves.
+//! Tests all routes and the listener against a real engine in a temporary directory, without running any container.
 
 #![allow(clippy::unwrap_used, reason = "a test's unwrap is its assertion")]
 
@@ -25,7 +24,7 @@ use tower::ServiceExt;
 
 const NOT_A_MANAGER: &str = "This node is not a swarm manager. Use \"docker swarm init\" or \"docker swarm join\" to \
                              connect this node to swarm and try again.";
-/// Nothing here may take longer; a hang is a failure.
+/// Timeout for every operation in these tests, so that a hang fails.
 const PATIENCE: Duration = Duration::from_secs(30);
 
 /// A node outside any swarm.

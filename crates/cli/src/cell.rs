@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-/// A JSON value as a cell.
+/// Formats a JSON value as a table cell. Strings are unquoted and `null` is empty.
 pub(crate) fn text(value: &Value) -> String {
     match value {
         Value::Null => String::new(),

@@ -1,4 +1,4 @@
-//! HTTP over the daemon's socket.
+//! The HTTP client for the daemon's API.
 
 mod address;
 pub(crate) mod refusal;
@@ -22,16 +22,16 @@ use tokio::io::{AsyncRead, AsyncWriteExt};
 use tokio_rustls::TlsConnector;
 use tokio_util::io::ReaderStream;
 
-/// Bytes of a body that are sent as one: each piece costs both sides a round of work.
+/// Chunk size for streamed request bodies. It is large because every chunk has overhead on both sides.
 const PIECE_BYTES: usize = 128 * 1024;
-/// Begins the failure of a user who may not use the socket.
+/// Prefix of the error message for a user without permission on the socket.
 pub(crate) const FORBIDDEN: &str = "permission denied at the socket";
 const API_VERSION: u32 = 50;
-/// All of Docker's releases since 2018 answer it.
+/// The oldest API minor version used, which all Docker releases since 2018 support.
 const API_VERSION_OLDEST: u32 = 39;
 const DEFAULT_HOST: &str = "unix:///run/skep/skep.sock";
 
-/// An error from the daemon, in its own words; people see the next step too.
+/// An error response from the daemon. Its `Display` adds a hint about what to do next, if one is known.
 #[derive(Debug, thiserror::Error)]
 #[error("Error response from daemon: {}", refusal::shown(message))]
 pub struct ApiError {
@@ -39,18 +39,18 @@ pub struct ApiError {
     pub message: String,
 }
 
-/// A daemon's address; every request has a connection of its own.
+/// An API client for one daemon. Each request opens its own connection.
 #[derive(Clone)]
 pub struct Client {
     address: Address,
     host: String,
     /// The daemon's name in messages.
     daemon: &'static str,
-    /// The API's version 1 in this one of its revisions.
+    /// The API minor version used in requests (`/v1.N`).
     revision: u32,
-    /// Whether it asks and changes nothing.
+    /// Whether this is a dry run, in which mutating requests are skipped.
     only_asks: bool,
-    /// Whether a warning of the daemon's was printed: one is enough for a command, which may ask often.
+    /// Whether a daemon warning has been printed. A command prints at most one, however many requests it makes.
     has_warned: Arc<AtomicBool>,
 }
 
@@ -64,8 +64,8 @@ pub(crate) enum Payload {
 type Body = BoxBody<Bytes, std::io::Error>;
 
 impl Client {
-    /// From `--host`, else `SKEP_HOST`, else `DOCKER_HOST`, else the default socket. TLS is for daemons on the
-    /// network.
+    /// Creates a client for the address in `--host`, `SKEP_HOST` or `DOCKER_HOST`, in that order, or for the default
+    /// socket. `tls` is used for TCP addresses.
     pub(crate) fn new(host: Option<&str>, tls: Option<TlsConnector>) -> anyhow::Result<Self> {
         let from_environment = || {
             ["SKEP_HOST", "DOCKER_HOST"].into_iter().find_map(|name| std::env::var(name).ok().filter(|v| !v.is_empty()))
@@ -81,13 +81,13 @@ impl Client {
         })
     }
 
-    /// The same daemon for a dry run: requests that would change something are not sent, and their answer is
-    /// empty.
+    /// Returns a dry-run client, which skips mutating requests and returns an empty response for them.
     pub(crate) fn without_changes(&self) -> Self {
         Self { only_asks: true, ..self.clone() }
     }
 
-    /// The same for Docker's daemon, which may be older than this client. Every daemon answers the oldest requests.
+    /// Negotiates the API version with a Docker daemon, which may be older than this client. The version request itself
+    /// uses the oldest API version, which every daemon supports.
     pub(crate) async fn at_its_version(self) -> crate::Outcome<Self> {
         let oldest = Self { daemon: "Docker", revision: API_VERSION_OLDEST, ..self };
         let version = oldest.get("/version").await?;
@@ -110,12 +110,12 @@ impl Client {
         })
     }
 
-    /// Passes standard input on to the daemon's socket, and what that answers to the output, until it ends.
+    /// Proxies stdin to the daemon's socket and its responses to stdout, until the daemon closes the connection.
     pub(crate) async fn dial_stdio(&self) -> crate::Outcome {
         let (mut from_daemon, mut to_daemon) = tokio::io::split(self.connect().await?);
         let sending = tokio::spawn(async move {
             let _ = tokio::io::copy(&mut tokio::io::stdin(), &mut to_daemon).await;
-            // The daemon may still answer.
+            // Only half-close, because the daemon may still respond.
             let _ = to_daemon.shutdown().await;
         });
         let mut output = tokio::io::stdout();
@@ -125,7 +125,7 @@ impl Client {
         Ok(())
     }
 
-    /// Sends a request; a status of 400 or more is an [`ApiError`].
+    /// Sends a request. A status of 400 or above is returned as an [`ApiError`].
     pub(crate) async fn send(
         &self,
         method: Method,
@@ -178,7 +178,7 @@ impl Client {
         Err(ApiError { status, message: Box::pin(self.with_names(message, &path)).await }.into())
     }
 
-    /// A refusal with the names of objects that it only gives ids of, as far as they can be had.
+    /// Replaces object IDs in an error message with the objects' names, where those can be looked up.
     async fn with_names(&self, mut message: String, typed: &str) -> String {
         for (id, path) in refusal::ids(&message, typed) {
             let Ok(object) = self.get(&path).await else { continue };
@@ -194,7 +194,7 @@ impl Client {
         self.value_with(method, path, &[], payload).await
     }
 
-    /// An answer's JSON, to a request with headers.
+    /// Sends a request with extra headers and parses the response as JSON.
     pub(crate) async fn value_with(
         &self,
         method: Method,
@@ -217,7 +217,7 @@ impl Client {
         self.value(Method::GET, path, Payload::Empty).await
     }
 
-    /// The answer's bytes as they are, for `inspect`.
+    /// Sends a GET request and returns the unparsed response body, for `inspect`.
     pub(crate) async fn get_raw(&self, path: &str) -> crate::Outcome<Bytes> {
         let response = self.send(Method::GET, path, &[], Payload::Empty).await?;
         Ok(response.into_body().collect().await.map_err(anyhow::Error::from)?.to_bytes())
@@ -232,7 +232,8 @@ impl Client {
         self.value(Method::DELETE, path, Payload::Empty).await
     }
 
-    /// A request that turns into a two-way stream.
+    /// Sends a POST request that hijacks the connection. Returns the bidirectional stream and whether its output is
+    /// multiplexed.
     pub(crate) async fn hijack(
         &self,
         path: &str,
@@ -248,7 +249,7 @@ impl Client {
     }
 }
 
-/// The text of a `Warning` header (RFC 9111): `110 - "text"`, perhaps with a date behind it.
+/// Extracts the text of a `Warning` header (RFC 9111) of the form `110 - "text"`, optionally followed by a date.
 fn warning(header: &[u8]) -> Option<String> {
     let header = String::from_utf8_lossy(header);
     let (_, quoted) = header.split_once('"')?;
@@ -267,7 +268,7 @@ fn full(bytes: Bytes) -> Body {
     Full::new(bytes).map_err(|never| match never {}).boxed()
 }
 
-/// `a=b&c=d`, percent-encoded; empty values are left out.
+/// Builds a percent-encoded query string like `?a=b&c=d`, omitting empty values.
 pub(crate) fn query(pairs: &[(&str, &str)]) -> String {
     let mut serializer = url::form_urlencoded::Serializer::new(String::new());
     for (key, value) in pairs.iter().filter(|(_, value)| !value.is_empty()) {
@@ -277,7 +278,7 @@ pub(crate) fn query(pairs: &[(&str, &str)]) -> String {
     if text.is_empty() { text } else { format!("?{text}") }
 }
 
-/// Adds a parameter to a [`query`] that has some; an empty value is left out here, too.
+/// Appends a parameter to a non-empty [`query`] string, unless the value is empty.
 pub(crate) fn add_parameter(query: &mut String, key: &str, value: &str) {
     if value.is_empty() {
         return;
@@ -286,10 +287,10 @@ pub(crate) fn add_parameter(query: &mut String, key: &str, value: &str) {
     query.push_str(&url::form_urlencoded::Serializer::new(String::new()).append_pair(key, value).finish());
 }
 
-/// `--filter key=value` flags as the API wants them: a JSON map of lists.
+/// Converts `--filter key=value` flags to the API's format, a JSON map of lists.
 ///
 /// # Errors
-/// A filter without `=`.
+/// A filter has no `=`.
 pub(crate) fn filters(given: &[String]) -> anyhow::Result<String> {
     if given.is_empty() {
         return Ok(String::new());
@@ -311,7 +312,7 @@ pub(crate) fn filters(given: &[String]) -> anyhow::Result<String> {
 
 /// Percent-encodes one path segment.
 pub(crate) fn segment(text: &str) -> String {
-    // A form encoder writes a space as `+`, which is a plus in a path.
+    // Form encoding turns a space into `+`, which is a literal plus in a path.
     url::form_urlencoded::byte_serialize(text.as_bytes()).collect::<String>().replace('+', "%20")
 }
 

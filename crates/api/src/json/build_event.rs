@@ -1,4 +1,4 @@
-//! Steps of a build as JSON lines: `skep build` asks for them.
+//! Build progress events as JSON lines, which `skep build` requests.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -6,10 +6,10 @@ use serde_json::Value;
 use skep_engine::build::BuildEvent;
 use skep_json::json;
 
-/// Tells these lines from others of the stream.
+/// The `id` that distinguishes build step events from other lines in the stream.
 const ID: &str = "skep.build.step";
 
-/// The line of one event.
+/// Converts a build event to its JSON line.
 pub(crate) fn line(event: &BuildEvent) -> Value {
     let aux = match event {
         BuildEvent::Started { step, name, at } => json!({"Step": step, "Name": name, "Started": at.to_rfc3339()}),

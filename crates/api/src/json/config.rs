@@ -1,4 +1,4 @@
-//! `Config`: the portable half of a container, and what an image carries.
+//! `Config`: the host-independent configuration of a container or image.
 
 use super::{Empty, Words, duration, list_or_null, map_or_null, nanos, wire, zero};
 use skep_model::container::{ContainerConfig, HealthConfig};
@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// Shorter probe durations are refused.
+/// Minimum for non-zero health check durations.
 const HEALTH_DURATION_MIN: Duration = Duration::from_millis(1);
 
 wire!(
@@ -52,7 +52,7 @@ wire!(
 );
 
 wire!(
-    /// A health probe; durations in nanoseconds, zero inherits.
+    /// A health check definition. Durations are in nanoseconds, and zero means inherit.
     Healthcheck {
         #[serde(skip_serializing_if = "zero")]
         test: Vec<String>,
@@ -70,10 +70,10 @@ wire!(
 );
 
 impl Config {
-    /// The model's form.
+    /// Converts to the model type.
     ///
     /// # Errors
-    /// Malformed ports, environment or health check.
+    /// The ports, environment or health check are malformed.
     pub(crate) fn into_model(self) -> Result<ContainerConfig> {
         check_env(self.env.as_deref().unwrap_or_default())?;
         let exposed_ports = self.exposed_ports.keys().map(|key| parse_port(key)).collect::<Result<BTreeSet<_>>>()?;
@@ -96,7 +96,7 @@ impl Config {
             entrypoint: self.entrypoint.map(|words| words.0),
             image: self.image,
             volumes: self.volumes.unwrap_or_default().into_keys().collect(),
-            // Without slashes that mean nothing.
+            // Normalize redundant slashes.
             working_dir: Path::new(&self.working_dir).components().collect::<PathBuf>().to_string_lossy().into_owned(),
             labels: self.labels.unwrap_or_default(),
             stop_signal: self.stop_signal,
@@ -110,12 +110,12 @@ impl Config {
         })
     }
 
-    /// The wire form, for containers: labels are `{}` when there are none.
+    /// Converts a container's config to the API type. Empty labels are serialized as `{}`.
     pub(crate) fn of_container(config: &ContainerConfig) -> Self {
         Self { labels: Some(config.labels.clone()), ..Self::of_image(config) }
     }
 
-    /// The wire form, for images: labels are `null` when there are none.
+    /// Converts an image's config to the API type. Empty labels are serialized as `null`.
     pub(crate) fn of_image(config: &ContainerConfig) -> Self {
         let set = |names: &BTreeSet<String>| names.iter().map(|name| (name.clone(), Empty)).collect();
         Self {
@@ -189,7 +189,7 @@ impl Healthcheck {
     }
 }
 
-/// A single container port.
+/// Parses a single non-zero container port, such as `80/tcp`.
 pub(crate) fn parse_port(text: &str) -> Result<PortKey> {
     let key: PortKey = text.parse()?;
     if key.port == 0 {
@@ -198,7 +198,7 @@ pub(crate) fn parse_port(text: &str) -> Result<PortKey> {
     Ok(key)
 }
 
-/// Variables need a name and no NUL.
+/// Checks that each environment variable has a name and contains no NUL byte.
 pub(crate) fn check_env(env: &[String]) -> Result<()> {
     for line in env {
         if line.is_empty() || line.starts_with('=') {

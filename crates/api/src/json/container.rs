@@ -15,12 +15,12 @@ use skep_model::network::{PortBinding as ModelBinding, PortKey};
 use skep_model::{Error, Result};
 use std::collections::BTreeMap;
 
-/// The network that containers get when they ask for none.
+/// The network used by containers that do not specify one.
 const DEFAULT_NETWORK: &str = "bridge";
-/// Name of the storage driver that clients know for stacked overlay mounts.
+/// The storage driver name reported to clients: Docker's name for overlay mounts.
 pub(crate) const STORAGE_DRIVER: &str = "overlayfs";
 
-/// Body of `create`: a `Config` with two siblings.
+/// Body of `POST /containers/create`: a flattened `Config` plus `HostConfig` and `NetworkingConfig`.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct CreateBody {
@@ -34,14 +34,15 @@ pub(crate) struct CreateBody {
 
 wire!(
     NetworkingConfig {
-        // A network may be named with no wishes at all: `null`.
+        // A network's settings may be `null`.
         endpoints_config: BTreeMap<String, Option<EndpointSettings>>,
     }
 );
 
 type Options = BTreeMap<String, String>;
 
-/// Warns of options that are accepted but have no effect. `networks` are names with their driver options.
+/// Returns warnings for options that are accepted but have no effect. `networks` yields network names with their driver
+/// options.
 pub(crate) fn without_effect<'a>(
     log_options: &Options,
     networks: impl Iterator<Item = (&'a str, &'a Options)>,
@@ -62,10 +63,10 @@ pub(crate) fn without_effect<'a>(
 }
 
 impl CreateBody {
-    /// The wish for the engine, and warnings about what was dropped.
+    /// Converts to the engine's container spec, plus warnings about ignored fields.
     ///
     /// # Errors
-    /// The first field that is malformed or unsupported.
+    /// Reports the first malformed or unsupported field.
     pub(crate) fn into_spec(self, name: &str) -> Result<(ContainerSpec, Vec<String>)> {
         let mut warnings = Vec::new();
         let name = name.strip_prefix('/').unwrap_or(name);
@@ -80,7 +81,7 @@ impl CreateBody {
         let host = self.host_config.into_model(&mut warnings)?;
         let mut networks = BTreeMap::new();
         for (network, settings) in self.networking.endpoints_config {
-            // Clients call it by both names.
+            // Clients call the default bridge either "default" or "bridge".
             let network = if network == "default" { DEFAULT_NETWORK.to_owned() } else { network };
             networks.insert(network, settings.unwrap_or_default().into_model()?);
         }
@@ -93,7 +94,7 @@ impl CreateBody {
     }
 }
 
-/// Links of the host part belong to the leg of the container's own network.
+/// Adds `HostConfig.Links` to the endpoint on the container's primary network.
 fn add_links(mode: &str, links: Vec<String>, networks: &mut BTreeMap<String, EndpointConfig>) -> Result<()> {
     let network = match mode {
         "" | "default" => DEFAULT_NETWORK,
@@ -131,7 +132,7 @@ pub(crate) struct UpdateBody {
 
 impl UpdateBody {
     pub(crate) fn into_model(mut self) -> Result<(skep_model::container::Resources, Option<RestartPolicy>)> {
-        // An absent policy keeps what the container has; so does one without a name.
+        // An absent or unnamed policy leaves the container's policy unchanged.
         let restart = self.restart.take().filter(|policy| !policy.name.is_empty());
         let mut warnings = vec![];
         let host = self.limits.into_model(&mut warnings)?;
@@ -139,7 +140,7 @@ impl UpdateBody {
     }
 }
 
-/// `GET /containers/ID/json`, in Docker's order.
+/// Response of `GET /containers/ID/json`, with fields in Docker's order.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub(crate) struct Inspect {
@@ -251,7 +252,8 @@ struct NetworkSettings {
 }
 
 impl Inspect {
-    /// `size` are the bytes of the writable layer and of the whole root, where asked for.
+    /// Builds the inspect response. `size`, if requested, holds the bytes of the writable layer and of the whole root
+    /// filesystem.
     pub(crate) fn of(info: &ContainerInfo, size: Option<(u64, u64)>, version: ApiVersion) -> Self {
         Self {
             id: info.id.to_string(),
@@ -283,7 +285,7 @@ impl Inspect {
     }
 }
 
-/// Links on the container's first network, as `/other:/name/alias`.
+/// Returns the links on the container's primary network, formatted as `/other:/name/alias`.
 fn links(info: &ContainerInfo) -> Option<Vec<String>> {
     let leg = info.endpoints.get(if info.host.network_mode == "default" {
         DEFAULT_NETWORK
@@ -363,7 +365,7 @@ impl NetworkSettings {
                 (name.clone(), settings)
             })
             .collect();
-        // The top level repeats the leg on the default bridge.
+        // The top-level fields repeat those of the endpoint on the default bridge.
         let first = networks.get(DEFAULT_NETWORK).cloned().unwrap_or_default();
         Self {
             bridge: "",
@@ -388,7 +390,8 @@ impl NetworkSettings {
     }
 }
 
-/// Published ports, and `null` for those only exposed; empty while nothing runs.
+/// Maps published ports to their bindings, and ports that are only exposed to `null`. Empty if the container is not
+/// running.
 fn port_map(info: &ContainerInfo) -> BTreeMap<String, Option<Vec<PortBinding>>> {
     if !info.state.status.is_running() {
         return BTreeMap::new();

@@ -1,4 +1,4 @@
-//! `GET /containers/json`: which containers, and how they are summed up.
+//! Filtering and response types for `GET /containers/json`.
 
 use super::container::health_word;
 use super::endpoint::EndpointSettings;
@@ -15,7 +15,7 @@ use skep_units::duration;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Keys the list knows.
+/// The filter keys that the container list supports.
 pub(crate) const FILTERS: [&str; 15] = [
     "ancestor",
     "before",
@@ -35,7 +35,7 @@ pub(crate) const FILTERS: [&str; 15] = [
 ];
 
 const STATUSES: [&str; 7] = ["created", "running", "paused", "restarting", "removing", "exited", "dead"];
-/// Containers of swarm tasks carry it.
+/// The label that marks containers of swarm tasks.
 const TASK_LABEL: &str = "com.docker.swarm.task";
 
 #[derive(Debug, Serialize)]
@@ -116,7 +116,7 @@ impl Summary {
     }
 }
 
-/// The command line; words with spaces are quoted.
+/// Formats the container's command line, quoting arguments that contain spaces.
 fn command(info: &ContainerInfo) -> String {
     let quoted = info.args.iter().map(|arg| if arg.contains(' ') { format!("'{arg}'") } else { arg.clone() });
     std::iter::once(info.path.clone()).chain(quoted).collect::<Vec<_>>().join(" ")
@@ -139,7 +139,7 @@ fn ports(info: &ContainerInfo) -> Vec<Port> {
     all
 }
 
-/// `Up 2 minutes (healthy)`, `Exited (0) 3 hours ago`, ...
+/// Formats a container's status, such as `Up 2 minutes (healthy)` or `Exited (0) 3 hours ago`.
 pub(crate) fn status_text(info: &ContainerInfo, now: Timestamp) -> String {
     let text = state_text(info, now);
     if info.unreadable.is_some() { format!("{text} (its record cannot be read)") } else { text }
@@ -175,10 +175,10 @@ pub(crate) struct ListRequest {
     pub(crate) filters: Filters,
 }
 
-/// Picks from `containers`, newest first. `image_of` resolves an ancestor's name.
+/// Selects the matching `containers`, newest first. `image_of` resolves image names for the `ancestor` filter.
 ///
 /// # Errors
-/// Filter values that mean nothing, or name a container that does not exist.
+/// A filter value is invalid or names a container that does not exist.
 pub(crate) fn select(
     containers: &[Arc<ContainerInfo>],
     request: &ListRequest,
@@ -270,7 +270,7 @@ fn matches(info: &ContainerInfo, filters: &Filters) -> bool {
         && filters.any("isolation", |wanted| matches!(wanted, "" | "default"))
 }
 
-/// First and last port and protocol of `80`, `80-90` or `80/udp`.
+/// Parses `80`, `80-90` or `80/udp` into first port, last port and protocol.
 fn port_range(text: &str) -> Result<(u16, u16, &str)> {
     let bad = || Error::invalid(format!("invalid port specification: \"{text}\""));
     let (ports, protocol) = text.split_once('/').unwrap_or((text, "tcp"));

@@ -14,7 +14,7 @@ fn container(id: &str, name: &str, status: ContainerStatus) -> ContainerInfo {
     info
 }
 
-/// Newest first: a running `web`, an exited `job`, a created `new`.
+/// Returns test containers, newest first: a running `web`, an exited `job` and a created `new`.
 fn some() -> Vec<Arc<ContainerInfo>> {
     let mut web = container("aa1", "web", ContainerStatus::Running);
     web.created = at(30);

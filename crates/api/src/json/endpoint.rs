@@ -1,4 +1,4 @@
-//! `EndpointSettings`: one network leg, as wished and as it is.
+//! `EndpointSettings`: the requested and actual settings of a network endpoint.
 
 use super::host_config::or;
 use super::{list_or_null, map_or_null, refuse, wire, zero};
@@ -48,10 +48,11 @@ wire!(
 );
 
 impl EndpointSettings {
-    /// The wish. Addresses of a leg as it was are ignored, as clients send them back.
+    /// Converts to the requested endpoint config. Fields for assigned addresses are ignored, because clients send them
+    /// back.
     ///
     /// # Errors
-    /// Malformed addresses, unsupported wishes.
+    /// An address is malformed or a setting is unsupported.
     pub(crate) fn into_model(self) -> Result<EndpointConfig> {
         let ipam = self.ipam_config.unwrap_or_default();
         refuse(&[("LinkLocalIPs", !ipam.link_local_ips.is_empty())])?;
@@ -81,7 +82,7 @@ impl EndpointSettings {
             ipam_config: (ipam != EndpointIpam::default()).then_some(ipam),
             links: list_or_null(leg.config.links.clone()),
             aliases: list_or_null(leg.config.aliases.clone()),
-            // Before the start there is only the wish.
+            // Before the container starts, only the requested MAC address is known.
             mac_address: or(&leg.mac_address, &leg.config.mac_address),
             driver_opts: map_or_null(leg.config.driver_opts.clone()),
             gw_priority: leg.config.gateway_priority,
@@ -108,7 +109,7 @@ fn parse_address(text: &str, family: &str, belongs: fn(&IpAddr) -> bool) -> Resu
     }
 }
 
-/// Six pairs of hexadecimal digits, or nothing.
+/// Checks that a MAC address is empty or six pairs of hexadecimal digits.
 pub(crate) fn check_mac(text: &str) -> Result<()> {
     let pair = |part: &str| part.len() == 2 && part.chars().all(|c| c.is_ascii_hexdigit());
     let shaped = text.split([':', '-']).count() == 6 && text.split([':', '-']).all(pair);

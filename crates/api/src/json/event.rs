@@ -1,5 +1,4 @@
-//! Events: what they look like, which are asked for, and the swarm's, which are found by
-//! comparing two looks at the store.
+//! The JSON format and filters of events. Swarm events are derived by comparing two snapshots of the store.
 
 use crate::filters::Filters;
 use crate::json::node::{availability_word, state_word};
@@ -27,7 +26,7 @@ pub(crate) const FILTERS: [&str; 14] = [
     "volume",
 ];
 
-/// One event as a line. `status`, `id` and `from` are what clients of version 1.21 read.
+/// One line of the event stream. `status`, `id` and `from` are legacy fields for API 1.21 clients.
 #[derive(Debug, Serialize)]
 pub(crate) struct Line<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -81,12 +80,12 @@ fn scope_word(scope: Scope) -> &'static str {
     }
 }
 
-/// Whether a subscriber asked for this event.
+/// Whether an event matches a subscriber's filters.
 pub(crate) fn matches(event: &Event, filters: &Filters) -> bool {
     let name = event.attributes.get("name").map(String::as_str);
     let is_object =
         |kind: &str, wanted: &str| event.kind == kind && (event.id.starts_with(wanted) || name == Some(wanted));
-    // Containers' and images' own names also choose what happened to them elsewhere.
+    // The `image` and `container` filters also match other objects' events that refer to them.
     let image = |wanted: &str| {
         is_object("image", wanted)
             || (event.kind == "container"
@@ -106,12 +105,12 @@ pub(crate) fn matches(event: &Event, filters: &Filters) -> bool {
         && plain.iter().all(|kind| filters.any(kind, |wanted| is_object(kind, wanted)))
 }
 
-/// One swarm object as it was last seen.
+/// A snapshot of a swarm object, used to detect changes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Seen {
     pub(crate) version: u64,
     pub(crate) name: String,
-    /// Facts whose change is worth telling, e.g. `replicas`.
+    /// Attributes whose changes are reported in events, such as `replicas`.
     pub(crate) facts: BTreeMap<&'static str, String>,
 }
 

@@ -1,4 +1,4 @@
-//! Exec: a further process in a running container.
+//! API types for exec, which runs an additional process in a running container.
 
 use super::config::check_env;
 use super::{unsupported, wire};
@@ -33,8 +33,10 @@ wire!(
 );
 
 impl ExecCreate {
+    /// Converts to the model type.
+    ///
     /// # Errors
-    /// No command, or detach keys or variables that mean nothing.
+    /// The command is empty, or the detach keys or environment variables are invalid.
     pub(crate) fn into_model(self) -> Result<ExecConfig> {
         if self.cmd.is_empty() {
             return Err(Error::invalid("No exec command specified"));
@@ -60,7 +62,7 @@ impl ExecCreate {
     }
 }
 
-/// `GET /exec/ID/json`.
+/// Response of `GET /exec/ID/json`.
 #[derive(Debug, Serialize)]
 pub(crate) struct ExecInspect {
     #[serde(rename = "ID")]

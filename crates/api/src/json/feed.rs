@@ -1,4 +1,4 @@
-//! Every body of a request from one JSON value, for tests and fuzzers.
+//! Parses one JSON value as every type of request body, for tests and fuzzers.
 
 use super::{container, exec, network, node, secret, service, swarm, volume};
 use serde::de::DeserializeOwned;
@@ -13,7 +13,7 @@ fn feed<T: DeserializeOwned>(value: &Value, convert: impl FnOnce(T)) {
 pub(crate) fn feed_all(value: &Value) {
     feed(value, |wire: container::CreateBody| {
         if let Ok((spec, _)) = wire.into_spec("name") {
-            // What was accepted can be shown.
+            // Any accepted container must be serializable by `inspect`.
             let info = skep_model::container::ContainerInfo {
                 config: spec.config,
                 host: spec.host,

@@ -1,4 +1,4 @@
-//! `HostConfig`: the half of a container that depends on the machine.
+//! `HostConfig`: the host-dependent configuration of a container.
 
 mod limits;
 mod validate;
@@ -20,7 +20,7 @@ use skep_model::{Error, Result};
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-/// Bytes of /dev/shm when none are asked for, as `inspect` shows it.
+/// The default size of /dev/shm in bytes, as shown by `inspect`.
 const SHM_SIZE_DEFAULT: i64 = 64 << 20;
 
 /// A list of strings that may be `null`.
@@ -123,11 +123,11 @@ wire!(PortBinding { host_ip: String, host_port: String });
 wire!(Ulimit { name: String, hard: i64, soft: i64 });
 
 impl HostConfig {
-    /// The model's form. Adds to `warnings` what is dropped on purpose. `links` are
-    /// the caller's to place on the leg of the network mode.
+    /// Converts to the model type, and adds deliberately ignored fields to `warnings`. The caller must add `links` to
+    /// the endpoint of the primary network.
     ///
     /// # Errors
-    /// 400 for what is malformed or contradictory, 501 for what skep does not have.
+    /// 400 for malformed or conflicting fields, 501 for features that skep does not support.
     pub(crate) fn into_model(self, warnings: &mut Vec<String>) -> Result<Model> {
         self.refuse_unsupported()?;
         validate::check(&self)?;
@@ -224,7 +224,7 @@ impl HostConfig {
         ])
     }
 
-    /// The wire form for `inspect`.
+    /// Converts the model type to the API type for `inspect`.
     pub(crate) fn of(host: &Model) -> Self {
         let list = |items: &Vec<String>| (!items.is_empty()).then(|| items.clone());
         let resources = &host.resources;
@@ -261,7 +261,7 @@ impl HostConfig {
             userns_mode: host.userns_mode.clone(),
             shm_size: if shm_size == 0 { SHM_SIZE_DEFAULT } else { shm_size },
             sysctls: host.sysctls.clone(),
-            // Tools look for the name that it has in Docker.
+            // Tools expect Docker's name for the runtime.
             runtime: or(&host.runtime, "runc"),
             isolation: host.isolation.clone(),
             cpu_shares: resources.cpu_shares,
@@ -297,7 +297,7 @@ impl HostConfig {
     }
 }
 
-/// Paths that a container is kept from; the usual ones where it says nothing, and none where it is privileged.
+/// Returns the masked or read-only paths: `given` if set, otherwise the defaults, or none for a privileged container.
 fn hidden(given: Option<&Vec<String>>, usual: &[&str], is_privileged: bool) -> List {
     let usual = (!is_privileged).then(|| usual.iter().map(|path| (*path).to_owned()).collect());
     given.cloned().or(usual)
@@ -321,7 +321,7 @@ fn read_bindings(wire: BTreeMap<String, Option<Vec<PortBinding>>>) -> Result<BTr
     Ok(bindings)
 }
 
-/// Bindings as they were asked for.
+/// Converts the requested port bindings to the API type.
 fn write_bindings(bindings: &BTreeMap<PortKey, Vec<ModelBinding>>) -> BTreeMap<String, Vec<PortBinding>> {
     let write = |binding: &ModelBinding| PortBinding {
         host_ip: binding.host_ip.map(|ip| ip.to_string()).unwrap_or_default(),
@@ -334,7 +334,8 @@ fn write_bindings(bindings: &BTreeMap<PortKey, Vec<ModelBinding>>) -> BTreeMap<S
     bindings.iter().map(|(key, list)| (key.to_string(), list.iter().map(write).collect())).collect()
 }
 
-/// Where a published port listens: without an address at all of them, of each family that this host has.
+/// Returns the addresses that a published port listens on. Without a host IP, these are the wildcard addresses of each
+/// IP family the host has.
 pub(crate) fn listening_at(binding: &ModelBinding) -> impl Iterator<Item = IpAddr> + use<> {
     let every: &[IpAddr] = match host_has_ipv6() {
         true => &[IpAddr::V4(Ipv4Addr::UNSPECIFIED), IpAddr::V6(Ipv6Addr::UNSPECIFIED)],
@@ -362,8 +363,10 @@ impl PortBinding {
 }
 
 impl RestartPolicy {
+    /// Converts to the model type.
+    ///
     /// # Errors
-    /// An unknown mode, or a count that its mode does not have.
+    /// The mode is unknown, or the retry count is invalid for the mode.
     pub(crate) fn into_model(self) -> Result<ModelRestart> {
         let mode = match self.name.as_str() {
             "" | "no" => RestartMode::No,

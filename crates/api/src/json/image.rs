@@ -55,11 +55,11 @@ impl Summary {
     }
 }
 
-/// Chooses from `images` and sorts newest first. Unnamed images that others build on are
-/// only shown with `all`. `find` resolves the names in `before` and `since`.
+/// Filters `images` and sorts them newest first. Unnamed intermediate images are only included with `all`. `find`
+/// resolves the names in the `before` and `since` filters.
 ///
 /// # Errors
-/// Filter values that mean nothing or name no image.
+/// A filter value is invalid or names an image that does not exist.
 pub(crate) fn select(
     images: Vec<ImageInfo>,
     all: bool,
@@ -97,7 +97,7 @@ pub(crate) fn select(
     Ok(chosen)
 }
 
-/// A `reference` filter: a shell pattern in which `*` stops at slashes.
+/// A `reference` filter: a glob pattern in which `*` does not match slashes.
 struct Pattern {
     regex: Regex,
     has_tag: bool,
@@ -127,7 +127,7 @@ impl Pattern {
     }
 }
 
-/// `GET /images/NAME/json`, in Docker's order.
+/// Response of `GET /images/NAME/json`, with fields in Docker's order.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub(crate) struct Inspect {
@@ -140,8 +140,8 @@ pub(crate) struct Inspect {
     docker_version: &'static str,
     author: String,
     config: Config,
-    /// No longer in the API since 1.45. docker-compose 1.29 speaks whatever version the daemon
-    /// does and still needs it to replace a container.
+    /// Removed from the API in 1.45, but docker-compose 1.29 uses the daemon's API version and still needs this field
+    /// to recreate a container.
     container_config: Config,
     architecture: String,
     #[serde(skip_serializing_if = "zero")]
@@ -165,7 +165,7 @@ struct RootFs {
 }
 
 impl Inspect {
-    /// `layers` are its unpacked directories, topmost first.
+    /// Builds the inspect response. `layers` are the image's unpacked layer directories, topmost first.
     pub(crate) fn of(image: &ImageInfo, layers: &[PathBuf], version: ApiVersion) -> Self {
         let paths: Vec<String> = layers.iter().map(|path| path.display().to_string()).collect();
         let mut data = BTreeMap::new();
@@ -222,7 +222,7 @@ impl History {
     }
 }
 
-/// Lists the untagged and deleted images, an entry each.
+/// Builds the image removal response, with one entry per untagged or deleted image.
 pub(crate) fn removed(done: &[Removed]) -> Vec<Value> {
     let line = |one: &Removed| match one {
         Removed::Untagged(name) => json!({ "Untagged": name }),
@@ -231,7 +231,7 @@ pub(crate) fn removed(done: &[Removed]) -> Vec<Value> {
     done.iter().map(line).collect()
 }
 
-/// `GET /distribution/NAME/json`.
+/// Builds the response of `GET /distribution/NAME/json`.
 pub(crate) fn distribution(remote: &RemoteDescriptor) -> Value {
     let platforms: Vec<Value> =
         remote.platforms.iter().map(|(arch, os)| json!({ "architecture": arch, "os": os })).collect();
@@ -241,17 +241,17 @@ pub(crate) fn distribution(remote: &RemoteDescriptor) -> Value {
     })
 }
 
-/// Bytes on disk of all layers, and of each image's layers that others use too.
+/// Disk usage of image layers in bytes: the total, and the shared part of each image.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct LayerUsage {
     pub(crate) total: u64,
-    /// In the order of the images.
+    /// Bytes that each image shares with other images, in input order.
     pub(crate) shared: Vec<u64>,
 }
 
-/// `sizes` are an image's layer sizes, bottom first as its diff ids.
+/// Computes layer disk usage. Each image comes with its layer sizes, bottom layer first like its diff IDs.
 pub(crate) fn layer_usage(images: &[(ImageInfo, Vec<u64>)]) -> LayerUsage {
-    // A layer is what it is only on top of those below it.
+    // A layer is identified by its whole chain of diff IDs, not by its own alone.
     let mut users: BTreeMap<&[String], (u64, usize)> = BTreeMap::new();
     for (image, sizes) in images {
         for (index, size) in sizes.iter().take(image.diff_ids.len()).enumerate() {
@@ -265,7 +265,7 @@ pub(crate) fn layer_usage(images: &[(ImageInfo, Vec<u64>)]) -> LayerUsage {
     LayerUsage { shared: shared.collect(), total: users.values().map(|(size, _)| size).sum() }
 }
 
-/// Layer sizes, bottom first, out of an image's history.
+/// Extracts the layer sizes from an image's history, bottom layer first.
 pub(crate) fn layer_sizes(history: &[HistoryEntry]) -> Vec<u64> {
     history.iter().rev().filter(|entry| !entry.empty_layer).map(|entry| entry.size).collect()
 }

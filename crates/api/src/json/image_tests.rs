@@ -13,7 +13,7 @@ fn image(id: &str, created: i64, tags: &[&str], parent: &str) -> ImageInfo {
     }
 }
 
-/// `app` built on an unnamed step, `redis` elsewhere, and one dangling image.
+/// Returns test images: `app` with an unnamed parent, an unrelated `redis`, and a dangling image.
 fn some() -> Vec<ImageInfo> {
     let mut app = image("sha256:app", 30, &["app:latest", "r.io:5000/team/app:1"], "sha256:step");
     app.config.labels = BTreeMap::from([("a".to_owned(), "1".to_owned())]);

@@ -1,7 +1,7 @@
-//! The shapes on the wire, and pure conversions between them and the model.
+//! The JSON types of the API, and pure conversions to and from the model.
 //!
-//! The shapes are our own: clients depend on which fields are `null`, `{}` or absent,
-//! and on reading a `null` where a value belongs as that type's zero, as Go does.
+//! The types are handwritten because clients depend on which fields are `null`, `{}` or absent, and on `null` being
+//! read as the type's zero value, as in Go.
 
 pub(crate) mod build_event;
 pub(crate) mod config;
@@ -35,7 +35,7 @@ use skep_model::{Error, Result};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Declares a wire struct: Go's field names, every field optional, `null` the same as absent.
+/// Declares an API struct with PascalCase field names. Every field is optional, and `null` is treated as absent.
 macro_rules! wire {
     ($(#[$meta:meta])* $name:ident { $( $(#[$field_meta:meta])* $field:ident : $ty:ty ),* $(,)? }) => {
         $(#[$meta])*
@@ -59,12 +59,12 @@ pub(crate) fn null_is_default<'de, D: Deserializer<'de>, T: Deserialize<'de> + D
     Option::<T>::deserialize(deserializer).map(Option::unwrap_or_default)
 }
 
-/// Go's `omitempty`.
+/// Whether a value equals its default. Used with `skip_serializing_if` to mimic Go's `omitempty`.
 pub(crate) fn zero<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }
 
-/// A set member's value: `{}` on the way out, anything on the way in.
+/// The value type of a JSON object that is used as a set. Serializes as `{}` and deserializes from anything.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct Empty;
 
@@ -81,7 +81,7 @@ impl<'de> Deserialize<'de> for Empty {
     }
 }
 
-/// Text that `Debug` must not show: tokens and keys.
+/// A string that is hidden from `Debug` output, such as a token or key.
 #[derive(Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(transparent)]
 pub(crate) struct Redacted(pub(crate) String);
@@ -92,7 +92,7 @@ impl std::fmt::Debug for Redacted {
     }
 }
 
-/// A command: a list of words, or one word.
+/// A command line, given in JSON as an array of strings or as a single string.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]
 #[serde(transparent)]
 pub(crate) struct Words(pub(crate) Vec<String>);
@@ -113,25 +113,25 @@ impl<'de> Deserialize<'de> for Words {
     }
 }
 
-/// `null` instead of an empty list, as Go prints a list that was never set.
+/// Maps an empty list to `None`, which serializes as `null` like a nil slice in Go.
 pub(crate) fn list_or_null<T>(list: Vec<T>) -> Option<Vec<T>> {
     (!list.is_empty()).then_some(list)
 }
 
-/// `null` instead of an empty map.
+/// Maps an empty map to `None`, which serializes as `null`.
 pub(crate) fn map_or_null<V>(map: BTreeMap<String, V>) -> Option<BTreeMap<String, V>> {
     (!map.is_empty()).then_some(map)
 }
 
-/// Nanoseconds on the wire; beyond 292 years they saturate.
+/// Converts a duration to nanoseconds, saturating at about 292 years.
 pub(crate) fn nanos(duration: Duration) -> i64 {
     i64::try_from(duration.as_nanos()).unwrap_or(i64::MAX)
 }
 
-/// A duration from nanoseconds.
+/// Converts nanoseconds to a duration.
 ///
 /// # Errors
-/// `what` cannot be negative.
+/// The value is negative. The message names the field `what`.
 pub(crate) fn duration(what: &str, nanos: i64) -> Result<Duration> {
     match u64::try_from(nanos) {
         Ok(nanos) => Ok(Duration::from_nanos(nanos)),
@@ -139,12 +139,12 @@ pub(crate) fn duration(what: &str, nanos: i64) -> Result<Duration> {
     }
 }
 
-/// The refusal of a field that is set but that skep cannot honour.
+/// Returns the error for a field that is set but that skep does not support.
 pub(crate) fn unsupported(field: &str) -> Error {
     Error::not_implemented(format!("{field} is not supported"))
 }
 
-/// Refuses the first of the fields that is set.
+/// Takes (name, is set) pairs of unsupported fields and returns an error for the first that is set.
 pub(crate) fn refuse(fields: &[(&str, bool)]) -> Result<()> {
     match fields.iter().find(|(_, set)| *set) {
         Some((name, _)) => Err(unsupported(name)),
@@ -152,7 +152,7 @@ pub(crate) fn refuse(fields: &[(&str, bool)]) -> Result<()> {
     }
 }
 
-/// An object's name; the message stays readable however long the name is.
+/// Validates an object name. Very long names are truncated in the error message.
 pub(crate) fn check_name(kind: &str, name: &str) -> Result<()> {
     const NAME_SHOWN_MAX: usize = 300;
     skep_model::validate::object_name(kind, name).map_err(|error| {

@@ -1,4 +1,4 @@
-//! `Mount` in the long form, the same for containers and services, and `MountPoint`.
+//! The long-form `Mount`, shared by containers and services, and `MountPoint`.
 
 use super::{refuse, unsupported, wire, zero};
 use skep_model::container::{BindReach, Mount as ModelMount, MountKind, MountPoint as ModelMountPoint};
@@ -63,7 +63,7 @@ wire!(ImageOptions {
 });
 
 wire!(
-    /// A driver's name and options: of volumes, logs, networks and IPAM.
+    /// The name and options of a volume, log, network or IPAM driver.
     Driver {
         #[serde(skip_serializing_if = "zero")]
         name: String,
@@ -84,16 +84,15 @@ wire!(
 );
 
 impl Mount {
-    /// The bind creates its source: what the short form (`Binds`) does and the model's
-    /// mounts do not.
+    /// Whether this is a bind mount that creates a missing source. In the model, only short-form `Binds` do that.
     pub(crate) fn creates_source(&self) -> bool {
         self.kind == "bind" && self.bind_options.as_ref().is_some_and(|options| options.create_mountpoint)
     }
 
-    /// The `source:target:options` form of a bind.
+    /// Converts a bind mount to the short form `source:target:options`.
     ///
     /// # Errors
-    /// A path that the short form cannot carry.
+    /// A path contains a colon, which the short form cannot represent.
     pub(crate) fn into_bind(mut self) -> Result<String> {
         if let Some(options) = &mut self.bind_options {
             options.create_mountpoint = false;
@@ -109,10 +108,10 @@ impl Mount {
         Ok(format!("{}:{}:{}", mount.source, mount.target, options.join(",")))
     }
 
-    /// The model's form.
+    /// Converts to the model type.
     ///
     /// # Errors
-    /// 400 for contradictions with Docker's texts, 501 for kinds that skep does not have.
+    /// 400 with Docker's message for conflicting options, 501 for unsupported mount types.
     pub(crate) fn into_model(self) -> Result<ModelMount> {
         let kind = match self.kind.as_str() {
             "bind" => MountKind::Bind,
@@ -238,7 +237,7 @@ fn check_propagation(text: &str) -> Result<()> {
 }
 
 wire!(
-    /// A mount as it is, in `inspect` and `ps`.
+    /// A container's actual mount, as shown by `inspect` and `ps`.
     MountPoint {
         #[serde(rename = "Type", skip_serializing_if = "zero")]
         kind: String,

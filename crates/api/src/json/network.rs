@@ -1,4 +1,4 @@
-//! Networks: of this machine and of the swarm, in one shape.
+//! API types for networks. Local and swarm networks share one representation.
 
 use super::swarm::Meta;
 use super::{map_or_null, refuse, wire, zero};
@@ -19,9 +19,9 @@ use std::sync::Arc;
 
 pub(crate) const FILTERS: [&str; 7] = ["dangling", "driver", "id", "label", "name", "scope", "type"];
 pub(crate) const PRUNE_FILTERS: [&str; 3] = ["until", "label", "label!"];
-/// Networks that always exist; the last is another name of the first.
+/// Names of the networks that always exist. `default` is an alias of `bridge`.
 pub(crate) const PREDEFINED: [&str; 4] = ["bridge", "host", "none", "default"];
-/// Option by which the VXLAN identifiers of an overlay are shown.
+/// The network option that shows an overlay's VXLAN IDs.
 const VXLAN_OPTION: &str = "com.docker.network.driver.overlay.vxlanid_list";
 
 wire!(
@@ -70,7 +70,7 @@ wire!(ConnectBody { container: String, endpoint_config: EndpointSettings });
 wire!(DisconnectBody { container: String, force: bool });
 
 impl CreateBody {
-    /// The wish, and whether it goes to the swarm.
+    /// Converts to a network spec and its scope, local or swarm.
     ///
     /// # Errors
     /// A setting is malformed or unsupported.
@@ -195,7 +195,7 @@ impl IpamConfig {
     }
 }
 
-/// A network, in Docker's order.
+/// A network in API responses, with fields in Docker's order.
 #[derive(Debug, Serialize)]
 pub(crate) struct Network {
     #[serde(rename = "Name")]
@@ -277,7 +277,7 @@ impl Network {
         Self::of_spec(&stored.spec, stored.id.to_string(), stored.meta.created_at, stored.vni)
     }
 
-    /// One network known both ways: the swarm's facts with this machine's containers.
+    /// Combines a swarm network's stored state with its containers and peers on this node.
     pub(crate) fn of_both(stored: &ClusterNetwork, local: &NetworkInfo) -> Self {
         let Self { containers, peers, .. } = Self::of_local(local);
         Self { containers, peers, ..Self::of_swarm(stored) }
@@ -315,13 +315,13 @@ impl Network {
         }
     }
 
-    /// The list never says which containers are connected.
+    /// Removes the connected containers and peers, which the network list never shows.
     pub(crate) fn without_containers(self) -> Self {
         let containers = (self.scope == "local").then(BTreeMap::new);
         Self { containers, peers: None, ..self }
     }
 
-    /// Adds the part of `--verbose`: the services on this network with their tasks, wherever those run.
+    /// Adds the `--verbose` details: the services on this network and their tasks on all nodes.
     pub(crate) fn add_services(&mut self, services: &[Arc<Service>], tasks: &[Arc<Task>], nodes: &[Arc<Node>]) {
         let on_network = |service: &&Arc<Service>| {
             let published = || service.endpoint.ports.iter().any(|port| port.publish_mode == PublishMode::Ingress);
@@ -343,7 +343,8 @@ impl Network {
         self.services = Some(shown.collect());
     }
 
-    /// A task that runs, with its address on this network and its node's.
+    /// Describes a task by its address on this network and its node's address. Returns `None` unless the task is
+    /// running.
     fn task(&self, task: &Task, nodes: &[Arc<Node>]) -> Option<Value> {
         let leg = task.attachments.iter().find(|leg| leg.network.as_str() == self.id);
         let address = leg.and_then(|leg| leg.addresses.first()).map(|net| net.addr().to_string());
@@ -366,8 +367,10 @@ impl Network {
         PREDEFINED.contains(&self.name.as_str())
     }
 
+    /// Whether the network matches the list filters.
+    ///
     /// # Errors
-    /// Filter values that mean nothing.
+    /// A filter value is invalid.
     pub(crate) fn matches(&self, filters: &Filters, in_use: bool) -> Result<bool> {
         for kind in filters.values("type") {
             if !matches!(kind, "builtin" | "custom") {
@@ -386,7 +389,7 @@ impl Network {
             && dangling.is_none_or(|wanted| wanted == (!in_use && !builtin)))
     }
 
-    /// `prune` may take it, as far as its own facts go.
+    /// Whether the network matches the prune filters and is not built in. Does not check whether it is in use.
     pub(crate) fn may_prune(&self, filters: &Filters, until: Option<Timestamp>) -> bool {
         let empty = BTreeMap::new();
         !self.predefined()
@@ -409,7 +412,7 @@ impl Member {
     }
 }
 
-/// A swarm network inside a task.
+/// A swarm network as embedded in a task's JSON.
 #[derive(Debug, Serialize)]
 pub(crate) struct TaskNetwork {
     #[serde(rename = "ID")]

@@ -25,8 +25,10 @@ wire!(
 );
 
 impl NodeSpec {
+    /// Converts to the model type.
+    ///
     /// # Errors
-    /// A role or availability that does not exist.
+    /// The role or availability is invalid.
     pub(crate) fn into_model(self) -> Result<ModelSpec> {
         Ok(ModelSpec {
             name: self.name,
@@ -196,8 +198,10 @@ fn named(kind: &str, names: &BTreeSet<String>) -> Vec<Value> {
     names.iter().map(|name| json!({ "NamedResourceSpec": { "Kind": kind, "Value": name } })).collect()
 }
 
+/// Whether a node matches the list filters.
+///
 /// # Errors
-/// Filter values that mean nothing.
+/// A filter value is invalid.
 pub(crate) fn matches(node: &Model, filters: &Filters) -> Result<bool> {
     for role in filters.values("role") {
         read_role(role)?;

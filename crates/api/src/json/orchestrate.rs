@@ -1,4 +1,4 @@
-//! Moves that even services out, and the reasons why one waits.
+//! API types for rebalancing moves, and for explaining why a service's tasks are not running.
 
 use serde::Serialize;
 use skep_manager::{Move as ModelMove, Moves as ModelMoves, TaskReason as ModelReason, Why as ModelWhy};
@@ -58,7 +58,7 @@ pub(crate) struct Why {
     causes: Vec<String>,
     waiting: Vec<String>,
     tasks: Vec<TaskReason>,
-    /// Risks that keep no task from running.
+    /// Potential problems that do not prevent tasks from running.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) warnings: Vec<String>,
 }

@@ -8,7 +8,7 @@ use skep_model::Result;
 
 pub(crate) const FILTERS: [&str; 2] = ["capability", "enabled"];
 
-/// As `inspect` and `ls` show one. The config's own fields have the format's names already.
+/// Converts a plugin to the JSON for `inspect` and `ls`. The config's fields already have the API's names.
 pub(crate) fn plugin(plugin: &PluginInfo) -> Value {
     json!({
         "Id": plugin.id,
@@ -20,11 +20,13 @@ pub(crate) fn plugin(plugin: &PluginInfo) -> Value {
     })
 }
 
+/// Whether a plugin matches the list filters.
+///
 /// # Errors
-/// Filter values that mean nothing.
+/// A filter value is invalid.
 pub(crate) fn matches(plugin: &PluginInfo, filters: &Filters) -> Result<bool> {
     let enabled = filters.boolean("enabled")?;
-    // `volumedriver` of `docker.volumedriver/1.0`.
+    // For example, `volumedriver` matches `docker.volumedriver/1.0`.
     let offers = |wanted: &str| {
         plugin.config.interface.types.iter().any(|kind| {
             let name = kind.split('/').next().unwrap_or_default();

@@ -1,4 +1,4 @@
-//! `Privileges` of a service, which are `--security-opt` of its containers.
+//! Converts between a service's `Privileges` and the `--security-opt` values of its containers.
 
 use super::refuse;
 use super::service::{PrivilegeMode, Privileges};
@@ -17,12 +17,14 @@ const LABEL: &str = "label=";
 const LABEL_PARTS: [&str; 4] = ["User", "Role", "Type", "Level"];
 
 impl Privileges {
+    /// Converts to `--security-opt` values.
+    ///
     /// # Errors
-    /// An option of another operating system, or an unknown mode.
+    /// An option is for another operating system, or a mode is unknown.
     pub(crate) fn into_options(self) -> Result<Vec<String>> {
         refuse(&[("Privileges.CredentialSpec", self.credential_spec.is_some())])?;
         let mut options = Vec::new();
-        // As for a container: without effect where the kernel has no SELinux.
+        // As for containers, this has no effect if the kernel lacks SELinux.
         let context = self.selinux_context.unwrap_or_default();
         if context["Disable"] == true {
             options.push(format!("{LABEL}disable"));

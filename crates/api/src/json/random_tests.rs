@@ -1,5 +1,5 @@
-//! Foreign JSON never panics a conversion: random values below the names that matter,
-//! and known bodies with one part replaced by something else.
+//! Checks that untrusted JSON never panics a conversion, using random values under known field names and valid bodies
+//! with one part mutated.
 
 use super::feed::feed_all;
 use super::image;
@@ -57,7 +57,7 @@ fn random(rng: &mut StdRng, names: &[&str], depth: u32) -> Value {
     }
 }
 
-/// Replaces one value somewhere.
+/// Replaces one randomly chosen nested value.
 fn mutate(value: &mut Value, rng: &mut StdRng, names: &[&str]) {
     let children = match value {
         Value::Array(list) => list.len(),

@@ -1,4 +1,4 @@
-//! Secrets and configs. A secret's content goes in and never comes out.
+//! API types for secrets and configs. A secret's data is write-only and never returned.
 
 use super::mount::Driver;
 use super::swarm::{Meta, base64, only_driver};
@@ -11,11 +11,11 @@ use skep_model::stored::Unknown;
 use skep_model::{Error, Result};
 use std::collections::BTreeMap;
 
-/// The one template language: Go's.
+/// The only supported template driver: Go templates.
 const TEMPLATE_DRIVER: &str = "golang";
 pub(crate) const FILTERS: [&str; 4] = ["id", "label", "name", "names"];
 
-/// Body of create and update, of secrets and configs alike. No `Debug`: it may hold a secret.
+/// The create and update body for both secrets and configs. Does not implement `Debug`, because it may hold a secret.
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 pub(crate) struct Body {
@@ -30,15 +30,19 @@ pub(crate) struct Body {
 type Parts = (String, BTreeMap<String, String>, Vec<u8>, String);
 
 impl Body {
+    /// Converts to a secret spec.
+    ///
     /// # Errors
-    /// Content that is not base64, drivers that skep does not have.
+    /// The data is not base64, or a driver is unsupported.
     pub(crate) fn into_secret(self) -> Result<SecretSpec> {
         let (name, labels, data, template_driver) = self.into_parts()?;
         Ok(SecretSpec { name, labels, data, template_driver, unknown: Unknown::NONE })
     }
 
+    /// Converts to a config spec.
+    ///
     /// # Errors
-    /// Content that is not base64, drivers that skep does not have.
+    /// The data is not base64, or a driver is unsupported.
     pub(crate) fn into_config(self) -> Result<ConfigSpec> {
         let (name, labels, data, template_driver) = self.into_parts()?;
         Ok(ConfigSpec { name, labels, data, template_driver, unknown: Unknown::NONE })
@@ -50,7 +54,7 @@ impl Body {
         let template_driver = self.templating.map(|driver| driver.name).unwrap_or_default();
         let text = self.data.unwrap_or_default();
         let engine = base64::engine::general_purpose::STANDARD;
-        // Clients differ in the alphabet; the two agree but for two characters.
+        // Clients use either standard or URL-safe base64, which differ in two characters.
         let normal: String = text
             .chars()
             .map(|c| {

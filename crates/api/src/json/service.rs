@@ -1,4 +1,4 @@
-//! Services' wire shapes. The conversions are in `service_in` and `service_out`.
+//! API types for services. The conversions are in `service_in` and `service_out`.
 
 use super::config::Healthcheck;
 use super::host_config::Ulimit;
@@ -20,7 +20,7 @@ wire!(
         update_config: Option<UpdateConfig>,
         #[serde(skip_serializing_if = "zero")]
         rollback_config: Option<UpdateConfig>,
-        // Where clients before API 1.25 named the networks.
+        // Clients before API 1.25 specify the networks here.
         #[serde(skip_serializing_if = "zero")]
         networks: Vec<NetworkAttachment>,
         #[serde(skip_serializing_if = "zero")]
@@ -304,7 +304,7 @@ wire!(
     }
 );
 
-/// A service as stored.
+/// A stored service, as returned by the API.
 #[derive(Debug, Serialize)]
 pub(crate) struct Service {
     #[serde(rename = "ID")]
@@ -323,7 +323,7 @@ pub(crate) struct Service {
     pub(crate) status: Option<ServiceStatus>,
     #[serde(rename = "JobStatus", skip_serializing_if = "Option::is_none")]
     pub(crate) job_status: Option<JobStatus>,
-    /// State that Docker's API has no fields for.
+    /// skep-specific state that has no field in Docker's API.
     #[serde(rename = "Skep", skip_serializing_if = "Option::is_none")]
     pub(crate) own: Option<Value>,
 }

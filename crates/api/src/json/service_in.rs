@@ -1,4 +1,4 @@
-//! A service from the wire to the model. What skep cannot honour is refused by name.
+//! Converts a service from the API type to the model. Unsupported fields are rejected by name.
 
 use super::service::{
     ConfigReference, ContainerSpec, EndpointSpec, FileTarget, Mode, NetworkAttachment, Placement, PortConfig,
@@ -19,14 +19,16 @@ fn invalid(text: &str) -> Error {
     Error::invalid(format!("rpc error: code = InvalidArgument desc = {text}"))
 }
 
-/// A duration of the task template, in the words of the swarm.
+/// Converts nanoseconds in the task template to a duration, with Docker Swarm's error wording.
 fn task_duration(what: &str, nanos: i64) -> Result<Duration> {
     duration(&format!("rpc error: code = InvalidArgument desc = TaskSpec: {what}"), nanos)
 }
 
 impl ServiceSpec {
+    /// Converts to the model type.
+    ///
     /// # Errors
-    /// The first field that is malformed or unsupported.
+    /// Reports the first malformed or unsupported field.
     pub(crate) fn into_model(self) -> Result<model::ServiceSpec> {
         let left_out = self.left_out();
         let mut task = self.task_template;
@@ -39,7 +41,7 @@ impl ServiceSpec {
             task: task.into_model()?,
             mode: self.mode.into_model()?,
             update: self.update_config.map(|config| config.into_model("update")).transpose()?,
-            // One that fails has nothing to go back to and pauses, whatever is asked for.
+            // A failed rollback cannot be rolled back itself, so it pauses whatever its failure action says.
             rollback: self.rollback_config.map(|config| config.into_model("rollback")).transpose()?,
             endpoint: self.endpoint_spec.unwrap_or_default().into_model()?,
             left_out,
@@ -81,7 +83,7 @@ impl UpdateConfig {
             "start-first" => model::UpdateOrder::StartFirst,
             other => return Err(Error::invalid(format!("unrecognized {what} order {other}"))),
         };
-        // NaN is neither.
+        // This also rejects NaN.
         if !(0.0..=1.0).contains(&self.max_failure_ratio) {
             let text = format!("TaskSpec: {what}-maxfailureratio cannot be less than 0 or bigger than 1");
             return Err(invalid(&text));
@@ -150,7 +152,7 @@ impl TaskSpec {
             restart: self.restart_policy.unwrap_or_default().into_model()?,
             placement: self.placement.unwrap_or_default().into_model()?,
             networks: self.networks.into_iter().map(NetworkAttachment::into_model).collect(),
-            // Options without a driver are the default driver's.
+            // Options without a driver name apply to the default driver.
             log_driver: self.log_driver.filter(|driver| *driver != Driver::default()).map(|d| (d.name, d.options)),
             force_update: self.force_update,
             unknown: Unknown::NONE,
@@ -286,7 +288,7 @@ impl ContainerSpec {
             ulimits: self.ulimits.into_iter().map(Ulimit::into_model).collect(),
             oom_score_adj: self.oom_score_adj,
             security_opt,
-            // Comes in a header.
+            // Sent separately, in a request header.
             pull_auth: model::PullAuth::default(),
             // The managers derive both.
             image_pin: None,

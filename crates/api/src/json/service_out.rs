@@ -1,5 +1,4 @@
-//! A service from the model to the wire, so that what a client reads and sends back is
-//! what it was.
+//! Converts a service from the model to the API type, so that it round-trips unchanged through a client.
 
 use super::config::Healthcheck;
 use super::event::update_word;
@@ -19,11 +18,12 @@ use skep_model::service as model;
 use skep_model::task::{Task, TaskState};
 use std::time::Duration;
 
-/// Time between the stop signal and SIGKILL when a service names none.
+/// The default time between the stop signal and SIGKILL.
 const STOP_GRACE_DEFAULT: Duration = Duration::from_secs(10);
 
 impl Service {
-    /// `defaults` fills in what the specs leave to the swarm; `status` counts tasks.
+    /// Converts a service to the API type. If `defaults` is set, unset spec fields show their defaults. `status` holds
+    /// the task counts.
     pub(crate) fn of(service: &model::Service, defaults: bool, status: Option<ServiceStatus>) -> Self {
         let write = if defaults { ServiceSpec::with_defaults } else { ServiceSpec::of };
         Self {
@@ -44,17 +44,17 @@ impl Service {
     }
 }
 
-/// Counts a service's running and wanted tasks, as `service ls` shows them.
+/// Counts a service's running and desired tasks, as `service ls` shows them.
 pub fn replicas<'a>(service: &model::Service, tasks: impl Iterator<Item = &'a Task>) -> (u64, u64) {
     let status = ServiceStatus::of(service, tasks);
     (status.running_tasks, status.desired_tasks)
 }
 
 impl ServiceStatus {
-    /// `tasks` are the service's own.
+    /// Counts running, desired and completed tasks. `tasks` must all belong to `service`.
     pub(crate) fn of<'a>(service: &model::Service, tasks: impl Iterator<Item = &'a Task>) -> Self {
         let (mut running_tasks, mut wanted, mut completed_tasks) = (0, 0, 0);
-        // Those of a job's earlier runs do not count.
+        // Tasks from a job's earlier runs do not count.
         let iteration = service.job_status.as_ref().map(|status| status.iteration);
         for task in tasks.filter(|task| iteration.is_none() || task.job_iteration == iteration) {
             let complete = task.status.state == TaskState::Complete;
@@ -113,7 +113,7 @@ impl ServiceSpec {
 
     fn insert_defaults(&mut self) {
         let update = || Some(UpdateConfig::of(&model::UpdateConfig::default()));
-        // A job has neither.
+        // Jobs have no update or rollback config.
         if self.mode.replicated_job.is_none() && self.mode.global_job.is_none() {
             self.update_config = self.update_config.take().or_else(update);
             self.rollback_config = self.rollback_config.take().or_else(update);

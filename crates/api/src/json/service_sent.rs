@@ -1,11 +1,11 @@
-//! Parts of a service that its client left to their defaults. It gets the service back as it was sent: tools
-//! compare what they want with what is there.
+//! Tracks which parts of a service spec the client omitted, so that the spec is returned as it was sent. Tools compare
+//! their desired spec with the returned one.
 
 use super::service::{ServiceSpec, TaskSpec};
 use std::collections::BTreeSet;
 use std::mem::take;
 
-/// A part's name, whether a service is without it, and how it is taken away.
+/// An optional part of a spec: its name, a function that tests whether it is omitted, and a function that removes it.
 type Part = (&'static str, fn(&ServiceSpec) -> bool, fn(&mut ServiceSpec));
 
 const PARTS: [Part; 8] = [
@@ -33,7 +33,7 @@ const PARTS: [Part; 8] = [
         |spec| spec.task_template.container_spec.iter_mut().for_each(|container| container.dns_config = None),
     ),
     (
-        // Clients may name them beside it.
+        // Clients may specify the networks outside the task template.
         "TaskTemplate.Networks",
         |spec| spec.task_template.networks.is_empty() && !spec.networks.is_empty(),
         |spec| spec.networks = take(&mut spec.task_template.networks),
@@ -41,19 +41,19 @@ const PARTS: [Part; 8] = [
 ];
 
 impl ServiceSpec {
-    /// Names of the parts that a client did not send.
+    /// Returns the names of the spec parts that the client omitted.
     pub(super) fn left_out(&self) -> BTreeSet<String> {
         PARTS.iter().filter(|(_, is_missing, _)| is_missing(self)).map(|(name, ..)| (*name).to_owned()).collect()
     }
 
-    /// Takes those parts away again.
+    /// Removes the named parts from the spec.
     pub(super) fn leave_out(&mut self, parts: &BTreeSet<String>) {
         PARTS.iter().filter(|(name, ..)| parts.contains(*name)).for_each(|(.., remove)| remove(self));
     }
 }
 
 impl TaskSpec {
-    /// Without the parts of a service's template that its client did not send.
+    /// Removes the parts of the task template that the client omitted.
     pub(super) fn without_unsent(self, left_out: &BTreeSet<String>) -> Self {
         let mut service = ServiceSpec { task_template: self, ..ServiceSpec::default() };
         service.leave_out(left_out);

@@ -1,4 +1,4 @@
-//! The field `Skep` of a service: the state behind its `skep.*` labels.
+//! The `Skep` field of a service, which shows the state of the features that `skep.*` labels configure.
 
 use serde_json::{Map, Value};
 use skep_json::json;
@@ -6,7 +6,7 @@ use skep_model::Timestamp;
 use skep_model::schedule::{Run, Schedule};
 use skep_model::service::Service;
 
-/// `None` for a service that has none of it.
+/// Builds the `Skep` field. Returns `None` if the service has no skep-specific state.
 pub(super) fn of(service: &Service) -> Option<Value> {
     let backup = service.backup.as_ref().map(|backup| json!({"SucceededAt": time(backup.succeeded_at)}));
     let fields = [

@@ -11,7 +11,7 @@ fn with_container(field: &str, value: Value) -> Value {
     json!({"Name": "web", "TaskTemplate": {"ContainerSpec": {"Image": "i", field: value}}})
 }
 
-/// Every field skep has, set to something else than its default.
+/// Returns a spec with every supported field set to a non-default value.
 pub(crate) fn full() -> Value {
     let text = r#"{
         "Name": "web", "Labels": {"com.docker.stack.namespace": "s"},

@@ -1,4 +1,4 @@
-//! `GET /containers/ID/stats`.
+//! Response types for `GET /containers/ID/stats`.
 
 use super::zero;
 use serde::Serialize;
@@ -8,7 +8,7 @@ use skep_json::json;
 use skep_model::container::ContainerInfo;
 use std::collections::BTreeMap;
 
-/// One reading with the one before it, from which clients compute rates.
+/// A stats sample together with the previous sample, from which clients compute rates.
 #[derive(Debug, Serialize)]
 pub(crate) struct Stats {
     name: String,
@@ -37,14 +37,14 @@ struct Cpu {
 }
 
 impl Stats {
-    /// `before` is `None` for the first reading.
+    /// Builds a stats response. `before` is the previous sample, or `None` for the first.
     pub(crate) fn of(info: &ContainerInfo, before: Option<&Counters>, now: &Counters) -> Self {
         let running = info.state.status.is_running();
         let none = CpuCounters::default();
         let mut pids = serde_json::Map::new();
         if running {
             pids.insert("current".into(), now.pids.into());
-            // The largest number stands for "no limit".
+            // `u64::MAX` means "no limit".
             let limit = if now.pids_limit == 0 { u64::MAX } else { now.pids_limit };
             pids.insert("limit".into(), limit.into());
         }
@@ -86,7 +86,7 @@ fn memory(now: &Counters, running: bool) -> Value {
     }
     let memory = &now.memory;
     let mut detail = memory.detail.clone();
-    // Clients subtract the one of the two names that their cgroup version has.
+    // Clients subtract one of these from the usage, depending on the cgroup version.
     for name in ["inactive_file", "total_inactive_file"] {
         detail.entry(name.into()).or_insert(memory.inactive_file_bytes);
     }

@@ -1,4 +1,4 @@
-//! The swarm itself: init, join, settings, tokens; and the parts that every swarm object has.
+//! API types for swarm init, join, settings and tokens, and the metadata that all swarm objects share.
 
 use super::mount::Driver;
 use super::{Redacted, duration, nanos, unsupported, wire, zero};
@@ -10,12 +10,12 @@ use skep_model::stored::Unknown;
 use skep_model::{Error, Result};
 use std::collections::BTreeMap;
 
-/// The one protocol of external CAs.
+/// The only supported protocol for external CAs.
 const CA_PROTOCOL: &str = "cfssl";
 /// Ports that VXLAN may use.
 const DATA_PATH_PORTS: std::ops::RangeInclusive<u32> = 1024..=49151;
 
-/// Version and times, flattened into every object.
+/// The version and timestamps that are flattened into every swarm object.
 #[derive(Debug, Clone, PartialEq, Default, Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub(crate) struct Meta {
@@ -100,10 +100,10 @@ wire!(TaskDefaults { #[serde(skip_serializing_if = "zero")] log_driver: Option<D
 wire!(EncryptionConfig { auto_lock_managers: bool });
 
 impl SwarmSpec {
-    /// Lays these settings over `present`; zero and absent fields keep its values.
+    /// Merges these settings into `present`. Zero and absent fields keep their current values.
     ///
     /// # Errors
-    /// Settings that are malformed or that skep does not have.
+    /// A setting is malformed or unsupported.
     pub(crate) fn merge(self, present: &ClusterSpec) -> Result<ClusterSpec> {
         if !matches!(self.name.as_str(), "" | "default") {
             return Err(Error::invalid(r#"invalid swarm spec: expected name to be "default""#));
@@ -183,8 +183,10 @@ impl ExternalCa {
     }
 }
 
+/// Checks that a Raft tick setting is zero or unchanged.
+///
 /// # Errors
-/// Another value than the present one: managers choose the times of their elections themselves.
+/// The value differs from the current one. Managers choose their election timing themselves.
 fn keep_tick(name: &str, present: u32, wanted: u32) -> Result<()> {
     if wanted == 0 || wanted == present {
         return Ok(());
@@ -216,8 +218,10 @@ wire!(
 );
 
 impl InitBody {
+    /// Converts to an init request.
+    ///
     /// # Errors
-    /// Malformed pools, ports, sizes or settings.
+    /// An address pool, port, subnet size or setting is malformed.
     pub(crate) fn into_model(self) -> Result<InitRequest> {
         if self.data_path_port != 0 && !DATA_PATH_PORTS.contains(&self.data_path_port) {
             return Err(Error::invalid(
@@ -263,8 +267,10 @@ wire!(
 );
 
 impl JoinBody {
+    /// Converts to a join request.
+    ///
     /// # Errors
-    /// No address or no token to join with.
+    /// The manager address or join token is missing.
     pub(crate) fn into_model(self) -> Result<JoinRequest> {
         if self.remote_addrs.is_empty() {
             return Err(Error::invalid("at least 1 RemoteAddr is required to join"));
@@ -286,8 +292,10 @@ impl JoinBody {
 wire!(UnlockBody { unlock_key: Redacted });
 wire!(AddressBody { advertise_addr: String, data_path_addr: String, manager_addr: String });
 
+/// Parses a node availability. Empty means `active`.
+///
 /// # Errors
-/// The word is none of the three.
+/// The value is not `active`, `pause` or `drain`.
 pub(crate) fn read_availability(text: &str) -> Result<Availability> {
     match text {
         "" | "active" => Ok(Availability::Active),
@@ -297,7 +305,7 @@ pub(crate) fn read_availability(text: &str) -> Result<Availability> {
     }
 }
 
-/// `GET /swarm`, and without tokens `.Swarm.Cluster` of `/info`.
+/// Response of `GET /swarm`. Without the join tokens, it is also `.Swarm.Cluster` in `/info`.
 #[derive(Debug, Serialize)]
 pub(crate) struct ClusterInfo {
     #[serde(rename = "ID")]
@@ -327,7 +335,7 @@ struct JoinTokens {
     manager: String,
 }
 
-/// A node's trust root and issuer; DER in base64.
+/// A node's trust root and certificate issuer. The issuer fields are base64-encoded DER.
 #[derive(Debug, Clone, PartialEq, Default, Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub(crate) struct TlsInfo {
@@ -355,7 +363,8 @@ pub(crate) fn base64(bytes: &[u8]) -> String {
 }
 
 impl ClusterInfo {
-    /// `trust` is what a node tells of itself that trusts and was certified as the swarm wants.
+    /// Builds the response. `TLSInfo` comes from `trust`, the description of a node that has the swarm's desired trust
+    /// root and issuer.
     pub(crate) fn of(cluster: &Cluster, trust: &NodeDescription, with_tokens: bool) -> Self {
         let pools: Vec<String> = cluster.default_address_pools.iter().map(ToString::to_string).collect();
         Self {
@@ -375,7 +384,7 @@ impl ClusterInfo {
     }
 }
 
-/// A driver in specs; only one name is possible.
+/// Rejects a driver whose name is not in `allowed`.
 pub(crate) fn only_driver(field: &str, driver: Option<&Driver>, allowed: &[&str]) -> Result<()> {
     match driver {
         Some(driver) if !allowed.contains(&driver.name.as_str()) => {

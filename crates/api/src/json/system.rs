@@ -1,4 +1,4 @@
-//! `/version`, `/info` and `/auth`.
+//! API types for `/version`, `/info` and `/auth`.
 
 use super::container::STORAGE_DRIVER;
 use super::swarm::ClusterInfo;
@@ -12,7 +12,7 @@ use skep_model::image::host_architecture;
 use std::collections::BTreeMap;
 use std::path::Path;
 
-/// Facts about the host and its operating system.
+/// Information about the host and its operating system.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Machine {
     pub(crate) kernel: String,
@@ -23,12 +23,12 @@ pub(crate) struct Machine {
     pub(crate) cgroup_version: u8,
     pub(crate) ipv4_forwarding: bool,
     pub(crate) swap_accounting: bool,
-    /// For HTTP, for HTTPS, and the hosts that are asked without, as the daemon's environment has them.
+    /// `HTTP_PROXY`, `HTTPS_PROXY` and `NO_PROXY` from the daemon's environment.
     pub(crate) proxies: [String; 3],
 }
 
 impl Machine {
-    /// Reads /proc, /sys and /etc/os-release; what cannot be read stays empty.
+    /// Reads host information from /proc, /sys and /etc/os-release. Unreadable values are left empty.
     pub(crate) fn read() -> Self {
         let text = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
         let cgroup_version = if Path::new("/sys/fs/cgroup/cgroup.controllers").exists() { 2 } else { 1 };
@@ -52,7 +52,7 @@ impl Machine {
 fn without_credentials(address: &str) -> String {
     match url::Url::parse(address) {
         Ok(mut url) if !url.username().is_empty() || url.password().is_some() => {
-            // An address that has them can do without.
+            // These cannot fail on a URL that already has credentials.
             let _ = url.set_username("xxxxx");
             let _ = url.set_password(Some("xxxxx"));
             url.to_string()
@@ -131,7 +131,7 @@ impl Version {
     }
 }
 
-/// How many containers are in which state.
+/// The number of containers in each state, and the number of images.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Counts {
     pub(crate) running: usize,
@@ -140,7 +140,7 @@ pub(crate) struct Counts {
     pub(crate) images: usize,
 }
 
-/// The Swarm section, with what only a manager's store knows.
+/// The data for the `Swarm` section of `/info`, including fields that only managers can fill.
 #[derive(Debug, Default)]
 pub(crate) struct SwarmSection {
     pub(crate) status: SwarmStatus,
@@ -150,21 +150,21 @@ pub(crate) struct SwarmSection {
     pub(crate) managers: usize,
 }
 
-/// Everything `/info` is made of.
+/// The inputs for building the `/info` response.
 pub(crate) struct InfoFacts<'a> {
     pub(crate) system: &'a SystemInfo,
     pub(crate) machine: &'a Machine,
     pub(crate) counts: Counts,
     pub(crate) swarm: SwarmSection,
-    /// Which load balancer netd runs, or why that is not known.
+    /// The load balancer that netd uses, or the reason why it is unknown.
     pub(crate) balancer: String,
-    /// Containers get the default AppArmor profile.
+    /// Whether containers get the default AppArmor profile.
     pub(crate) apparmor: bool,
     pub(crate) warnings: Vec<String>,
     pub(crate) now: Timestamp,
 }
 
-/// `/info`, in Docker's order.
+/// Response of `/info`, with fields in Docker's order.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub(crate) struct Info {
@@ -250,7 +250,7 @@ struct Swarm {
     remote_managers: Option<Vec<Peer>>,
     #[serde(skip_serializing_if = "super::zero")]
     nodes: usize,
-    /// skep's own.
+    /// The swarm's feature level. This field is a skep extension.
     #[serde(skip_serializing_if = "Option::is_none")]
     feature_level: Option<String>,
     #[serde(skip_serializing_if = "super::zero")]
@@ -301,7 +301,7 @@ impl Info {
             cpu_set: true,
             pids_limit: true,
             ipv4_forwarding: machine.ipv4_forwarding,
-            // The rules for bridges are of a kind that needs no such setting; older clients warn without it.
+            // skep's bridge rules do not need this setting, but older clients warn if it is false.
             bridge_nf_iptables: true,
             bridge_nf_ip6tables: true,
             debug: system.debug,
@@ -331,7 +331,7 @@ impl Info {
             labels: system.labels.iter().map(|(key, value)| format!("{key}={value}")).collect(),
             experimental_build: false,
             server_version: SERVER_VERSION,
-            // The names that clients know are names of the one there is.
+            // The runtime names that clients know are aliases of skep's only runtime.
             runtimes: json!({ "io.containerd.runc.v2": { "path": "skep" }, "runc": { "path": "skep" }, "skep": { "path": "skep" } }),
             default_runtime: "runc",
             swarm: Swarm::of(swarm),
@@ -379,7 +379,7 @@ pub(crate) fn state_word(state: LocalNodeState) -> &'static str {
     }
 }
 
-/// The `Swarm` header of `/_ping`, by which clients show or hide commands.
+/// Returns the `Swarm` header of `/_ping`, which clients use to show or hide commands.
 pub(crate) fn swarm_header(status: &SwarmStatus) -> &'static str {
     match (status.state, status.control_available) {
         (LocalNodeState::Active, true) => "active/manager",
@@ -404,7 +404,7 @@ fn registry_config(system: &SystemInfo) -> Value {
     json!({ "InsecureRegistryCIDRs": cidrs, "IndexConfigs": indexes, "Mirrors": mirrors })
 }
 
-/// Body of `/auth`. No `Debug`: it holds a password.
+/// Body of `/auth`. Does not implement `Debug`, because it holds a password.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct AuthBody {

@@ -1,4 +1,4 @@
-//! Tasks.
+//! API types and filters for swarm tasks.
 
 use super::network::TaskNetwork;
 use super::node::write_assigned;
@@ -19,7 +19,7 @@ use std::sync::Arc;
 pub(crate) const FILTERS: [&str; 8] =
     ["_up-to-date", "desired-state", "id", "label", "name", "node", "runtime", "service"];
 
-/// A task, in Docker's order.
+/// A task in API responses, with fields in Docker's order.
 #[derive(Debug, Serialize)]
 pub(crate) struct Task {
     #[serde(rename = "ID")]
@@ -63,8 +63,8 @@ struct Status {
 }
 
 impl Task {
-    /// `service` is the task's, if it is still there: defaults of what its client did not send are not shown.
-    /// `networks` are the swarm's, for the attachments, and `node` is the task's.
+    /// Converts a task to the API type. If its `service` still exists, spec parts that the client omitted are hidden.
+    /// `node` is the task's node, and `networks` are the swarm's networks, used to describe the attachments.
     pub(crate) fn of(
         task: &Model,
         service: Option<&Service>,
@@ -101,8 +101,8 @@ impl Task {
     }
 }
 
-/// Tells where the mesh reaches a task that publishes ports: at its node's address there. Monitoring finds such
-/// tasks by this entry.
+/// Returns the ingress attachment of a task that publishes ports, which is its node's address on the ingress network.
+/// Monitoring tools discover tasks by this entry.
 fn mesh_attachment(task: &Model, node: Option<&Node>, networks: &[Arc<ClusterNetwork>]) -> Option<Value> {
     let is_served = |port: &Published| port.publish_mode == PublishMode::Ingress;
     let is_there = (TaskState::Starting..=TaskState::Running).contains(&task.status.state);
@@ -142,8 +142,10 @@ pub(crate) struct Wanted {
 }
 
 impl Wanted {
+    /// Validates the filters.
+    ///
     /// # Errors
-    /// Filter values that mean nothing.
+    /// A filter value is invalid.
     pub(crate) fn check(&self) -> Result<()> {
         for state in self.filters.values("desired-state") {
             if !matches!(state, "running" | "shutdown" | "accepted" | "ready" | "complete" | "remove") {
@@ -153,7 +155,7 @@ impl Wanted {
         self.filters.boolean("_up-to-date").map(|_| ())
     }
 
-    /// `is_up_to_date` costs most and is asked last.
+    /// Whether a task matches the filters. `is_up_to_date` is expensive, so it is evaluated last.
     pub(crate) fn matches(&self, task: &Model, is_up_to_date: impl FnOnce() -> bool) -> bool {
         let desired = |wanted: &str| match wanted {
             "running" => task.desired_state == TaskState::Running,

@@ -1,4 +1,4 @@
-//! Volumes.
+//! API types and filters for volumes.
 
 use super::{map_or_null, refuse, wire};
 use crate::filters::Filters;
@@ -21,8 +21,10 @@ wire!(
 );
 
 impl CreateBody {
+    /// Validates the request.
+    ///
     /// # Errors
-    /// Cluster volumes, illegal names.
+    /// The request is for a cluster volume, or the name is invalid.
     pub(crate) fn check(&self) -> Result<()> {
         refuse(&[("ClusterVolumeSpec", self.cluster_volume_spec.is_some())])?;
         if self.name.is_empty() {
@@ -42,7 +44,7 @@ pub(crate) struct Volume {
     pub(crate) name: String,
     options: Option<BTreeMap<String, String>>,
     scope: &'static str,
-    /// Docker's place for a driver's own facts: `UsedBy` and `StaleSince`.
+    /// Docker's field for driver-specific status. skep reports `UsedBy` and `StaleSince` in it.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     status: BTreeMap<&'static str, String>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -53,7 +55,7 @@ pub(crate) struct Volume {
 #[serde(rename_all = "PascalCase")]
 pub(crate) struct Usage {
     pub(crate) ref_count: i64,
-    /// Bytes; -1 when not known.
+    /// The size in bytes, or -1 if unknown.
     pub(crate) size: i64,
 }
 
@@ -66,7 +68,7 @@ pub(crate) struct List {
 
 impl Volume {
     pub(crate) fn of(volume: &VolumeInfo) -> Self {
-        // Volumes show whole seconds.
+        // Volume timestamps are truncated to seconds.
         let created = skep_model::Timestamp(volume.created.as_secs() * 1_000_000_000);
         Self {
             created_at: created.to_rfc3339(),
@@ -82,10 +84,10 @@ impl Volume {
     }
 }
 
-/// `used` says whether a container mounts it.
+/// Whether a volume matches the list filters. `used` is whether a container mounts it.
 ///
 /// # Errors
-/// Filter values that mean nothing.
+/// A filter value is invalid.
 pub(crate) fn matches(volume: &VolumeInfo, used: bool, filters: &Filters) -> Result<bool> {
     let dangling = filters.boolean("dangling")?;
     Ok(dangling.is_none_or(|wanted| wanted != used)

@@ -1,4 +1,5 @@
-//! Compares a build with the one that a service runs, whose node may be down, removed or without the image by now.
+//! Compares the age of a build with the build that a service runs, whose node may be down, removed or no longer have
+//! the image.
 
 use skep_manager::Control;
 use skep_model::Timestamp;
@@ -7,8 +8,8 @@ use skep_model::service::Service;
 use skep_model::task::Task;
 use std::sync::Arc;
 
-/// Whether `found` got the tag `image` before the build that `service` runs under that tag. `tagged` are the images
-/// that have the tag now.
+/// Whether `found` was tagged as `image` earlier than the build that `service` runs under that tag. `tagged` lists the
+/// images that currently have the tag.
 pub(super) async fn is_downgrade(
     control: &Control,
     service: &Service,
@@ -23,14 +24,15 @@ pub(super) async fn is_downgrade(
     if running.named_at.is_set() {
         return false;
     }
-    // A pin from before level 0.4 has no time. The image's node knows it; else it was before the service got the pin.
+    // Pins from before feature level 0.4 have no timestamp. The image's node may report one. Otherwise we only know
+    // that it was tagged before the service was pinned.
     if found.named_at > pinned_by(service, running, &control.tasks_of_service(&service.id)) {
         return false;
     }
     if let Some(named_at) = reported_time(tagged, running) {
         return found.named_at < named_at;
     }
-    // A later build on the same node has taken the tag from it.
+    // A later build on the same node has taken over the tag.
     match control.holdings("").await {
         Ok(all) => reported_time(&all, running).is_none_or(|named_at| found.named_at < named_at),
         Err(error) => {
@@ -40,7 +42,7 @@ pub(super) async fn is_downgrade(
     }
 }
 
-/// Returns the pin of `service` if that is another build than `found` of the same tag.
+/// Returns the pin of `service` if it has the same tag as `found` but is a different build.
 fn other_build<'a>(service: &'a Service, image: &str, found: &ImagePin) -> Option<&'a ImagePin> {
     let container = &service.spec.task.container;
     let is_same_tag = held_name(&container.image) == held_name(image);

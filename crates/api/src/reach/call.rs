@@ -1,9 +1,9 @@
-//! Which calls may cross to another node: those that look into one container or exec.
-//! What changes a container's life is the swarm's business.
+//! The API calls that may be forwarded to another node: those that access a single container or exec. Lifecycle calls
+//! are excluded, because the swarm manages the lifecycle of tasks.
 
 use http::Method;
 
-/// Calls about a container: method and what follows its name in the path.
+/// Forwardable container calls, as the method and the path segment after the container name.
 const CONTAINER_CALLS: [(Method, &str); 13] = [
     (Method::GET, "json"),
     (Method::GET, "logs"),
@@ -21,7 +21,7 @@ const CONTAINER_CALLS: [(Method, &str); 13] = [
 ];
 const EXEC_CALLS: [(Method, &str); 3] = [(Method::POST, "start"), (Method::POST, "resize"), (Method::GET, "json")];
 
-/// A call that may be answered by the node of the container.
+/// An API call that can be forwarded to the node that runs the container.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Call<'a> {
     Container { name: &'a str, verb: &'a str },
@@ -29,7 +29,7 @@ pub(crate) enum Call<'a> {
 }
 
 impl<'a> Call<'a> {
-    /// `path` without its version. `None`: the call stays where it is.
+    /// Parses a request whose `path` has no version prefix. Returns `None` if the call cannot be forwarded.
     pub(crate) fn parse(method: &Method, path: &'a str) -> Option<Self> {
         let mut words = path.strip_prefix('/')?.split('/');
         let (kind, name, verb) = (words.next()?, words.next()?, words.next()?);

@@ -1,4 +1,4 @@
-//! One HTTP request through a tunnel, with connections that are taken over.
+//! Forwards a single HTTP request to another node through a tunnel, with support for hijacked connections.
 
 use crate::error::ApiError;
 use crate::stream::{LINGER, wants_upgrade};
@@ -16,7 +16,7 @@ use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 
 const ERROR_BYTES_MAX: usize = 64 << 10;
 
-/// Lets `node` answer a request, whose path is without its version.
+/// Forwards a request to `node`. The request's path must have no version prefix.
 pub(crate) async fn forward(control: &Control, node: &NodeId, mut request: Request) -> Result<Response, ApiError> {
     let version = request.extensions().get::<ApiVersion>().copied().unwrap_or(API_VERSION);
     let path = request.uri().path_and_query().map_or("/", |path| path.as_str());
@@ -37,16 +37,16 @@ pub(crate) async fn forward(control: &Control, node: &NodeId, mut request: Reque
     Ok(response)
 }
 
-/// A request of our own to `node`, with `path` from its version on.
+/// Sends a GET request to `node`. `path` must include the version prefix.
 pub(crate) async fn get(control: &Control, node: &NodeId, path: &str) -> Result<Response> {
     let request = Request::get(path).header(header::HOST, "node").body(Body::empty());
     send(control, node, request.map_err(|_| Error::invalid("malformed request path"))?).await
 }
 
-/// Lets `node` answer a request of ours, with `path` after its version.
+/// Sends an API request to `node` and returns the response body. `path` must have no version prefix.
 ///
 /// # Errors
-/// The node cannot be reached, or its answer is an error: then that one.
+/// The node is unreachable, or it responds with an error, which is passed on.
 pub async fn ask_node(control: &Control, node: &NodeId, method: Method, path: &str, body: Body) -> Result<Body> {
     let request = Request::builder().method(method).uri(format!("/v{API_VERSION}{path}")).header(header::HOST, "node");
     let answer = send(control, node, request.body(body).map_err(|_| Error::invalid("malformed request path"))?).await?;
@@ -74,8 +74,7 @@ async fn send(control: &Control, node: &NodeId, request: Request) -> Result<Resp
     Ok(sender.send_request(request).await.map_err(broken)?.map(Body::new))
 }
 
-/// Moves bytes both ways until the node's output has ended. The end of the client's input
-/// ends the node's and no more.
+/// Copies bytes in both directions until the node's output ends. EOF from the client only closes the node's input.
 async fn splice(here: impl AsyncRead + AsyncWrite, there: impl AsyncRead + AsyncWrite) {
     let (mut from_client, mut to_client) = tokio::io::split(here);
     let (mut from_node, mut to_node) = tokio::io::split(there);
@@ -84,7 +83,7 @@ async fn splice(here: impl AsyncRead + AsyncWrite, there: impl AsyncRead + Async
             return;
         }
         let _ = to_client.shutdown().await;
-        // Closed with input unread, the kernel would reset the connection under the client.
+        // Closing with unread input would make the kernel reset the client's connection.
         tokio::time::sleep(LINGER).await;
     };
     let inward = async {

@@ -1,5 +1,5 @@
-//! Log lines with their times from another node, as frames, also of containers with a
-//! terminal: so that lines of many tasks can be put into one stream.
+//! Streams timestamped log lines from another node. The lines are always framed, even for containers with a TTY, so
+//! that the logs of many tasks can be merged into one stream.
 
 use super::forward::get;
 use crate::backend::Backend;
@@ -20,21 +20,22 @@ use skep_model::task::Task;
 use skep_model::{Error, Result, Timestamp};
 
 const HEADER_BYTES: usize = 8;
-/// One line, or part of one, with its time. Writers cut lines far below.
+/// Maximum size of a frame, which holds a timestamp and a full or partial line. Log writers split lines well below
+/// this.
 const LINE_BYTES_MAX: usize = 1 << 20;
 const ERROR_BYTES_MAX: usize = 64 << 10;
 
-/// On the node: the lines of one container.
+/// Serves a container's log lines. Runs on the container's node.
 pub(crate) async fn serve(State(backend): State<Backend>, Name(name): Name, query: Query) -> Reply {
     let lines = backend.engine.logs(&name, log_options(&query)?).await?;
     let format = LogFormat { tty: false, timestamps: true, details: false };
     Ok(streamed(MULTIPLEXED_STREAM, log_body(lines, String::new(), format)))
 }
 
-/// On a manager: the lines of a task's container on its node.
+/// Opens the log stream of a task's container on its node. Runs on a manager.
 ///
 /// # Errors
-/// When the node cannot be reached or has no such container any more.
+/// The node is unreachable or no longer has the container.
 pub(crate) async fn remote_lines(control: &Control, task: &Task, options: LogOptions) -> Result<RemoteLines> {
     let container = task.status.container.as_ref().map(|container| container.container_id.as_str());
     let container = container.ok_or_else(|| Error::invalid("the task has not been started yet"))?;
@@ -68,17 +69,17 @@ fn query_of(options: LogOptions) -> String {
     query.finish()
 }
 
-/// Lines as they come from a node.
+/// A stream of log lines from another node.
 pub(crate) struct RemoteLines {
     body: BodyDataStream,
     buffer: BytesMut,
 }
 
 impl RemoteLines {
-    /// The next line; `None` once the log has ended on its node.
+    /// Returns the next log line, or `None` at the end of the log.
     ///
     /// # Errors
-    /// When the stream breaks off or is malformed.
+    /// The stream is interrupted or malformed.
     pub(crate) async fn next(&mut self) -> Result<Option<LogLine>> {
         loop {
             if let Some(line) = take_line(&mut self.buffer)? {
@@ -94,7 +95,7 @@ impl RemoteLines {
     }
 }
 
-/// The first whole frame of `buffer`.
+/// Removes and parses the first frame in `buffer`. Returns `None` if the frame is incomplete.
 fn take_line(buffer: &mut BytesMut) -> Result<Option<LogLine>> {
     let malformed = || Error::internal("the node's log stream is malformed");
     let Some((header, rest)) = buffer.split_at_checked(HEADER_BYTES) else { return Ok(None) };

@@ -1,6 +1,5 @@
-//! Reaching into the containers of tasks wherever they run. A name that is no container
-//! here may be one of a task (`web.1`, a task's id): then the call goes to the task's
-//! node, through a tunnel that ends in [`TaskService`] there.
+//! Gives access to task containers on any node. If a name matches no local container, it may name a task (`web.1` or a
+//! task ID). The call is then forwarded through a tunnel to [`TaskService`] on the task's node.
 
 pub(crate) mod call;
 mod forward;
@@ -32,16 +31,17 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll};
 use tower::{Service, ServiceExt};
 
-/// Marks a container of the swarm.
+/// The label that marks containers of swarm tasks.
 pub(crate) const TASK_LABEL: &str = "com.docker.swarm.task";
 pub(crate) const TASK_ID_LABEL: &str = "com.docker.swarm.task.id";
 const TASK_NAME_LABEL: &str = "com.docker.swarm.task.name";
-/// Execs on other nodes whose place is remembered; the oldest are forgotten.
+/// Maximum number of remote execs whose node is remembered. The oldest are evicted first.
 const EXECS_MAX: usize = 4096;
-/// Answers that are read here before they go on: an exec's id, a container's description.
+/// Maximum size of a response that is parsed before it is relayed (exec create and container inspect).
 const ANSWER_BYTES_MAX: usize = 8 << 20;
 
-/// Sends calls about containers of other nodes' tasks there, everything else inwards.
+/// Middleware that forwards calls for task containers on other nodes, and passes all other requests to the inner
+/// router.
 #[derive(Clone)]
 pub(crate) struct Reaching {
     inner: Router,
@@ -49,13 +49,13 @@ pub(crate) struct Reaching {
     execs: Arc<Mutex<VecDeque<(String, NodeId)>>>,
 }
 
-/// The router or node that answers a call.
+/// Where an API call is handled.
 enum Destination {
-    /// By the inner router as it is.
+    /// The local router, with the request unchanged.
     Here,
     /// A task's container on this node or another.
     Task(Box<Found>),
-    /// This container of this node, by its id.
+    /// The local container with this ID.
     HereAs(String),
     /// An exec on another node.
     Exec(NodeId),
@@ -65,7 +65,7 @@ struct Found {
     control: Control,
     task: Arc<Task>,
     container: String,
-    /// The user named the task itself, not its place or container.
+    /// Whether the user gave the task's ID rather than its slot or container name.
     by_task_id: bool,
 }
 
@@ -116,7 +116,7 @@ impl Reaching {
             Err(error) if error.kind == ErrorKind::NotFound => {}
             Ok(_) | Err(_) => return Ok(Destination::Here),
         }
-        // Nodes that manage nothing know only their own tasks, by their labels.
+        // Workers know only their own tasks, which they find by container labels.
         let Ok(control) = self.backend.swarm.control() else {
             return Ok(self.own_task(name).map_or(Destination::Here, Destination::HereAs));
         };
@@ -132,14 +132,14 @@ impl Reaching {
         Ok(Destination::Task(Box::new(Found { control, task, container, by_task_id })))
     }
 
-    /// The container here of the task or slot `name`, the running one first.
+    /// Finds the local container of the task or slot `name`, preferring a running one.
     fn own_task(&self, name: &str) -> Option<String> {
         let is_meant = |info: &ContainerInfo| {
             let label = |key: &str| info.config.labels.get(key).map_or("", String::as_str);
             let slot = label(TASK_NAME_LABEL).rsplit_once('.').map_or("", |(slot, _)| slot);
             is_task(info) && (label(TASK_ID_LABEL) == name || slot == name)
         };
-        // Newest first, and of equals the first is taken.
+        // The list is newest first, and the stable sort keeps that order for ties.
         let mut own = self.backend.engine.list();
         own.retain(|info| is_meant(info));
         own.sort_by_key(|info| !info.state.status.is_running());
@@ -163,7 +163,7 @@ impl Reaching {
         }
     }
 
-    /// Remembers where the exec is that an answer tells of.
+    /// Records the node of the exec whose ID is in `response`.
     async fn note_exec(&self, node: NodeId, response: Response) -> Result<Response, ApiError> {
         let (parts, body) = response.into_parts();
         let body = read(body).await?;
@@ -194,7 +194,7 @@ impl Service<Request> for Reaching {
     }
 }
 
-/// The same call about the container of that id.
+/// Rewrites the request's path to address the container with the given ID.
 fn renamed(mut request: Request, container: &str, verb: &str) -> Result<Request> {
     let query = request.uri().query().map(|query| format!("?{query}")).unwrap_or_default();
     let path = format!("/containers/{container}/{verb}{query}");
@@ -202,9 +202,9 @@ fn renamed(mut request: Request, container: &str, verb: &str) -> Result<Request>
     Ok(request)
 }
 
-/// Clients ask for a container first whatever they mean. Whoever asked by a task's id gets
-/// the task's fields beside the container's, so both readings find what they look for. The
-/// field `ID` is left out: clients would take it for the container's `Id`.
+/// Adds the task's fields to a container inspect response. Clients always try a name as a container first, so a lookup
+/// by task ID must serve as both a container and a task. The task's `ID` is omitted, because clients would mistake it
+/// for the container's `Id`.
 async fn with_task(found: &Found, response: Response) -> Result<Response, ApiError> {
     let mut shown: serde_json::Map<String, serde_json::Value> =
         serde_json::from_slice(&read(response.into_body()).await?).map_err(|_| malformed())?;

@@ -1,4 +1,4 @@
-//! `POST /build`.
+//! Handlers for `POST /build` and its subpaths.
 
 use super::build_options::{json_parameter, read_options};
 use crate::backend::Backend;
@@ -22,12 +22,12 @@ use skep_units::duration;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Secrets of a build: base64 of a JSON object from id to base64 of the content.
+/// Header with the build secrets: a base64-encoded JSON object that maps each ID to base64-encoded content.
 const SECRETS_HEADER: &str = "x-skep-build-secrets";
-/// SSH agents of a build on this machine: a JSON object from id to the socket's path.
+/// Query parameter with the build's SSH agents on this host: a JSON object that maps each ID to a socket path.
 const AGENTS_PARAMETER: &str = "ssh";
-/// Named build contexts: a JSON object from name to `docker-image://IMAGE`, `folder:PATH` in the context, or an
-/// address.
+/// Query parameter with the named build contexts: a JSON object that maps each name to `docker-image://IMAGE`,
+/// `folder:PATH` inside the main context, or a URL.
 const CONTEXTS_PARAMETER: &str = "contexts";
 
 pub(crate) async fn build(
@@ -64,12 +64,12 @@ pub(crate) async fn build(
             let _ = told.send(Progress::Images(built.images)).await;
         }
         if style == Style::Events {
-            // The other styles tell it among their lines.
+            // The other output styles already include the image ID.
             let _ = told.send(Progress::ImageId(built.image)).await;
         }
         Ok(())
     };
-    // The engine reports the image itself, in the form that a quiet build or another has.
+    // The engine reports the image ID itself, in the format for the output style.
     with_progress(work, false, |()| vec![]).await
 }
 
@@ -81,19 +81,19 @@ fn named_context(value: &str) -> NamedContext {
     }
 }
 
-/// `POST /build/check`: what could be better in the Dockerfile that is the body.
+/// `POST /build/check`: lints the Dockerfile in the request body.
 pub(crate) async fn check(State(backend): State<Backend>, query: Query, body: String) -> Reply {
     let name = query.nonempty("dockerfile").unwrap_or("Dockerfile");
     crate::error::ok(&skep_buildkit::lint(backend.engine.images(), &body, name, &BTreeMap::new()))
 }
 
-/// `POST /build/cancel`
+/// `POST /build/cancel`: cancels a running BuildKit build.
 pub(crate) async fn cancel(Extension(buildkit): Extension<BuildKit>, query: Query) -> http::StatusCode {
     buildkit.cancel(query.get("id"));
     http::StatusCode::OK
 }
 
-/// `POST /build/prune`
+/// `POST /build/prune`: removes build cache entries.
 pub(crate) async fn prune(State(backend): State<Backend>, query: Query) -> Reply {
     let pruned = backend.engine.build_prune(prune_options(&query, chrono::Utc::now())?).await?;
     let ids = crate::json::list_or_null(pruned.ids);
@@ -119,9 +119,9 @@ fn prune_options(query: &Query, now: DateTime<Utc>) -> Result<PruneOptions> {
     })
 }
 
-/// A span back from now, or a time.
+/// Parses a timestamp, or a duration that is subtracted from `now`.
 fn point_in_time(text: &str, now: DateTime<Utc>) -> Result<Timestamp> {
-    // A bare 0 is the epoch here; as a duration it would prune everything.
+    // A bare 0 means the Unix epoch. As a duration it would prune everything.
     match duration::parse(text).filter(|_| text != "0") {
         Some(age) => Ok(Timestamp::from_chrono(now - age)),
         None => parse_time(text)
@@ -131,7 +131,7 @@ fn point_in_time(text: &str, now: DateTime<Utc>) -> Result<Timestamp> {
 
 fn secrets(headers: &HeaderMap) -> Result<BTreeMap<String, Vec<u8>>> {
     let Some(header) = headers.get(SECRETS_HEADER) else { return Ok(BTreeMap::new()) };
-    // Says nothing of what was in it.
+    // The error must not reveal the header's content.
     let bad = || Error::invalid(format!("malformed {SECRETS_HEADER} header"));
     let bytes = STANDARD.decode(header.as_bytes()).map_err(|_| bad())?;
     let encoded: BTreeMap<String, String> = serde_json::from_slice(&bytes).map_err(|_| bad())?;

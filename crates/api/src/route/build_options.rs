@@ -5,10 +5,11 @@ use serde::de::DeserializeOwned;
 use skep_engine::build::{BuildOptions, Rules, Style, check_platforms};
 use skep_model::{Error, Result};
 
-/// The builder whose rules apply, where the request itself does not tell: `buildkit`.
+/// Query parameter that selects BuildKit's semantics (value `buildkit`) when the request does not otherwise imply them.
 const RULES_PARAMETER: &str = "rules";
 
-/// Every parameter is mapped, refused, or dropped with a warning line.
+/// Parses the build options, and returns them with warnings for ignored parameters. Unsupported parameters are
+/// rejected.
 pub(super) fn read_options(query: &Query) -> Result<(BuildOptions, Vec<String>)> {
     refuse_unsupported(query)?;
     let mut warnings = Vec::new();
@@ -69,7 +70,7 @@ pub(super) fn json_parameter<T: DeserializeOwned + Default>(query: &Query, key: 
     Ok(value.unwrap_or_default())
 }
 
-/// Repeated, or a JSON list, depending on the client.
+/// Parses `extrahosts`, which clients send either repeated or as a JSON list.
 pub(super) fn extra_hosts(query: &Query) -> Vec<String> {
     let split = |text: String| serde_json::from_str(&text).unwrap_or_else(|_| vec![text]);
     query.all("extrahosts").into_iter().filter(|text| !text.is_empty() && text != "null").flat_map(split).collect()

@@ -1,4 +1,4 @@
-//! `POST /session`, `POST /grpc`, and `POST /build` for clients with a session.
+//! BuildKit endpoints: `POST /session`, `POST /grpc`, and `POST /build` for clients with a session.
 
 use super::build_options::read_options;
 use crate::backend::Backend;
@@ -30,11 +30,11 @@ use tokio_stream::wrappers::ReceiverStream;
 
 const HTTP2: &str = "h2c";
 const UPLOAD_PREFIX: &str = "upload-request:";
-/// The context is a folder of the client, in its session.
+/// The `remote` value for a build context that is a client directory, read through the session.
 const SESSION_REMOTE: &str = "client-session";
 const UPLOAD_REMOTE: &str = "upload-request";
 
-/// The client serves gRPC to us on this connection.
+/// `POST /session`: upgrades to a connection on which the client acts as the gRPC server.
 pub(crate) async fn session(
     Extension(buildkit): Extension<BuildKit>,
     mut request: Request,
@@ -51,7 +51,7 @@ pub(crate) async fn session(
     })
 }
 
-/// The client calls us by gRPC on this connection.
+/// `POST /grpc`: upgrades to a connection on which the daemon serves the client's gRPC calls.
 pub(crate) async fn calls(
     Extension(buildkit): Extension<BuildKit>,
     mut request: Request,
@@ -80,14 +80,14 @@ fn wants_http2(headers: &HeaderMap) -> bool {
     headers.get(header::UPGRADE).is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(HTTP2.as_bytes()))
 }
 
-/// `POST /build?version=2`: a build whose files come through a session, told as traces; or
-/// the context of one.
+/// `POST /build?version=2`: runs a BuildKit build that reads files through a session and reports progress as traces.
+/// Also receives the context upload for such a build.
 pub(crate) async fn build(buildkit: &BuildKit, backend: &Backend, query: &Query, body: Body) -> Reply {
     let name = query.get("buildid").to_owned();
     if let Some(name) = name.strip_prefix(UPLOAD_PREFIX) {
         let (noted, taken) = Noted::new(reader(body));
         buildkit.upload(name, Box::new(noted))?;
-        // The client takes an answer for the end of its upload.
+        // The client treats the response as the end of its upload.
         let _ = taken.await;
         return Ok(StatusCode::OK.into_response());
     }
@@ -117,7 +117,7 @@ pub(crate) async fn build(buildkit: &BuildKit, backend: &Backend, query: &Query,
     Ok(traced(work, quiet, running))
 }
 
-/// Runs the work and tells of it: traces, then the image or the error.
+/// Runs a build and streams its progress as BuildKit traces, followed by the image ID or the error.
 fn traced<F>(work: impl FnOnce(ProgressSender) -> F, quiet: bool, running: Running) -> Response
 where
     F: Future<Output = Result<Built>> + Send + 'static,
@@ -130,7 +130,7 @@ where
         loop {
             let report = tokio::select! {
                 report = reports.recv() => report,
-                // Dropping the reports ends the build.
+                // Dropping the progress receiver cancels the build.
                 () = lines.closed() => return,
                 () = running.cancelled() => {
                     let _ = lines.send(error_line(&Error::internal("context canceled"))).await;
@@ -161,7 +161,7 @@ where
     streamed("application/json", ReceiverStream::new(body))
 }
 
-/// A reader that says when it is dropped.
+/// A reader wrapper that signals a channel when it is dropped.
 struct Noted<R> {
     inner: R,
     _done: oneshot::Sender<()>,

@@ -1,4 +1,4 @@
-//! `/containers`: everything that answers at once. Streams are in `streams`.
+//! Non-streaming handlers for `/containers`. The streaming handlers are in `streams`.
 
 use crate::backend::Backend;
 use crate::error::{ApiError, Reply, json_reply, no_content, ok};
@@ -28,7 +28,7 @@ pub(crate) async fn list(State(backend): State<Backend>, query: Query) -> Reply 
     let chosen = select(&backend.engine.list(), &request, |name| images.resolve(name).ok())?;
     let mut summaries = Vec::with_capacity(chosen.len());
     for info in &chosen {
-        // A container removed meanwhile simply has no size any more.
+        // A container that was removed in the meantime is listed without a size.
         let size = if query.flag("size") { backend.engine.size(info.id.as_str()).await.ok() } else { None };
         summaries.push(Summary::of(info, size, now()));
     }
@@ -40,7 +40,7 @@ pub(crate) async fn create(State(backend): State<Backend>, query: Query, Json(bo
     if let Some(platform) = query.nonempty("platform") {
         let name = &spec.config.image;
         if backend.engine.images().resolve(name).is_ok_and(|image| !is_for(&image, platform)) {
-            // Clients fetch what is not found.
+            // "Not found" makes clients pull the image.
             let why = "was found but does not provide the specified platform";
             return Err(Error::not_found(format!("image with reference {name} {why} ({platform})")).into());
         }
@@ -52,7 +52,7 @@ pub(crate) async fn create(State(backend): State<Backend>, query: Query, Json(bo
     Ok(json_reply(StatusCode::CREATED, &Created { id: id.to_string(), warnings }))
 }
 
-/// Only this machine's platform can run.
+/// Checks that this host can run `platform`, natively or through a registered emulator.
 pub(crate) fn check_platform(platform: &str) -> Result<()> {
     let mut parts = platform.split('/');
     let os = parts.next().unwrap_or_default();
@@ -138,7 +138,7 @@ pub(crate) async fn update(State(backend): State<Backend>, Name(name): Name, Jso
     ok(&json!({ "Warnings": crate::json::list_or_null(warnings) }))
 }
 
-/// `DELETE /containers/NAME/ALIAS?link=1`: the link by that name, not the container behind it.
+/// `DELETE /containers/NAME/ALIAS?link=1`: removes the link, not the linked container.
 pub(crate) async fn unlink(
     State(backend): State<Backend>,
     Path((name, alias)): Path<(String, String)>,
@@ -170,7 +170,7 @@ pub(crate) async fn prune(State(backend): State<Backend>, query: Query) -> Reply
             continue;
         }
         let bytes = backend.engine.size(info.id.as_str()).await.map_or(0, |(writable, _)| writable);
-        // Started or removed since it was listed: then it is no longer ours to prune.
+        // Removal fails if the container was started or removed since the listing. Skip it then.
         if backend.engine.remove(info.id.as_str(), RemoveOptions::default()).await.is_ok() {
             deleted.push(info.id.to_string());
             reclaimed += bytes;
@@ -181,7 +181,7 @@ pub(crate) async fn prune(State(backend): State<Backend>, query: Query) -> Reply
 
 fn may_prune(info: &ContainerInfo, until: Option<Timestamp>, filters: &Filters) -> bool {
     let ended = matches!(info.state.status, ContainerStatus::Created | ContainerStatus::Exited | ContainerStatus::Dead);
-    // It holds the run's output, and the agent removes it with its task.
+    // A job's container holds the run's output. The agent removes it together with its task.
     let is_job_run = crate::reach::is_task(info) && info.config.labels.contains_key(skep_model::task::JOB_RUN_LABEL);
     ended
         && !is_job_run
@@ -189,7 +189,7 @@ fn may_prune(info: &ContainerInfo, until: Option<Timestamp>, filters: &Filters) 
         && filters.labels_and_not(&info.config.labels)
 }
 
-/// `until` of the prune calls: a time, or a duration before now.
+/// Parses the `until` filter of the prune endpoints: a timestamp, or a duration before now.
 pub(crate) fn until(filters: &Filters) -> Result<Option<Timestamp>> {
     let point = |text: &str| {
         let at = crate::request::parse_time(text).or_else(|| {
@@ -198,12 +198,12 @@ pub(crate) fn until(filters: &Filters) -> Result<Option<Timestamp>> {
         });
         at.ok_or_else(|| Error::invalid(format!("invalid filter 'until={text}'")))
     };
-    // All of them hold: the earliest counts.
+    // All values must match, so the earliest applies.
     let points: Vec<Timestamp> = filters.values("until").map(point).collect::<Result<_>>()?;
     Ok(points.into_iter().min_by_key(|point| point.0))
 }
 
-/// Answers a known path whose work the engine does not offer.
+/// Handler for known endpoints that the engine does not implement. Responds with 501.
 pub(crate) async fn unsupported() -> ApiError {
     Error::not_implemented("this operation is not supported yet").into()
 }

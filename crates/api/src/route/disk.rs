@@ -1,4 +1,4 @@
-//! `GET /system/df`.
+//! Disk usage: `GET /system/df`.
 
 use crate::backend::Backend;
 use crate::error::Reply;
@@ -18,7 +18,7 @@ use skep_os::now;
 use std::path::{Path, PathBuf};
 
 const TYPES: [&str; 4] = ["container", "image", "volume", "build-cache"];
-/// Entries of one volume that are counted; a larger one's size is told as unknown.
+/// Maximum number of directory entries scanned per volume. Larger volumes report an unknown size.
 const VOLUME_ENTRIES_MAX: usize = 1_000_000;
 
 pub(crate) async fn usage(
@@ -44,7 +44,7 @@ pub(crate) async fn usage(
         report.insert("Volumes".into(), volumes(&backend).await?);
     }
     if wanted("build-cache") {
-        // The results of steps are images, and counted there.
+        // Cached build steps are stored as images and counted with those.
         let caches = backend.engine.builds().list().await?;
         report.insert("BuilderSize".into(), json!(caches.iter().map(|cache| cache.size).sum::<u64>()));
         report.insert("BuildCache".into(), caches.iter().map(build_cache).collect());
@@ -109,8 +109,8 @@ async fn volumes(backend: &Backend) -> Result<Value> {
     Ok(json!(all))
 }
 
-/// Bytes of all regular files below `root`, not following links; `None` when there are
-/// too many. What cannot be read counts nothing.
+/// Sums the sizes of all regular files under `root`, without following symlinks. Unreadable entries are skipped.
+/// Returns `None` if there are too many entries.
 pub(crate) fn directory_size(root: &Path) -> Option<i64> {
     let mut pending = vec![root.to_owned()];
     let mut total: u64 = 0;

@@ -1,4 +1,4 @@
-//! `GET /events`: what the engine's event bus tells, on a manager also of the swarm.
+//! `GET /events`: streams the engine's events, and on a manager also the swarm's.
 
 use crate::backend::Backend;
 use crate::error::{Reply, ok};
@@ -15,7 +15,7 @@ use std::future::pending;
 use tokio::sync::{broadcast, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
 
-/// Lines that may wait for a slow reader; the bus behind it drops the oldest events.
+/// Maximum number of lines queued for a slow client. Beyond that, the event bus drops the oldest events.
 const LINES_MAX: usize = 64;
 
 pub(crate) async fn events(State(backend): State<Backend>, query: Query) -> Reply {
@@ -33,7 +33,7 @@ pub(crate) async fn events(State(backend): State<Backend>, query: Query) -> Repl
     Ok(streamed("application/json", ReceiverStream::new(body)))
 }
 
-/// Our own addition: lists the past events of one container, so that a manager can ask a task's node for them.
+/// Lists the past events of one container. This skep extension lets a manager fetch them from a task's node.
 pub(crate) async fn of_container(State(backend): State<Backend>, Name(name): Name) -> Reply {
     let id = backend.engine.inspect(&name)?.id.to_string();
     let (history, _) = backend.engine.events().subscribe(Some(Timestamp(1)));

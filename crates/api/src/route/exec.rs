@@ -19,7 +19,7 @@ use skep_json::json;
 use skep_model::Error;
 use tokio::sync::mpsc;
 
-/// Bytes of the start body: three small fields.
+/// Maximum size in bytes of the exec start body, which has three small fields.
 const START_BODY_MAX: usize = 4096;
 
 pub(crate) async fn create(State(backend): State<Backend>, Name(name): Name, Json(body): Json<ExecCreate>) -> Reply {
@@ -27,8 +27,8 @@ pub(crate) async fn create(State(backend): State<Backend>, Name(name): Name, Jso
     Ok(json_reply(StatusCode::CREATED, &json!({ "Id": id })))
 }
 
-/// The body is read first even when the connection is then taken over: it is part of
-/// the request, and what follows it is the process's input.
+/// Starts an exec. The request body is read before the connection is hijacked, because only the bytes after it are the
+/// process's input.
 pub(crate) async fn start(
     State(backend): State<Backend>,
     Name(id): Name,
@@ -49,7 +49,7 @@ pub(crate) async fn start(
         backend.engine.exec_start(&id, true, size).await?;
         return Ok(StatusCode::OK.into_response());
     }
-    // What the client asks for now decides about the form, whatever the process has.
+    // The `Tty` flag of this request decides the stream format, whether or not the process has a TTY.
     let conversation = Conversation { tty: wish.tty, keys, version };
     let process = async move {
         let mut attached = match backend.engine.exec_start(&id, false, size).await {
@@ -59,7 +59,7 @@ pub(crate) async fn start(
         };
         attached.tty = wish.tty;
         if !upgrading {
-            // The whole body was the wish: there is no input to come.
+            // The body held only the start options, so no input follows.
             attached.input = None;
         }
         attached
@@ -67,11 +67,11 @@ pub(crate) async fn start(
     Ok(converse(Request::from_parts(parts, Body::empty()), conversation, process).await)
 }
 
-/// Clients expect a stream here whatever happens: they print what it says and take the
-/// exit code from `inspect`.
+/// Returns a stream that only outputs `text`. Clients expect a stream even if the exec fails to start: they print it
+/// and read the exit code from `inspect`.
 fn told_as_output(tty: bool, text: &str) -> Attached {
     let (sender, output) = mpsc::channel(1);
-    // The channel has room for the one piece that is ever sent.
+    // The channel has capacity for this single chunk.
     let _ = sender.try_send(Chunk { stream: Stream::Stdout, data: Bytes::copy_from_slice(text.as_bytes()) });
     Attached { tty, output, input: None }
 }

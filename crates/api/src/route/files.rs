@@ -1,4 +1,4 @@
-//! Files of containers (`archive`, `changes`, `export`) and their counters (`stats`).
+//! Handlers for container files (`archive`, `changes`, `export`) and resource usage (`stats`).
 
 use crate::backend::Backend;
 use crate::error::{ApiError, Reply, ok};
@@ -23,7 +23,7 @@ use tokio_util::io::ReaderStream;
 
 const ARCHIVE_CHUNK: usize = 64 << 10;
 const STAT_HEADER: &str = "X-Docker-Container-Path-Stat";
-/// Time between two readings, as clients expect.
+/// The interval between stats samples that clients expect.
 const STATS_PERIOD: Duration = Duration::from_secs(1);
 
 pub(crate) async fn stat(State(backend): State<Backend>, Name(name): Name, query: Query) -> Reply {
@@ -65,7 +65,7 @@ fn stat_header(stat: &PathStat) -> Result<HeaderValue> {
         .map_err(|error| Error::internal(format!("cannot describe a path: {error}")))
 }
 
-/// Go's file mode: permissions below, kinds as high bits of its own.
+/// Converts a Unix `st_mode` to Go's `os.FileMode`, which has its own high bits for the file type.
 fn go_mode(mode: u32) -> u32 {
     let kind = match mode & 0o170_000 {
         0o040_000 => 1 << 31,
@@ -104,13 +104,13 @@ pub(crate) async fn stats(State(backend): State<Backend>, Name(name): Name, quer
     if query.flag("one-shot") || !info.state.status.is_running() {
         return ok(&Stats::of(&info, None, &first));
     }
-    // Rates need two readings.
+    // Rates need two samples.
     tokio::time::sleep(STATS_PERIOD).await;
     let second = backend.engine.stats(&id).await?;
     ok(&Stats::of(&info, Some(&first), &second))
 }
 
-/// Ends with the container's removal or the client's leaving.
+/// Streams stats samples until the container is removed or the client disconnects.
 async fn follow_stats(backend: Backend, id: String, lines: mpsc::Sender<Bytes>) {
     let mut before = None;
     let mut beat = tokio::time::interval(STATS_PERIOD);

@@ -1,5 +1,5 @@
-//! `/images`, `/commit`, `/distribution`. Image names contain slashes, so what follows
-//! the name is found from the end of the path.
+//! Handlers for `/images`, `/commit` and `/distribution`. Image names contain slashes, so the action is parsed from the
+//! end of the path.
 
 use crate::backend::Backend;
 use crate::error::{ApiError, Reply, json_reply, ok};
@@ -27,11 +27,12 @@ use tokio::io::AsyncRead;
 use tokio_util::io::ReaderStream;
 
 const PRUNE_FILTERS: [&str; 4] = ["dangling", "label", "label!", "until"];
-/// Parameter of `GET /images/get`: `files` exports the file system, `platforms` several images as one.
+/// Query parameter of `GET /images/get`: `files` exports the filesystem, and `platforms` exports several images as one
+/// multi-platform image.
 const FORM_PARAMETER: &str = "form";
 /// Parameter of a push: the comma-separated ids of the per-platform images behind the tag.
 const IMAGES_PARAMETER: &str = "images";
-/// The name that the image has in the archive, whatever it has here.
+/// Query parameter that sets the image's name in the archive, regardless of its local name.
 const AS_PARAMETER: &str = "as";
 /// Bytes read from an archive at a time.
 const ARCHIVE_CHUNK: usize = 64 << 10;
@@ -69,7 +70,7 @@ pub(crate) async fn get(
     }
 }
 
-/// Whether the image is for a platform that the client names as JSON.
+/// Checks that the image matches `platform`, which is a JSON object or empty.
 fn check_is_for(image: &ImageInfo, platform: &str) -> Result<()> {
     #[derive(serde::Deserialize, Default)]
     #[serde(default)]
@@ -106,12 +107,12 @@ pub(crate) async fn post(State(backend): State<Backend>, Name(path): Name, query
     }
 }
 
-/// The name and the last word of a path.
+/// Splits a path into the image name and the last segment.
 fn split_suffix(path: &str) -> Result<(&str, &str)> {
     path.rsplit_once('/').filter(|(name, _)| !name.is_empty()).ok_or_else(|| Error::not_found("page not found"))
 }
 
-/// `repository[:tag]` out of two parameters; the second may be a digest.
+/// Builds an image reference from a repository and an optional tag or digest.
 fn with_tag(repository: &str, tag: &str) -> Result<String> {
     let mut reference = Reference::parse(repository.trim_end_matches(':'))?;
     if tag.starts_with("sha256:") {
@@ -119,13 +120,13 @@ fn with_tag(repository: &str, tag: &str) -> Result<String> {
     } else if !tag.is_empty() {
         reference.tag = Some(tag.to_owned());
     }
-    // Once more, for what the second parameter brought.
+    // Parse again to validate the added tag or digest.
     let text = reference.familiar();
     Reference::parse(&text)?;
     Ok(text)
 }
 
-/// `POST /images/create`: pull, or import of the body.
+/// `POST /images/create`: pulls an image, or imports one from the request body.
 pub(crate) async fn create(State(backend): State<Backend>, query: Query, headers: HeaderMap, body: Body) -> Reply {
     match (query.nonempty("fromImage"), query.nonempty("fromSrc")) {
         (Some(image), _) => pull(backend, image, &query, &headers).await,
@@ -192,7 +193,7 @@ async fn push(backend: Backend, name: &str, query: &Query, headers: &HeaderMap) 
     with_progress(work, false, |()| vec![]).await
 }
 
-/// One tag, or without one all tags of the repository that are here.
+/// Returns the references to push: the given tag, or all local tags of the repository if there is none.
 fn push_references(backend: &Backend, name: &str, tag: &str) -> Result<Vec<String>> {
     let reference = with_tag(name, tag)?;
     let wanted = Reference::parse(&reference)?;
@@ -230,7 +231,7 @@ pub(crate) async fn prune(State(backend): State<Backend>, query: Query) -> Reply
         if spared {
             continue;
         }
-        // A container's image keeps the name that the container was made with.
+        // An image in use keeps the tags that its containers were created with.
         let used: Vec<String> = containers
             .iter()
             .filter(|container| container.image_id == image.id)
@@ -247,7 +248,7 @@ pub(crate) async fn prune(State(backend): State<Backend>, query: Query) -> Reply
     ok(&json!({ "ImagesDeleted": crate::json::list_or_null(removed(&done)), "SpaceReclaimed": reclaimed }))
 }
 
-/// Bytes of all layers: what images share counts once.
+/// Returns the total size of all layers in bytes, counting shared layers once.
 fn layer_bytes(backend: &Backend) -> u64 {
     layer_usage(&sized_images(backend)).total
 }
@@ -302,7 +303,7 @@ pub(crate) async fn load(State(backend): State<Backend>, query: Query, body: Bod
     };
     // The engine itself reports each name it loaded.
     let answer = with_progress(work, quiet, |_names| vec![]).await;
-    // Docker answers with a stream whatever is in the archive, and clients look for the error there.
+    // Docker responds with a stream even for a bad archive, and clients expect the error in the stream.
     answer.or_else(|error| Ok(streamed("application/json", futures_util::stream::iter([error_line(&error.0)]))))
 }
 
@@ -319,7 +320,7 @@ pub(crate) async fn remote(State(backend): State<Backend>, Name(path): Name, hea
     ok(&distribution(&backend.engine.images().remote_digest(&reference, registry_auth(&headers)).await?))
 }
 
-/// `POST /commit`: the body, if any, replaces parts of the container's config.
+/// `POST /commit`: creates an image from a container. The optional body overrides parts of the container's config.
 pub(crate) async fn commit(
     State(backend): State<Backend>,
     query: Query,
@@ -336,7 +337,7 @@ pub(crate) async fn commit(
     let image = NewImage {
         platform: String::new(),
         parent: Some(info.image_id.clone()),
-        // The engine makes it from the container's writable layer.
+        // The engine creates the layer from the container's writable layer.
         layer: None,
         config,
         created: now(),

@@ -1,4 +1,4 @@
-//! Our own additions for those who watch: the load of nodes and tasks, and word of any change.
+//! skep extensions for live monitoring: the resource usage of nodes and tasks, and change notifications.
 
 use super::networks_verify::ask_all;
 use crate::backend::Backend;
@@ -17,12 +17,12 @@ use std::time::Duration;
 use tokio::runtime::Handle;
 
 pub(crate) const LOAD_PATH: &str = "/skep/load";
-/// Least time between two lines of changes, and the most.
+/// Minimum interval between lines of the change stream. `SILENCE_MAX` is the maximum.
 const CHANGES_PAUSE: Duration = Duration::from_millis(100);
 const SILENCE_MAX: Duration = Duration::from_secs(10);
 
-/// On a manager, all nodes with their tasks; elsewhere this machine with all its containers. Processor times and
-/// requests are sums, so a client asks twice.
+/// Reports resource usage: on a manager for all nodes and their tasks, otherwise for this host and all its containers.
+/// CPU times and request counts are cumulative, so clients sample twice to get rates.
 pub(crate) async fn load(State(backend): State<Backend>) -> Reply {
     if let Ok(control) = backend.swarm.control() {
         return ok(&json!({"Nodes": ask_all(&control, LOAD_PATH).await}));
@@ -75,7 +75,7 @@ fn machine(stat: &str, meminfo: &str) -> Value {
         line.split_whitespace().filter_map(|word| word.parse().ok()).collect()
     };
     let bytes = |key| numbers(meminfo, key).first().map_or(0, |kib| kib * 1024);
-    // The fourth and fifth are idle and waiting; guests' time is in the first two already.
+    // Fields 4 and 5 are idle and iowait. Guest time is already included in the first two.
     let ticks = numbers(stat, "cpu ");
     let (all, idle) = (ticks.iter().take(8).sum::<u64>(), ticks.iter().skip(3).take(2).sum::<u64>());
     json!({
@@ -84,8 +84,8 @@ fn machine(stat: &str, meminfo: &str) -> Value {
     })
 }
 
-/// Streams a line whenever the engine or the swarm has changed, which Docker's events do not tell of tasks, and an
-/// empty one while nothing does.
+/// Streams a line whenever the engine or swarm state changes, and empty lines as keep-alives. Unlike Docker's events,
+/// this covers task changes.
 pub(crate) async fn changes(State(backend): State<Backend>) -> Reply {
     let (_, events) = backend.engine.events().subscribe(None);
     let version = backend.swarm.control().ok().map(|control| control.version());

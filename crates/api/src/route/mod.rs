@@ -1,4 +1,4 @@
-//! One thin handler per path: read, convert, call, convert, write.
+//! The request handlers. Each one only parses the request, calls the backend and converts the result.
 
 pub(crate) mod build;
 mod build_options;

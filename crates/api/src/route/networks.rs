@@ -1,4 +1,4 @@
-//! `/networks`: the machine's and the swarm's in one list.
+//! Handlers for `/networks`, covering both local and swarm networks.
 
 use crate::backend::Backend;
 use crate::error::{Reply, json_reply, no_content, ok};
@@ -31,13 +31,13 @@ fn networks_in_use(backend: &Backend) -> Vec<String> {
     containers.iter().flat_map(|info| info.endpoints.values().map(|leg| leg.network_id.to_string())).collect()
 }
 
-/// Swarm networks first; one that this machine has adopted is listed once.
+/// Lists swarm networks, then local ones. A swarm network that also exists on this node is listed once.
 fn all(backend: &Backend) -> Vec<Network> {
     let is_adopted = |info: &NetworkInfo| info.scope == NetworkScope::Swarm;
     let (adopted, own): (Vec<_>, Vec<_>) = backend.engine.network_list().into_iter().partition(is_adopted);
     let mut networks: Vec<Network> = match backend.swarm.control() {
         Ok(control) => {
-            // What each node has of its own is listed as that.
+            // Node-local networks are listed with the local ones.
             let stored = control.networks().into_iter().filter(|network| !network.node_local);
             stored.map(|network| of_stored(&network, adopted.iter().find(|info| info.id == network.id))).collect()
         }
@@ -51,12 +51,13 @@ fn of_stored(stored: &ClusterNetwork, adopted: Option<&NetworkInfo>) -> Network 
     adopted.map_or_else(|| Network::of_swarm(stored), |info| Network::of_both(stored, info))
 }
 
-/// A network of the swarm by name or id, where this node is a manager.
+/// Looks up a swarm network by name or ID. Returns `None` if it does not exist or this node is not a manager.
 fn find_stored(backend: &Backend, name: &str) -> Option<Arc<ClusterNetwork>> {
     backend.swarm.control().ok()?.network(name).ok()
 }
 
-/// One of this machine comes before the swarm's of the same name, unless that was asked for.
+/// Inspects a network. A local network takes precedence over a swarm network of the same name, unless `scope` is
+/// `swarm`.
 pub(crate) async fn inspect(State(backend): State<Backend>, Name(name): Name, query: Query) -> Reply {
     let scope = query.get("scope");
     let known = backend.engine.network_inspect(&name);
@@ -76,7 +77,7 @@ pub(crate) async fn inspect(State(backend): State<Backend>, Name(name): Name, qu
             }
             network
         }
-        // Nodes that manage nothing know those that their containers use.
+        // Workers know only the swarm networks that their containers use.
         (None, Ok(info))
             if info.scope == NetworkScope::Swarm && scope != "local" && backend.swarm.control().is_err() =>
         {
@@ -90,8 +91,8 @@ pub(crate) async fn inspect(State(backend): State<Backend>, Name(name): Name, qu
 
 pub(crate) async fn create(State(backend): State<Backend>, Json(body): Json<CreateBody>) -> Reply {
     let (spec, scope) = body.into_model()?;
-    // The swarm's networks and this machine's have names of their own, but where both can be made no
-    // name is to get a second meaning.
+    // Swarm and local networks have separate namespaces. On a node that can create both, reject a name that would
+    // become ambiguous.
     let taken = match scope {
         NetworkScope::Swarm => {
             let is_it = |info: &NetworkInfo| info.scope == NetworkScope::Local && info.spec.name == spec.name;
@@ -126,7 +127,7 @@ pub(crate) async fn remove(State(backend): State<Backend>, Name(name): Name) -> 
         (Ok(control), _) if control.network(&name)?.node_local => return Err(predefined().into()),
         (Ok(control), _) => control.remove_network(&name).await?,
         (Err(_), Err(unknown)) => return Err(unknown.into()),
-        // One of the swarm, on a node that does not manage it.
+        // A swarm network, but this node is not a manager.
         (Err(error), Ok(_)) => return Err(error.into()),
     }
     no_content()
@@ -163,7 +164,7 @@ pub(crate) async fn prune(State(backend): State<Backend>, query: Query) -> Reply
             continue;
         }
         let removed = match backend.swarm.control() {
-            // Managers know who uses one of the swarm's anywhere, and refuse then.
+            // The manager rejects the removal if the network is in use on any node.
             Ok(control) if network.is_of_swarm() => control.remove_network(&network.id).await,
             Err(_) if network.is_of_swarm() => continue,
             _ => backend.engine.network_remove(&network.id).await,

@@ -1,4 +1,4 @@
-//! Our own addition: the path of a service's packets, on this node or on all.
+//! skep extension that traces the path of a service's packets on this node or on all nodes.
 
 use super::networks_verify::ask_all;
 use crate::backend::Backend;
@@ -13,10 +13,10 @@ use std::collections::BTreeMap;
 
 pub(crate) const PATH: &str = "/skep/networks/trace";
 
-/// `?service=NAME`, and with `&all=1` every node is asked.
+/// Traces the service given by `?service=NAME`. With `&all=1`, every node is queried.
 pub(crate) async fn trace(State(backend): State<Backend>, query: Query) -> Reply {
     let named = wanted_service(&query)?;
-    // A worker has no store; there netd knows the names of its own networks.
+    // A worker has no cluster store, so netd resolves the name among its own networks.
     let (id, name) = match backend.swarm.control() {
         Ok(control) => {
             let service = control.service(named)?;
@@ -39,7 +39,7 @@ pub(crate) async fn trace(State(backend): State<Backend>, query: Query) -> Reply
     ok(&body)
 }
 
-/// This node alone; a service that it does not know has no paths here.
+/// Traces a service on this node only. An unknown service yields an empty trace.
 pub(crate) async fn trace_here(State(backend): State<Backend>, query: Query) -> Reply {
     ok(&body(&backend.network.trace(wanted_service(&query)?).await?))
 }
@@ -90,7 +90,7 @@ fn backend(trace: &BackendTrace) -> Value {
         Way::Tunnel { node } => json!({ "Kind": "tunnel", "Node": node }),
         Way::Nowhere => json!({ "Kind": "nowhere" }),
     };
-    // Port 0 is the one that the client asked for.
+    // Port 0 means that the client's destination port is kept.
     let target = match trace.target.port() {
         0 => trace.target.ip().to_string(),
         _ => trace.target.to_string(),

@@ -1,5 +1,4 @@
-//! Our own addition: what differs between the wanted network and the kernel's, on this
-//! node or on all.
+//! skep extension that compares the desired network state with the kernel's, on this node or on all nodes.
 
 use crate::backend::Backend;
 use crate::error::{Reply, ok};
@@ -19,13 +18,13 @@ use std::time::Duration;
 
 pub(crate) const PATH: &str = "/skep/networks/verify";
 
-/// A node that takes longer is said not to answer.
+/// Timeout for each node's response.
 const NODE_MAX: Duration = Duration::from_secs(10);
-/// Nodes that are asked at the same time.
+/// Maximum number of nodes queried concurrently.
 const NODES_AT_ONCE: usize = 16;
 const ANSWER_BYTES_MAX: usize = 8 << 20;
 
-/// `?all=1` asks every node.
+/// Verifies this node's network state, or that of every node with `?all=1`.
 pub(crate) async fn verify(state: State<Backend>, query: Query) -> Reply {
     if !query.flag("all") {
         return verify_here(state).await;
@@ -34,7 +33,8 @@ pub(crate) async fn verify(state: State<Backend>, query: Query) -> Reply {
     ok(&json!({ "Nodes": answers }))
 }
 
-/// Gets a path from every node and returns each answer with the node's id and name; in the order of the store.
+/// Sends a GET request for `path` to every node. Returns the responses in store order, each with the node's ID and
+/// hostname.
 pub(super) async fn ask_all(control: &Control, path: &str) -> Vec<Value> {
     let asked = control.nodes().into_iter().map(|node| {
         let control = control.clone();
@@ -50,7 +50,7 @@ pub(super) async fn ask_all(control: &Control, path: &str) -> Vec<Value> {
     futures_util::stream::iter(asked).buffered(NODES_AT_ONCE).collect().await
 }
 
-/// This node alone.
+/// Verifies the network state of this node only.
 pub(crate) async fn verify_here(State(backend): State<Backend>) -> Reply {
     let lines = backend.network.verify().await?;
     let status = backend.network.status().await?;

@@ -1,4 +1,4 @@
-//! A node's part in the backups of a service. Only managers call these paths.
+//! The node side of service backups. Only managers call these endpoints.
 
 use crate::backend::Backend;
 use crate::backup_series::Series;
@@ -27,7 +27,7 @@ const REQUEST_BYTES_MAX: usize = 1 << 20;
 /// Extension of a backup that is being written.
 const PARTIAL: &str = ".partial";
 
-/// Asks a node to back up the volumes of one slot at one instant.
+/// A request for a node to back up all volumes of one slot at the same point in time.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 pub struct NodeBackup {
@@ -35,11 +35,11 @@ pub struct NodeBackup {
     /// See [`BackupRequest::command`].
     pub command: String,
     pub container_prefix: String,
-    /// The time in the names of all files.
+    /// The timestamp used in all file names of this backup.
     pub at: Timestamp,
-    /// Where `store` writes the files.
+    /// The directory that `store` writes the files to.
     pub directory: PathBuf,
-    /// Backups of each series that `store` leaves.
+    /// The number of backups per series that `store` keeps.
     pub keep: usize,
 }
 
@@ -47,7 +47,7 @@ pub struct NodeBackup {
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 pub struct StoredBackup {
-    /// Why older backups could not be removed.
+    /// The error, if older backups could not be removed.
     pub rotation_error: Option<String>,
 }
 
@@ -75,7 +75,7 @@ async fn store(State(backend): State<Backend>, body: Body) -> Reply {
     ok(&on_own_thread(move || write_and_rotate(&backend.engine, &backup)).await?)
 }
 
-/// Serves a leader of version 0.3, which asks for one volume at a time.
+/// Backs up a single volume, for compatibility with leaders of version 0.3.
 async fn store_one(State(backend): State<Backend>, Name(volume): Name, query: Query) -> Reply {
     let series = Series { volume, name: query.get("series").to_owned(), since: Timestamp::NEVER };
     let at = skep_os::now();
@@ -94,7 +94,7 @@ async fn store_one(State(backend): State<Backend>, Name(volume): Name, query: Qu
     }
 }
 
-/// Responds with the size of the volumes on the disk in eight bytes, big-endian, and then their archives as frames.
+/// Streams a backup: the volumes' size on disk as a big-endian `u64`, followed by their archives as frames.
 async fn stream(State(backend): State<Backend>, body: Body) -> Reply {
     let backup = read_request(body).await?;
     let (bytes, frames) = backend.engine.volumes_backup_as_frames(engine_request(&backup)).await?;
@@ -116,12 +116,13 @@ fn engine_request(backup: &NodeBackup) -> BackupRequest {
     }
 }
 
-/// The directory may be on a server that does not respond. The work also ends in order if the leader goes away.
+/// Runs `work` on a dedicated thread, because the directory may be on an unresponsive server. The work also finishes
+/// cleanly if the leader disconnects.
 async fn on_own_thread<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
     own_thread::start("backup", work)?.await.map_err(|_| Error::internal("the backup was interrupted"))?
 }
 
-/// Gives the files their names only when all are complete, and only then removes older ones.
+/// Writes the backup to temporary files, renames them once all are complete, and only then removes older backups.
 fn write_and_rotate(engine: &Engine, backup: &NodeBackup) -> Result<StoredBackup> {
     let directory = absolute(&backup.directory)?;
     if backup.keep == 0 || backup.series.iter().any(|series| series.name.contains('/')) {
@@ -129,7 +130,7 @@ fn write_and_rotate(engine: &Engine, backup: &NodeBackup) -> Result<StoredBackup
     }
     let failed = |error: io::Error| unusable(directory, &error);
     remove_partial_files(backup).map_err(failed)?;
-    // A backup that a former leader asked for may still be running, and must not publish these files.
+    // Use unique names: a backup requested by a previous leader may still be running, and must not publish these files.
     let attempt = skep_os::now().0;
     let partial = |series: &Series| directory.join(format!("{}{attempt}{PARTIAL}", series.prefix()));
     let mut files = Unpublished(backup.series.iter().map(partial).collect());
@@ -145,7 +146,7 @@ fn write_and_rotate(engine: &Engine, backup: &NodeBackup) -> Result<StoredBackup
     Ok(StoredBackup { rotation_error: rotate(backup).err().map(|error| failed(error).message) })
 }
 
-/// The files of a backup that is not complete. They are removed when this is dropped.
+/// The files of an incomplete backup, which are removed on drop.
 struct Unpublished(Vec<PathBuf>);
 
 impl Drop for Unpublished {
@@ -158,7 +159,7 @@ impl Drop for Unpublished {
     }
 }
 
-/// Removes what backups left that ended with their daemon.
+/// Removes partial files left by backups that were interrupted by a daemon exit.
 fn remove_partial_files(backup: &NodeBackup) -> io::Result<()> {
     for name in file_names(&backup.directory)? {
         if name.ends_with(PARTIAL) && backup.series.iter().any(|series| name.starts_with(&series.prefix())) {
@@ -197,7 +198,8 @@ fn absolute(directory: &Path) -> Result<&Path> {
     if directory.is_absolute() { Ok(directory) } else { Err(Error::invalid("a backup needs an absolute directory")) }
 }
 
-/// A missing directory is not created: it may be the mount point of a disk that is not mounted.
+/// Builds the error for an unusable backup directory. A missing directory is not created, because it may be the mount
+/// point of an unmounted disk.
 fn unusable(directory: &Path, error: &io::Error) -> Error {
     let advice = if error.kind() == io::ErrorKind::NotFound { ": create or mount it on that node" } else { "" };
     Error::internal(format!("{}: {error}{advice}", directory.display()))

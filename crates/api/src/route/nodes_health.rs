@@ -1,5 +1,4 @@
-//! Our own addition: what of the swarm's nodes shows only when one looks for it, namely how far
-//! their clocks are apart from this one's and how long their certificates hold.
+//! skep extension that reports each node's clock offset from this node and its certificate expiry.
 
 use crate::backend::Backend;
 use crate::error::{Reply, ok};
@@ -16,9 +15,9 @@ use skep_model::node::{Node, NodeState};
 use std::time::Duration;
 
 pub(crate) const PATH: &str = "/skep/nodes/health";
-/// A node that takes longer tells nothing of its clock.
+/// Timeout for reading a node's clock. After it, the offset is reported as unknown.
 const NODE_MAX: Duration = Duration::from_secs(5);
-/// Nodes that are asked at the same time.
+/// Maximum number of nodes queried concurrently.
 const NODES_AT_ONCE: usize = 16;
 
 pub(crate) async fn health(State(backend): State<Backend>) -> Reply {
@@ -43,9 +42,9 @@ fn entry(node: &Node, ahead: Option<i64>) -> Value {
     })
 }
 
-/// By how many seconds a node's clock is ahead of ours, at least; negative where it is behind.
+/// Returns a lower bound on a node's clock offset in seconds: positive if it is ahead of this node, negative if behind.
 async fn clock_ahead_s(control: &Control, node: &Node) -> Option<i64> {
-    // Every answer says when it was made, also one that there is no such page.
+    // Every response has a `Date` header, even a 404.
     let path = format!("/v{API_VERSION}{PATH}");
     let before = Utc::now();
     let answer = tokio::time::timeout(NODE_MAX, reach::get(control, &node.id, &path)).await.ok()?.ok()?;
@@ -53,7 +52,8 @@ async fn clock_ahead_s(control: &Control, node: &Node) -> Option<i64> {
     Some(apart_s(before, date.into(), Utc::now()))
 }
 
-/// How far a time, which was cut to whole seconds, lies outside of the span in which it was told.
+/// Returns how many seconds `told`, a time truncated to whole seconds, lies outside the interval from `before` to
+/// `after`.
 fn apart_s(before: DateTime<Utc>, told: DateTime<Utc>, after: DateTime<Utc>) -> i64 {
     let (ahead, behind) = (told - after, before - told - chrono::Duration::seconds(1));
     ahead.num_seconds().max(0) - behind.num_seconds().max(0)

@@ -1,4 +1,4 @@
-//! Our own additions to `/services` and `/tasks`: even out, explain.
+//! skep extensions to `/services` and `/tasks`: rebalancing, and explaining why tasks are not running.
 
 use super::service_data::image_warnings;
 use crate::backend::Backend;
@@ -10,7 +10,7 @@ use skep_manager::{Control, Why as ModelWhy};
 use skep_model::node::Node;
 use std::sync::Arc;
 
-/// Stands for all services, since none can be called so.
+/// Wildcard for all services. It is not a valid service name.
 const ALL: &str = "*";
 
 pub(crate) async fn rebalance(State(backend): State<Backend>, Name(name): Name, query: Query) -> Reply {
@@ -34,7 +34,7 @@ pub(crate) async fn why_task(State(backend): State<Backend>, Name(name): Name) -
     ok(&Why::of(&with_leader(&control, control.why_task(&name)?)))
 }
 
-/// Puts first that nobody plans, where nobody does: all else is what this manager knew last.
+/// Prepends "no leader" to the causes if the swarm has none, since the other causes may then be stale.
 fn with_leader(control: &Control, mut why: ModelWhy) -> ModelWhy {
     if control.check_leader().is_err() {
         why.causes.insert(0, leaderless(&control.nodes()));

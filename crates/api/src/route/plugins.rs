@@ -1,4 +1,4 @@
-//! `/plugins`. Names contain slashes, so what follows the name is found from the end of the path.
+//! Handlers for `/plugins`. Plugin names contain slashes, so the action is parsed from the end of the path.
 
 use crate::backend::Backend;
 use crate::error::{ApiError, Reply, no_content, ok};
@@ -14,7 +14,7 @@ use skep_engine::plugin::Privilege;
 use skep_model::Error;
 use skep_model::image::Reference;
 
-/// By which clients learn what a plugin is called here.
+/// Response header with the local name of an installed plugin.
 const NAME_HEADER: &str = "Docker-Plugin-Name";
 
 pub(crate) async fn list(State(backend): State<Backend>, query: Query) -> Reply {

@@ -29,8 +29,8 @@ pub(crate) async fn remove_secret(State(backend): State<Backend>, Name(name): Na
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 
-/// Labels change; content changes when it is given and differs, and then the services that
-/// use it are started anew.
+/// Updates a secret's labels, and its data if new data is given. Changed data restarts the services that use the
+/// secret.
 pub(crate) async fn update_secret(
     State(backend): State<Backend>,
     Name(name): Name,
@@ -63,7 +63,8 @@ pub(crate) async fn remove_config(State(backend): State<Backend>, Name(name): Na
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 
-/// As [`update_secret`].
+/// Updates a config's labels, and its data if new data is given. Changed data restarts the services that use the
+/// config.
 pub(crate) async fn update_config(
     State(backend): State<Backend>,
     Name(name): Name,

@@ -1,4 +1,4 @@
-//! A service's backup plan: checking it when it is set, and running it now.
+//! Validates a service's backup plan when it is set, and runs it on demand.
 
 use crate::backend::Backend;
 use crate::error::{Reply, ok};
@@ -8,15 +8,16 @@ use skep_json::json;
 use skep_manager::backup_plan;
 use skep_model::service::ServiceSpec;
 
-/// Responds when the backup has ended.
+/// Runs a service's backup now, and responds when it has finished.
 pub(crate) async fn run(State(backend): State<Backend>, Name(name): Name) -> Reply {
     let report = backend.swarm.backup_plans()?.run_now(&name).await?;
     ok(&json!({"Written": report.written, "Warnings": report.warnings}))
 }
 
-/// Checks the destination of a service that has just been stored, unless its plan is the same as `before`.
+/// Tests the backup destination of a just-stored service and returns a warning if it fails. Skipped if the destination
+/// is unchanged from `before`.
 pub(super) async fn warning(backend: &Backend, name: &str, before: Option<&ServiceSpec>) -> Option<String> {
-    // The service is stored, so its request must not fail if it or the manager is gone by now.
+    // The service is already stored, so the request must not fail if the service or the manager is gone by now.
     let service = backend.swarm.control().ok()?.service(name).ok()?;
     let destination = |spec: &ServiceSpec| backup_plan(&spec.labels).ok().flatten().map(|plan| (plan.to, plan.secret));
     if Some(destination(&service.spec)?) == before.and_then(destination) {

@@ -1,4 +1,4 @@
-//! Warns of data that a service's next task will not find.
+//! Warnings about data that would be lost when a service's task is replaced.
 
 use crate::backend::Backend;
 use crate::pin::registry_auth;
@@ -10,10 +10,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::time::Duration;
 
-/// A warning is not worth a longer delay of the response.
+/// Timeout for image lookups. It is short because a warning should not delay the response.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Returns the warnings for a spec whose image is pinned already. Scaling gets none.
+/// Returns the data-loss warnings for a spec whose image is already pinned. Scaling produces no warnings.
 pub(super) async fn data_warnings(
     backend: &Backend,
     control: &Control,
@@ -24,7 +24,7 @@ pub(super) async fn data_warnings(
         return Vec::new();
     }
     let container = &spec.task.container;
-    // Registries count each manifest against a limit of pulls.
+    // Registries count each manifest request against their pull rate limit.
     let may_ask_registry = before
         .map(|before| &before.task.container)
         .is_none_or(|before| before.image != container.image || before.mounts != container.mounts);
@@ -36,7 +36,8 @@ pub(super) async fn data_warnings(
     warnings
 }
 
-/// Warns of the image's volumes that each new task starts empty, as far as the image is known.
+/// Returns warnings for the image's `VOLUME` paths that start empty in each new task. Empty if the image cannot be
+/// found.
 pub(super) async fn image_warnings(
     backend: &Backend,
     control: &Control,
@@ -79,8 +80,8 @@ async fn image_volumes(
     tokio::time::timeout(LOOKUP_TIMEOUT, asked).await.ok()?.inspect_err(unknown).ok()
 }
 
-/// Warns of each of the image's `volumes` that no mount has as its target: the engine puts a new anonymous volume
-/// there, also inside another mount.
+/// Returns a warning for each of the image's `volumes` that is not a mount target. The engine creates a new anonymous
+/// volume there, even inside another mount.
 fn uncovered_volumes(spec: &ServiceSpec, volumes: &BTreeSet<String>) -> Vec<String> {
     let container = &spec.task.container;
     let image = container.image.split_once('@').map_or(container.image.as_str(), |(name, _)| name);

@@ -1,5 +1,5 @@
-//! `GET /services/ID/logs` and `/tasks/ID/logs`: the lines of many containers on many
-//! nodes in one stream. A node that is away takes only its own lines with it.
+//! `GET /services/ID/logs` and `/tasks/ID/logs`: merges the logs of containers on many nodes into one stream. An
+//! unreachable node only affects its own lines.
 
 use crate::backend::Backend;
 use crate::error::Reply;
@@ -24,13 +24,13 @@ use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::task::JoinSet;
 use tokio_stream::wrappers::ReceiverStream;
 
-/// Lines that may wait for a slow client, over all tasks.
+/// Maximum number of lines queued for a slow client, across all tasks.
 const LINES_MAX: usize = 256;
-/// Logs read at a time when nothing is followed; each is a connection to a node.
+/// Maximum number of logs read concurrently when not following. Each needs a connection to a node.
 const READERS_MAX: usize = 32;
-/// A follower looks for new tasks this often at most.
+/// Minimum interval between checks for new tasks when following.
 const LOOK_INTERVAL: Duration = Duration::from_millis(200);
-/// A node that is away is tried again after this time.
+/// Delay before retrying an unreachable node.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(crate) async fn of_service(
@@ -87,7 +87,7 @@ enum Subject {
 }
 
 impl Subject {
-    /// Tasks that have a container; `None` once no more can come.
+    /// Returns the tasks that have a container, or `None` if there are none and no more can appear.
     fn tasks(&self, control: &Control) -> Option<Vec<Arc<Task>>> {
         let (all, more) = match self {
             Self::Service(id) => {
@@ -106,13 +106,13 @@ impl Subject {
     }
 }
 
-/// Reads the tasks' logs beside each other, when following also those of tasks that come.
+/// Reads the tasks' logs concurrently. When following, new tasks are included as they start.
 async fn collect(subject: Subject, reader: Reader) {
     let mut version = reader.control.version();
     let mut known = BTreeSet::new();
     let mut readers = JoinSet::new();
     let mut missing = Vec::new();
-    // Of tasks that come later every line is new.
+    // `tail` only applies to existing tasks. Later tasks are read from the start.
     let mut tail = reader.options.tail;
     loop {
         version.borrow_and_update();
@@ -136,7 +136,7 @@ async fn collect(subject: Subject, reader: Reader) {
         missing.extend(failure(ended));
     }
     if !missing.is_empty() {
-        // A client that has gone needs no explanation.
+        // A send error only means that the client has disconnected.
         let _ = reader.lines.send(system_error(&incomplete(&missing))).await;
     }
 }
@@ -144,7 +144,7 @@ async fn collect(subject: Subject, reader: Reader) {
 async fn next_look(version: &mut watch::Receiver<u64>) {
     tokio::time::sleep(LOOK_INTERVAL).await;
     if version.changed().await.is_err() {
-        // Without a manager nothing new can be learned.
+        // The manager has stopped, so no more changes will arrive.
         std::future::pending::<()>().await;
     }
 }
@@ -176,8 +176,8 @@ struct Reader {
 }
 
 impl Reader {
-    /// Copies a task's lines. A follower whose task's node goes away is told, waits, and
-    /// goes on after the last line that it has.
+    /// Copies a task's log lines to the client. When following, a lost connection to the node emits a warning and is
+    /// retried from the last line received.
     async fn read(self, task: Arc<Task>, tail: Option<u64>) -> Result<()> {
         let _slot = self.slots.acquire().await;
         let mut options = LogOptions { tail, ..self.options };
@@ -193,7 +193,7 @@ impl Reader {
             };
             match copied {
                 Ok(()) => return Ok(()),
-                // Removed with its task: it has said all it had to say.
+                // The container was removed with its task, so its log is complete.
                 Err(error) if self.options.follow && error.kind == ErrorKind::NotFound => return Ok(()),
                 Err(error) if !self.options.follow => {
                     return Err(error.context(format!("task {}", task.slot_name())));
@@ -222,7 +222,7 @@ impl Reader {
         self.backend.engine.logs(container, options).await.map(Source::Here)
     }
 
-    /// Copies to the end of the source; a second try then begins after the last line.
+    /// Copies lines until the source ends. Advances `options` so that a retry resumes after the last line.
     async fn copy(&self, mut source: Source, details: &str, options: &mut LogOptions) -> Result<()> {
         loop {
             let line = tokio::select! {
@@ -238,11 +238,11 @@ impl Reader {
         }
     }
 
-    /// One line in the task's own name, since a stream that is followed has no end to say it at.
+    /// Emits a warning as a log line of the task, because a followed stream has no end at which to report errors.
     async fn warn(&self, error: &Error, details: &str) {
         let data = format!("warning: this task's logs are interrupted and go on when possible: {error}\n").into();
         let line = LogLine { stream: Stream::Stderr, at: skep_os::now(), data };
-        // A client that has gone needs no warning.
+        // A send error only means that the client has disconnected.
         let _ = self.lines.send(log_line(&line, details, self.format)).await;
     }
 }

@@ -85,7 +85,8 @@ pub(crate) async fn create(State(backend): State<Backend>, headers: HeaderMap, J
     Ok(json_reply(StatusCode::CREATED, &answer))
 }
 
-/// Pins the image of a spec that takes the place of that of `present`, and returns the warnings of the response.
+/// Pins the image of a new or updated spec, and returns the warnings for the response. `present` is the service being
+/// updated, if any.
 async fn complete(
     backend: &Backend,
     control: &Control,
@@ -108,9 +109,9 @@ async fn complete(
     Ok(all)
 }
 
-/// Looks for the image when its name is new, when the tasks are replaced by force, and when the service is deployed
-/// anew. Scaling and other edits of a spec that was read never roll out another image. `same` is the present service,
-/// if it names the same image.
+/// Looks up the image to pin if the image name changed, the update is forced, or the service is redeployed. Scaling and
+/// other edits of an existing spec never roll out a different image. `same` is the existing service if it uses the same
+/// image name.
 async fn look_up_image(
     backend: &Backend,
     control: &Control,
@@ -131,7 +132,8 @@ async fn look_up_image(
     }
 }
 
-/// Warns of new image mounts that only a worker has: they have no pin, so other nodes do not get them.
+/// Returns warnings for new image mounts whose image is only on a worker. Mounted images are not pinned, so other nodes
+/// cannot fetch them.
 async fn mount_warnings(
     backend: &Backend,
     control: &Control,
@@ -160,7 +162,7 @@ async fn mount_warnings(
 /// Warns of settings that have no effect.
 fn warnings(spec: &ModelSpec, networks: &[Arc<ClusterNetwork>]) -> Vec<String> {
     let task = &spec.task;
-    // Clients name networks by their ids; people know names.
+    // Clients refer to networks by ID, but warnings should show names.
     let name = |target: &str| {
         let network = networks.iter().find(|network| network.id.as_str() == target);
         network.map_or(target, |network| network.spec.name.as_str()).to_owned()
@@ -193,7 +195,7 @@ pub(crate) async fn update(
         "previous" => true,
         other => return Err(Error::invalid(format!("unrecognized rollback option {other}")).into()),
     };
-    // Every answer names the runtime, and no client that builds a spec from a file does.
+    // Specs returned by the API always include the runtime. Specs built from a file never do.
     let is_anew = body.task_template.runtime.is_empty() || query.flag("resolveImage");
     let mut spec = body.into_model()?;
     spec.task.container.pull_auth = match pull_auth(&headers) {
@@ -206,13 +208,13 @@ pub(crate) async fn update(
         // A rollback takes the previous spec with its pin, and the update itself reports a missing service.
         _ => Vec::new(),
     };
-    // The version that the client saw guards what was read above as well.
+    // The client's object version also guards against changes since the reads above.
     control.update_service(&name, query.object_version()?, spec, rollback).await?;
     warnings.extend(service_backups::warning(&backend, &name, before.as_ref().map(|before| &before.spec)).await);
     ok(&json!({ "Warnings": list_or_null(warnings) }))
 }
 
-/// Without new credentials the service keeps those that it has, or had before.
+/// Returns the registry credentials from the service's current or previous spec, for updates that send none.
 fn known_pull_auth(service: &Model, from: &str) -> Result<PullAuth> {
     let spec = match from {
         "" | "spec" => &service.spec,
@@ -246,7 +248,7 @@ pub(crate) async fn tasks(State(backend): State<Backend>, query: Query) -> Reply
     ok(&chosen.map(shown).collect::<Vec<_>>())
 }
 
-/// Services and nodes may be named; the store compares ids.
+/// Builds the task filters, resolving service and node names to IDs.
 fn wanted_tasks(control: &Control, filters: Filters) -> Result<Wanted> {
     let ids = |key: &str, find: &dyn Fn(&str) -> Result<String>| -> Result<Option<Vec<String>>> {
         if !filters.has(key) {

@@ -1,4 +1,4 @@
-//! Containers' endless answers: attach, logs, wait.
+//! Streaming container endpoints: attach, logs and wait.
 
 use crate::backend::Backend;
 use crate::detach::DetachKeys;
@@ -52,15 +52,15 @@ pub(crate) async fn logs(
     Ok(streamed(stream_type(tty, version), log_body(lines, details(&log_details(&info)), format)))
 }
 
-/// `name=value,...`, escaped as in a query.
+/// Formats log details as URL-encoded `name=value` pairs, separated by commas.
 fn details(chosen: &BTreeMap<String, String>) -> String {
     let escape = |text: &str| byte_serialize(text.as_bytes()).collect::<String>();
     let pairs = chosen.iter().map(|(name, value)| format!("{}={}", escape(name), escape(value)));
     pairs.collect::<Vec<_>>().join(",")
 }
 
-/// The headers go out at once, so that a client knows it is registered before it starts
-/// the container; the body follows at the event.
+/// Waits for a container. The headers are sent immediately, so that the client knows the wait is registered before it
+/// starts the container. The body follows when the condition is met.
 pub(crate) async fn wait(State(backend): State<Backend>, Name(name): Name, query: Query) -> Reply {
     let condition = match query.get("condition") {
         "" | "not-running" => WaitCondition::NotRunning,

@@ -1,4 +1,4 @@
-//! `/swarm/backup` and `/swarm/restore`, which the reference does not have.
+//! `/swarm/backup` and `/swarm/restore`, which are skep extensions.
 
 use crate::backend::{Backend, InitRequest, Restore};
 use crate::error::{Reply, ok};
@@ -12,10 +12,10 @@ use http::{HeaderMap, header};
 use http_body_util::{BodyExt, Limited};
 use skep_model::{Error, Result};
 
-/// The passphrase or unlock key, in base64.
+/// Header with the base64-encoded passphrase or unlock key.
 const SECRET_HEADER: &str = "X-Skep-Secret";
 const SECRET_BYTES_MAX: usize = 4096;
-/// Bytes of a backup; it has to fit into memory.
+/// Maximum size of a backup in bytes. The whole backup is held in memory.
 const BACKUP_BYTES_MAX: usize = 512 << 20;
 
 pub(crate) async fn backup(State(backend): State<Backend>, headers: HeaderMap) -> Reply {

@@ -1,4 +1,4 @@
-//! Our own additions on a manager: images of all nodes, and the way to one node.
+//! skep extensions on managers: the images of all nodes, and forwarding of requests to a given node.
 
 use crate::backend::Backend;
 use crate::error::{Reply, no_content, ok};
@@ -17,7 +17,7 @@ pub(super) fn hostname(control: &Control, node: &NodeId) -> String {
     control.node(node.as_str()).map_or_else(|_| node.to_string(), |node| node.description.hostname.clone())
 }
 
-/// Lists each copy of an image, with the services whose present or previous spec names it.
+/// Lists every image on every node, with the services whose current or previous spec uses it.
 pub(crate) async fn images(State(backend): State<Backend>) -> Reply {
     let control = backend.swarm.control()?;
     let (services, mut copies) = (control.services(), Vec::new());
@@ -36,8 +36,8 @@ pub(crate) async fn images(State(backend): State<Backend>) -> Reply {
     ok(&copies)
 }
 
-/// Says which image a service of `image` would be pinned to, and the worker that built it; with `service`, in the
-/// place of that one's.
+/// Reports the image that a service using `image` would be pinned to, and the worker that built it. With `service`,
+/// evaluates it as an update of that service.
 pub(crate) async fn pin(State(backend): State<Backend>, query: Query) -> Reply {
     let control = backend.swarm.control()?;
     let before = query.nonempty("service").and_then(|name| control.service(name).ok());
@@ -55,7 +55,7 @@ pub(crate) async fn run_job(State(backend): State<Backend>, Name(name): Name) ->
     no_content()
 }
 
-/// Lets a node answer the rest of the path; it serves only what `TaskService` lists.
+/// Forwards the rest of the path to a node. The node only serves the routes of `TaskService`.
 pub(crate) async fn on_node(
     State(backend): State<Backend>,
     Path((node, _)): Path<(String, String)>,

@@ -1,4 +1,4 @@
-//! `_ping`, `version`, `info`, `auth`.
+//! Handlers for `/_ping`, `/version`, `/info` and `/auth`.
 
 use crate::backend::Backend;
 use crate::error::{Reply, ok};
@@ -31,7 +31,7 @@ pub(crate) async fn version() -> Reply {
 
 const LEADERLESS_WARNING: &str = "WARNING: The swarm does not have a leader. What this node knows of the swarm may be \
                                   stale, and it cannot be changed";
-/// The reference's words and lines.
+/// Docker's two-manager warning, with identical wording and line breaks.
 const TWO_MANAGERS_WARNING: &str = "WARNING: Running Swarm in a two-manager configuration. This configuration provides
          no fault tolerance, and poses a high risk to lose control over the cluster.
          Refer to https://docs.docker.com/engine/swarm/admin_guide/ to configure the
@@ -111,7 +111,8 @@ fn swarm_section(backend: &Backend) -> SwarmSection {
     section
 }
 
-/// Tries credentials; nothing is kept, clients bring them again with each pull.
+/// Verifies registry credentials, and renews them in services that use the same login. The engine does not store them:
+/// clients send them with each pull.
 pub(crate) async fn auth(State(backend): State<Backend>, Json(body): Json<AuthBody>) -> Reply {
     let auth = RegistryAuth {
         username: body.username.unwrap_or_default(),
@@ -123,7 +124,7 @@ pub(crate) async fn auth(State(backend): State<Backend>, Json(body): Json<AuthBo
     if let Ok(control) = backend.swarm.control() {
         let RegistryAuth { username, password, identity_token } = auth;
         let login = PullAuth { username, password, identity_token, ..PullAuth::default() };
-        // The login itself has worked, and a pull by hand must be possible without a leader.
+        // Do not fail here: the login itself succeeded, and manual pulls must work without a leader.
         match control.renew_login(registry_of(&server), &login).await {
             Ok(services) if services.is_empty() => {}
             Ok(services) => tracing::info!(?services, "services have the renewed login"),
@@ -133,7 +134,7 @@ pub(crate) async fn auth(State(backend): State<Backend>, Json(body): Json<AuthBo
     ok(&skep_json::json!({ "IdentityToken": "", "Status": "Login Succeeded" }))
 }
 
-/// Returns a login's server as the names of its images have it.
+/// Converts a login's server address to the registry host used in image names.
 fn registry_of(server: &str) -> &str {
     let place = server.split_once("://").map_or(server, |(_, place)| place);
     match place.split('/').next().unwrap_or_default() {

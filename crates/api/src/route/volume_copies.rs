@@ -1,4 +1,4 @@
-//! Our own additions to `/volumes`, on the node that has the volume: backup, restore, and the passes of a move.
+//! skep extensions to `/volumes`, served by the volume's node: backup, restore and the copy passes of a move.
 
 use crate::backend::Backend;
 use crate::error::{Reply, no_content, ok};
@@ -20,15 +20,15 @@ use tokio_util::io::ReaderStream;
 
 pub(crate) const PREFIX: &str = "/skep/volumes/";
 const CHUNK_BYTES: usize = 64 << 10;
-/// Names the volume that keeps what a restore has replaced.
+/// Response header that names the volume holding the data replaced by a restore.
 const REPLACED_HEADER: &str = "skep-replaced-volume";
 
-/// The paths that users call.
+/// Returns the routes for users.
 pub(crate) fn paths() -> Router<Backend> {
     Router::new().route("/skep/volumes/{name}/backup", get(backup).put(restore))
 }
 
-/// The paths that only the leader calls.
+/// Returns the routes that only the leader calls.
 pub(crate) fn leader_paths() -> Router<Backend> {
     Router::new()
         .route("/skep/volumes/{name}/size", get(size))
@@ -57,7 +57,7 @@ async fn size(State(backend): State<Backend>, Name(name): Name) -> Reply {
     ok(&json!({"Bytes": backend.engine.volume_size_on_disk(&name).await?}))
 }
 
-/// Reports the space for a volume that is to be moved here, and for those that come `with` it.
+/// Reports the disk space available for a volume to be moved here, together with the volumes in the `with` parameter.
 async fn space(State(backend): State<Backend>, Name(name): Name, query: Query) -> Reply {
     let mut names = query.all("with");
     names.push(name);
@@ -96,7 +96,7 @@ async fn give_up(State(backend): State<Backend>, Name(name): Name, query: Query)
     no_content()
 }
 
-/// Removes a volume that another node has now, and the containers of ended tasks that would keep it.
+/// Removes a volume that was moved to another node, along with the stopped task containers that still mount it.
 async fn remove_moved(State(backend): State<Backend>, Name(name): Name) -> Reply {
     for info in backend.engine.list() {
         if is_task(&info) && !info.state.status.is_running() && info.mounts.iter().any(|mount| mount.name == name) {

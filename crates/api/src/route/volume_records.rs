@@ -1,4 +1,4 @@
-//! The swarm's records of volumes, on a manager: the list of all copies, moves, and the choice of the current copy.
+//! Manager endpoints for the swarm's volume records: listing all copies, moving volumes and choosing the current copy.
 
 use super::swarm_wide::hostname;
 use crate::backend::Backend;
@@ -22,8 +22,8 @@ pub(crate) fn paths() -> Router<Backend> {
         .route("/skep/volumes/{name}/backed-up", post(backed_up))
 }
 
-/// Lists the named volumes on the nodes' disks, also of nodes that are down. With `all`, it adds the volumes whose
-/// current copy is missing or not created yet.
+/// Lists the named volumes on all nodes, including nodes that are down. With `all`, also lists volumes whose current
+/// copy is missing or not yet created.
 async fn list(State(backend): State<Backend>, query: Query) -> Reply {
     let control = backend.swarm.control()?;
     let mut copies = control.volume_copies();
@@ -74,7 +74,8 @@ async fn abandon(State(backend): State<Backend>, Name(name): Name, query: Query)
     no_content()
 }
 
-/// Notes that a client has stored a backup of the volume that has the record `id`. Only the client knows that.
+/// Records that a client has stored a backup of the volume with record ID `id`. Only the client knows when that
+/// succeeded.
 async fn backed_up(State(backend): State<Backend>, query: Query) -> Reply {
     backend.swarm.control()?.note_backup(&[query.get("id").into()], skep_os::now()).await?;
     no_content()

@@ -1,4 +1,4 @@
-//! `/volumes`.
+//! Handlers for `/volumes`.
 
 use crate::backend::Backend;
 use crate::error::{ApiError, Reply, json_reply, no_content, ok};
@@ -50,7 +50,7 @@ pub(crate) async fn remove(State(backend): State<Backend>, Name(name): Name, que
     no_content()
 }
 
-/// Sets or removes the mark of a stale copy. Only the leader calls it.
+/// Marks a volume as a stale copy, or clears that mark. Only the leader calls this.
 pub(crate) async fn mark_stale(State(backend): State<Backend>, Name(name): Name, query: Query) -> Reply {
     let time = |key: &str| {
         query
@@ -63,7 +63,7 @@ pub(crate) async fn mark_stale(State(backend): State<Backend>, Name(name): Name,
     no_content()
 }
 
-/// Anonymous volumes that no container mounts; since 1.42 named ones only with `all`.
+/// Removes unused volumes. Since API 1.42, named volumes are only removed with the `all` filter.
 pub(crate) async fn prune(
     State(backend): State<Backend>,
     axum::Extension(version): axum::Extension<crate::version::ApiVersion>,
@@ -86,7 +86,7 @@ pub(crate) async fn prune(
             true => tokio::task::spawn_blocking(move || directory_size(&path)).await.ok().flatten(),
             false => None,
         };
-        // Taken into use meanwhile: then it is not ours to prune.
+        // Removal fails if the volume has come into use in the meantime. Skip it then.
         if backend.engine.volume_remove(&volume.name, false).await.is_ok() {
             deleted.push(volume.name);
             reclaimed += size.unwrap_or_default();

@@ -1,4 +1,4 @@
-//! A daemon's address, and connecting to it.
+//! Parses a daemon address and connects to it.
 
 use super::ssh::Ssh;
 use super::tls;
@@ -22,8 +22,10 @@ pub(super) enum Address {
 }
 
 impl Address {
+    /// Parses a `unix://`, `tcp://`, `http(s)://` or `ssh://` address.
+    ///
     /// # Errors
-    /// It is none that this client knows.
+    /// The address is malformed or its scheme is unsupported.
     pub(super) fn parse(host: &str, tls: Option<TlsConnector>) -> Result<Self> {
         let usage = "use unix:///path, tcp://address:port or ssh://user@host";
         match host.split_once("://") {
@@ -49,7 +51,7 @@ impl Address {
         }
     }
 
-    /// Why no answer came over a connection that was there.
+    /// Returns the error message for a connection that closed without a response.
     pub(super) fn closed(&self) -> &'static str {
         match self {
             Self::Ssh(_) => "ssh ended without an answer: is there a skep on that machine's PATH, and may you use it?",
@@ -94,7 +96,7 @@ fn user_name() -> String {
     user.map_or_else(|| "USER".to_owned(), |user| user.name)
 }
 
-/// An address and its port, an IPv6 one in brackets.
+/// Splits `host[:port]` into host and port, defaulting to port `usual`. An IPv6 host must be in brackets.
 fn split_port(authority: &str, usual: u16) -> (&str, String) {
     match authority.rsplit_once(':') {
         Some((name, port)) if !port.contains(']') && (!name.contains(':') || name.ends_with(']')) => {

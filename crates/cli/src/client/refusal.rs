@@ -1,15 +1,15 @@
-//! Rewords the daemon's errors for people. Its words stay as stock clients match them; this client puts names for
-//! the ids that nobody typed, and adds the next step.
+//! Makes the daemon's error messages friendlier. The daemon keeps Docker's wording because Docker clients match on it,
+//! so this module replaces IDs with names and adds hints.
 
 use std::collections::BTreeMap;
 
-/// Kinds of objects of a swarm: as refusals call them, and the path that knows their names.
+/// Swarm object kinds as named in error messages, each with the API path for looking up its names.
 const KINDS: [(&str, &str); 5] =
     [("node", "nodes"), ("network", "networks"), ("service", "services"), ("secret", "secrets"), ("config", "configs")];
-/// Characters of a swarm's id.
+/// Length of a swarm object ID.
 const ID_LENGTH: usize = 25;
 
-/// Part of a refusal to what to do about it, the first that is found. Whole sentences, on a line of their own.
+/// Pairs of an error message substring and a hint to print on its own line. The first match is used.
 const NEXT_STEPS: [(&str, &str); 8] = [
     (
         "The swarm does not have a leader",
@@ -35,18 +35,19 @@ const NEXT_STEPS: [(&str, &str); 8] = [
     ("the shim ended without a reason", "'skep system doctor' tells what containers need and this machine lacks."),
 ];
 
-/// The daemon's messages and this client's wording of them: there may be a leader whom this manager does not hear.
+/// Replacements applied to the daemon's messages. The leader message is reworded because there may be a leader that
+/// this manager cannot reach.
 const OWN_WORDS: [(&str, &str); 2] = [
     ("\"docker swarm ", "\"skep swarm "),
     ("the swarm does not have a leader at present", "this manager hears of no leader ('skep system doctor' says more)"),
 ];
 
-/// The daemon's words with those that are this client's own.
+/// Applies the `OWN_WORDS` replacements to a daemon message.
 pub(crate) fn own_words(message: &str) -> String {
     OWN_WORDS.iter().fold(message.to_owned(), |text, (theirs, ours)| text.replace(theirs, ours))
 }
 
-/// A refusal as this client shows it.
+/// Formats a daemon error for display, appending a hint if one matches.
 pub(super) fn shown(message: &str) -> String {
     let own = own_words(message);
     match NEXT_STEPS.iter().find(|(part, _)| message.contains(part)) {
@@ -55,7 +56,8 @@ pub(super) fn shown(message: &str) -> String {
     }
 }
 
-/// Ids of a swarm's objects in a refusal, each with the path that knows its name. What was typed stays.
+/// Finds swarm object IDs in an error message and maps each to its API path. IDs that occur in `typed`, the user's own
+/// request, are skipped.
 pub(super) fn ids(message: &str, typed: &str) -> BTreeMap<String, String> {
     let words: Vec<&str> =
         message.split(|c: char| !c.is_ascii_alphanumeric()).filter(|word| !word.is_empty()).collect();

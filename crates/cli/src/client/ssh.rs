@@ -1,5 +1,5 @@
-//! A daemon behind SSH: the `ssh` of this machine runs `skep system dial-stdio` there, which passes on what it
-//! reads to the socket and what the socket answers to its output.
+//! Connects to a daemon over SSH. The local `ssh` runs `skep system dial-stdio` on the remote host, which proxies its
+//! stdin and stdout to the daemon's socket.
 
 use anyhow::{Context, Result, ensure};
 use std::io;
@@ -10,26 +10,28 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::process::{Child, ChildStdin, ChildStdout, Command};
 use url::Url;
 
-/// `ssh://[USER@]HOST[:PORT][/SOCKET]`
+/// A parsed `ssh://[USER@]HOST[:PORT][/SOCKET]` address.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Ssh {
     user: String,
     host: String,
     port: Option<u16>,
-    /// Empty for the usual one.
+    /// The remote socket path, or empty for the default.
     socket: String,
 }
 
 impl Ssh {
+    /// Parses an `ssh://` address.
+    ///
     /// # Errors
-    /// It is no such address, or has what SSH cannot take.
+    /// The address is malformed, or has a password, query or fragment.
     pub(super) fn parse(address: &str) -> Result<Self> {
         let malformed = || format!("unable to parse docker host `{address}`: use ssh://USER@HOST[:PORT]");
         let url = Url::parse(address).with_context(malformed)?;
         ensure!(url.password().is_none(), "`{}`: SSH takes no password from an address; use a key", url.scheme());
         ensure!(url.query().is_none() && url.fragment().is_none(), malformed());
         let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']);
-        // It stands behind `--`, but would still be an option of whatever a configuration starts with it.
+        // The host comes after `--`, but could still become an option of a command that the SSH config runs with it.
         ensure!(!host.is_empty() && !host.starts_with('-'), malformed());
         let socket = if url.path() == "/" { "" } else { url.path() };
         Ok(Self { user: url.username().into(), host: host.into(), port: url.port(), socket: socket.into() })
@@ -46,7 +48,7 @@ impl Ssh {
         }
         arguments.extend(["--".to_owned(), self.host.clone(), "skep".to_owned()]);
         if !self.socket.is_empty() {
-            // A shell reads it there.
+            // Quoted, because the remote shell parses it.
             let socket = format!("unix://{}", self.socket);
             arguments.extend(["--host".to_owned(), shlex::try_quote(&socket).unwrap_or_default().into_owned()]);
         }
@@ -54,10 +56,10 @@ impl Ssh {
         arguments
     }
 
-    /// Starts `ssh`, whose own messages and questions go to the terminal.
+    /// Starts `ssh` as the connection. Its messages and prompts go to the terminal.
     ///
     /// # Errors
-    /// There is none here.
+    /// `ssh` cannot be started.
     pub(super) fn connect(&self) -> Result<Program> {
         let mut child = Command::new("ssh")
             .args(self.arguments())
@@ -71,10 +73,10 @@ impl Ssh {
     }
 }
 
-/// A program as a connection.
+/// A connection over a child process's stdin and stdout.
 pub(super) struct Program {
     _child: Child,
-    /// Closed when nothing more is to be sent.
+    /// `None` after the write side is shut down.
     input: Option<ChildStdin>,
     output: ChildStdout,
 }

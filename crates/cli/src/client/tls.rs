@@ -1,4 +1,4 @@
-//! TLS connectors for a daemon on the network, from the flags and the environment.
+//! Builds TLS connectors for a remote daemon from flags and environment variables.
 
 use crate::docker_config;
 use crate::flags::TlsFlags;
@@ -8,7 +8,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use tokio_rustls::TlsConnector;
 
-/// Builds the connector that `--tls...` and docker's variables ask for; `None` without TLS.
+/// Builds the connector configured by the `--tls*` flags and Docker's environment variables. Returns `None` if TLS is
+/// off.
 ///
 /// # Errors
 /// A key or certificate cannot be used.
@@ -22,7 +23,7 @@ pub(crate) fn asked_for(flags: &TlsFlags) -> Result<Option<TlsConnector>> {
         Some(folder) => PathBuf::from(folder),
         None => docker_config::folder()?,
     };
-    // Those of the usual names may be missing; what is typed must be there.
+    // Default files are optional, but explicitly given files must exist.
     let file = |typed: &str, usual: &str| match typed {
         "" => Some(folder.join(usual)).filter(|path| path.exists()),
         typed => Some(PathBuf::from(typed)),
@@ -41,10 +42,10 @@ pub(crate) fn asked_for(flags: &TlsFlags) -> Result<Option<TlsConnector>> {
     Ok(Some(connector(trust, own)?))
 }
 
-/// For `https://`, of which nothing more is said.
+/// Builds the default connector for `https://` addresses, which trusts the system's CAs.
 ///
 /// # Errors
-/// This machine knows no authority.
+/// The host has no CA certificates.
 pub(crate) fn usual() -> Result<TlsConnector> {
     connector(Trust::MachineAnd(Vec::new()), None)
 }

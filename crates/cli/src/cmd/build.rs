@@ -1,4 +1,4 @@
-//! `build`: sends a folder and shows the steps.
+//! `build`: uploads the build context and shows the progress.
 
 use super::build_output::Output;
 use super::build_progress::{Live, Plain, plain_error};
@@ -18,7 +18,7 @@ use skep_units::size;
 use std::collections::BTreeMap;
 use std::slice;
 
-/// Bytes of all secrets together, encoded: they travel in a header.
+/// Maximum total size of the encoded build secrets, which are sent in a header.
 const SECRETS_BYTES_MAX: usize = 160 << 10;
 
 pub(crate) async fn dispatch(client: &Client, verb: Builder) -> Outcome {
@@ -31,7 +31,7 @@ pub(crate) async fn dispatch(client: &Client, verb: Builder) -> Outcome {
 /// The style of progress output.
 enum Shown {
     Nothing,
-    /// The classic builder's lines, as they come.
+    /// Prints the classic builder's output lines as they arrive.
     Classic,
     Plain(Plain),
     Live(Box<Live>),
@@ -61,7 +61,7 @@ pub(crate) async fn build(client: &Client, flags: Build) -> Outcome {
     }
     let output = flags.output.as_deref().map(Output::parse).transpose()?.flatten();
     let mut shown = match &output {
-        // Nothing may stand among the files.
+        // Progress output would corrupt the archive on stdout.
         Some(output) if output.is_standard() => Shown::Nothing,
         _ => Shown::of(&flags)?,
     };
@@ -175,7 +175,8 @@ fn options(client: &Client, flags: &Build, dockerfile: &str, steps: bool) -> any
     Ok(options)
 }
 
-/// Returns query parameters for only the limits that were given: a daemon may refuse what it does not know.
+/// Returns query parameters for the limits that were set. The others are omitted, because a daemon may reject
+/// parameters it does not know.
 fn limits(flags: &BuildLimits) -> anyhow::Result<Vec<(&'static str, String)>> {
     let swap = flags.memory_swap.as_deref().map(parse::swap_bytes).transpose()?.unwrap_or(0);
     let ulimits = flags.ulimit.iter().map(|limit| parse::ulimit(limit)).collect::<anyhow::Result<Vec<_>>>()?;
@@ -194,7 +195,7 @@ fn limits(flags: &BuildLimits) -> anyhow::Result<Vec<(&'static str, String)>> {
     Ok(given.into_iter().filter(|(_, value)| !matches!(value.as_str(), "" | "0" | "[]")).collect())
 }
 
-/// `name`, or `type=registry,ref=name`.
+/// Parses `--cache-from` values (`name` or `type=registry,ref=name`) into image names.
 fn cache_sources(given: &[String]) -> anyhow::Result<Vec<String>> {
     given
         .iter()
@@ -211,7 +212,7 @@ fn cache_sources(given: &[String]) -> anyhow::Result<Vec<String>> {
         .collect()
 }
 
-/// SSH agents by id, as JSON; the daemon connects to them itself.
+/// Parses `--ssh` values into a JSON map from ID to agent socket path. The daemon connects to the sockets itself.
 fn agents(client: &Client, given: &[String]) -> anyhow::Result<String> {
     if given.is_empty() {
         return Ok(String::new());
@@ -258,7 +259,8 @@ fn headers(flags: &Build) -> anyhow::Result<Vec<(&'static str, String)>> {
     Ok(headers)
 }
 
-/// `id=x[,src=file|,env=NAME]`: without a source the variable or file called as the id.
+/// Reads a secret given as `id=x[,src=file|,env=NAME]`. Without a source, uses the environment variable or file named
+/// like the ID.
 fn secret(text: &str) -> anyhow::Result<(String, Vec<u8>)> {
     let (mut id, mut file, mut variable) = ("", None, None);
     for pair in text.split(',') {

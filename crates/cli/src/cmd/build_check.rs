@@ -1,4 +1,4 @@
-//! `build --check`: what could be better in a Dockerfile.
+//! `build --check`: lints a Dockerfile.
 
 use super::build_context;
 use crate::client::{Payload, query};
@@ -8,7 +8,7 @@ use hyper::Method;
 use serde_json::Value;
 use std::fmt::Write as _;
 
-/// Lines that are shown before and after a finding.
+/// Number of context lines shown before and after a lint warning.
 const AROUND: usize = 2;
 const RULE: &str = "--------------------";
 
@@ -42,7 +42,7 @@ fn line_of(found: &Value) -> usize {
     line.and_then(|line| usize::try_from(line).ok()).unwrap_or(1)
 }
 
-/// The line with those around it.
+/// Formats line `at` of the Dockerfile with the surrounding lines.
 fn excerpt(name: &str, text: &str, at: usize) -> String {
     let mut shown = format!("{name}:{at}\n{RULE}\n");
     for (number, line) in (1..).zip(text.lines()) {

@@ -1,4 +1,4 @@
-//! The build context: the folder less its ignored files, and the Dockerfile wherever it lies.
+//! Packs the build context: the directory without its ignored files, plus the Dockerfile, which may be outside it.
 
 use crate::flags::image::Build;
 use crate::pack::{Pack, Packing};
@@ -12,25 +12,25 @@ use tokio::io::{AsyncRead, AsyncReadExt};
 
 const DOCKERFILE: &str = "Dockerfile";
 const IGNORE_FILE: &str = ".dockerignore";
-/// A tar's first block: enough to tell an archive from a text.
+/// Size of a tar block. The first block is enough to tell an archive from text.
 const BLOCK_BYTES: usize = 512;
-/// Beginnings of gzip, bzip2, xz and zstd.
+/// Magic numbers of gzip, bzip2, xz and zstd.
 const COMPRESSED: [&[u8]; 4] =
     [&[0x1f, 0x8b, 0x08], b"BZh", &[0xfd, b'7', b'z', b'X', b'Z', 0], &[0x28, 0xb5, 0x2f, 0xfd]];
 
-/// Where the archive has folders of `--build-context`.
+/// The directory in the archive that holds the `--build-context` directories.
 const NAMED_FOLDERS: &str = ".skep-contexts";
-/// Beginnings of addresses.
+/// Prefixes that identify a build context as a URL or Git remote.
 const ADDRESSES: [&str; 6] = ["http://", "https://", "git://", "ssh://", "git@", "github.com/"];
 
-/// The archive to send.
+/// A build context, ready to be sent to the daemon.
 pub(super) struct BuildContext {
-    /// The daemon fetches it from there.
+    /// The URL from which the daemon fetches the context, or empty if it is uploaded.
     pub(super) address: String,
-    /// Named contexts, in the daemon's notation.
+    /// The named contexts, in the format of the daemon's `contexts` parameter.
     pub(super) named: Map<String, Value>,
     pub(super) reader: Box<dyn AsyncRead + Send + Sync + Unpin>,
-    /// Where the archive has the Dockerfile; empty for the usual place.
+    /// The Dockerfile's path in the archive, or empty for the default.
     pub(super) dockerfile: String,
     pub(super) packing: Packing,
 }
@@ -65,7 +65,7 @@ pub(super) async fn context(flags: &Build) -> anyhow::Result<BuildContext> {
     Ok(BuildContext { named, ..packed((pack, dockerfile))? })
 }
 
-/// The Dockerfile alone, with its name.
+/// Reads only the Dockerfile, and returns its name and content.
 pub(super) fn dockerfile(flags: &Build) -> anyhow::Result<(String, String)> {
     if is_address(&flags.context) {
         return Err(anyhow!("only a Dockerfile of this machine can be looked at without a build"));
@@ -88,7 +88,7 @@ fn is_address(context: &str) -> bool {
     ADDRESSES.iter().any(|start| context.starts_with(start)) && !Path::new(context).exists()
 }
 
-/// Parses `--build-context` into the daemon's parameter and the folders to send.
+/// Parses `--build-context` flags into the daemon's parameter and the directories to send.
 fn named(given: &[String]) -> anyhow::Result<(Map<String, Value>, Vec<Pack>)> {
     let (mut named, mut folders) = (Map::new(), Vec::new());
     for (number, text) in given.iter().enumerate() {
@@ -115,7 +115,7 @@ fn packed((pack, dockerfile): (Pack, String)) -> anyhow::Result<BuildContext> {
     Ok(BuildContext { address, named, reader: Box::new(reader), dockerfile, packing })
 }
 
-/// `build -`: the input is an archive of the context, or a Dockerfile that needs none.
+/// Reads the context for `build -` from stdin, which holds either an archive or a bare Dockerfile.
 async fn from_input(flags: &Build) -> anyhow::Result<BuildContext> {
     let mut input = tokio::io::stdin();
     let mut first = Vec::new();
@@ -138,16 +138,17 @@ fn is_archive(first: &[u8]) -> bool {
     COMPRESSED.iter().any(|magic| first.starts_with(magic)) || (first.len() == BLOCK_BYTES && is_tar())
 }
 
-/// A header's bytes together, those of the checksum itself taken as blanks.
+/// Computes a tar header's checksum: the sum of its bytes, with the checksum field counted as spaces.
 fn checksum(block: &[u8]) -> u32 {
     let byte = |(at, byte): (usize, &u8)| u32::from(if (148..156).contains(&at) { b' ' } else { *byte });
     block.iter().enumerate().map(byte).sum()
 }
 
-/// The folder's archive and the Dockerfile's name in it. One from elsewhere gets a name that no `COPY` sees.
+/// Prepares the archive of a context directory, and returns it with the Dockerfile's path in it. A Dockerfile from
+/// outside the directory is added under a name that is hidden from `COPY`.
 fn folder_pack(folder: PathBuf, file: Option<&str>, input: impl Read) -> anyhow::Result<(Pack, String)> {
     let dockerfile = Dockerfile::find(&folder, file, input)?;
-    // Rules that belong to one Dockerfile win over the common ones.
+    // A Dockerfile-specific ignore file takes precedence over `.dockerignore`.
     let own = dockerfile.path.as_deref().map_or(Ok(None), |path| read_rules(&with_suffix(path, IGNORE_FILE)))?;
     let rules = match own {
         Some(rules) => rules,
@@ -171,15 +172,15 @@ fn folder_pack(folder: PathBuf, file: Option<&str>, input: impl Read) -> anyhow:
 }
 
 struct Dockerfile {
-    /// `None` for one from the standard input.
+    /// `None` if the Dockerfile was read from stdin.
     path: Option<PathBuf>,
     source: DockerfileSource,
 }
 
 enum DockerfileSource {
-    /// Relative to the context.
+    /// A Dockerfile inside the context, by its relative path.
     Inside(String),
-    /// Its text.
+    /// The content of a Dockerfile from outside the context.
     Elsewhere(Vec<u8>),
 }
 
@@ -197,7 +198,7 @@ impl Dockerfile {
                     format!("unable to prepare context: unable to evaluate symlinks in Dockerfile path: {file}")
                 })?
             }
-            // The daemon says it when there is none.
+            // If there is no Dockerfile, the daemon reports the error.
             None => [DOCKERFILE, "dockerfile"]
                 .into_iter()
                 .find_map(|name| folder.join(name).canonicalize().ok())
@@ -217,10 +218,10 @@ fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
     path.into()
 }
 
-/// `None` when there is no such file.
+/// Reads an ignore file. Returns `None` if it does not exist.
 fn read_rules(path: &Path) -> anyhow::Result<Option<String>> {
     match std::fs::read(path) {
-        // A comment may be in an old encoding.
+        // Decode lossily, because comments may use a legacy encoding.
         Ok(text) => Ok(Some(String::from_utf8_lossy(&text).into_owned())),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(anyhow!("{}: {error}", path.display())),

@@ -1,4 +1,4 @@
-//! `build --output`: the result as files of this machine.
+//! `build --output`: exports the build result to local files.
 
 use super::copy;
 use crate::client::{Payload, add_parameter, query};
@@ -12,19 +12,20 @@ use std::path::PathBuf;
 enum Form {
     Folder,
     Tar,
-    /// An archive for `load`, which is an OCI layout too.
+    /// An image archive for `load`, which is also an OCI layout.
     Image,
 }
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Output {
     form: Form,
-    /// `-` is the standard output.
+    /// The destination path, or `-` for stdout.
     to: String,
 }
 
 impl Output {
-    /// `FOLDER`, `-`, or `type=TYPE,dest=PATH`. `None`: an image of the daemon, as without the flag.
+    /// Parses `FOLDER`, `-` or `type=TYPE,dest=PATH`. Returns `None` if the result is to be stored as an image in the
+    /// daemon, which is the default.
     pub(super) fn parse(text: &str) -> anyhow::Result<Option<Self>> {
         let output = |form, to: &str| Ok(Some(Self { form, to: to.to_owned() }));
         if text == "-" {
@@ -56,7 +57,7 @@ impl Output {
         self.to == "-" && self.form != Form::Folder
     }
 
-    /// Fetches it; several images are one for as many platforms.
+    /// Downloads the build result to the destination. Multiple `images` are the platform variants of one image.
     pub(super) async fn fetch(&self, client: &Client, images: &[String], names: &[String]) -> Outcome {
         let form = match self.form {
             Form::Image if images.len() > 1 => "platforms",

@@ -1,4 +1,4 @@
-//! The steps of a build, told as they happen: line by line, or live on a terminal.
+//! Displays build progress, either line by line or live on a terminal.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -8,7 +8,7 @@ use serde_json::Value;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-/// Lines of a failed step that are shown again at the end.
+/// Number of a failed step's last output lines that are repeated at the end.
 const LAST_LINES_MAX: usize = 20;
 const TICK: Duration = Duration::from_millis(120);
 
@@ -38,7 +38,7 @@ impl Step {
         }
     }
 
-    /// Returns the closing report of the step's failure; empty if there was none.
+    /// Returns the failure summary of the step, or an empty string if it did not fail.
     fn report(&self) -> String {
         if self.error.is_empty() {
             return String::new();
@@ -49,16 +49,16 @@ impl Step {
     }
 }
 
-/// One line an event, each with the number of its step.
+/// Plain progress output: one line per event, prefixed with the step number.
 #[derive(Debug, Default)]
 pub(crate) struct Plain {
     steps: BTreeMap<u64, Step>,
-    /// Numbers as shown, in order of beginning.
+    /// The displayed number of each step, assigned in start order.
     numbers: BTreeMap<u64, usize>,
 }
 
 impl Plain {
-    /// The text of one event; empty for what is none. Pure.
+    /// Formats a build event. Returns an empty string if there is nothing to show. Does no I/O.
     pub(crate) fn show(&mut self, event: &Value) -> String {
         let Some(id) = event["Step"].as_u64() else { return String::new() };
         let next = self.numbers.len() + 1;
@@ -86,7 +86,7 @@ impl Plain {
             };
         }
         match (event["Transfer"].as_str(), event["Total"].as_u64(), event["Current"].as_u64()) {
-            // Progress of a layer is for those who watch; its turning points are for all.
+            // Plain output shows only a layer's status changes, not its byte progress.
             (Some(layer), Some(0), _) => {
                 format!("#{number} {layer} {}\n", event["What"].as_str().unwrap_or_default())
             }
@@ -95,12 +95,12 @@ impl Plain {
     }
 }
 
-/// Returns the closing report of the failed step, if any.
+/// Returns the failure summary of the failed step, if any.
 pub(crate) fn plain_error(plain: &Plain) -> Option<String> {
     plain.steps.values().map(Step::report).find(|text| !text.is_empty())
 }
 
-/// A line a step, rewritten while it runs.
+/// Terminal progress output: one line per step, updated in place.
 #[derive(Debug)]
 pub(crate) struct Live {
     bars: MultiProgress,
@@ -149,7 +149,7 @@ impl Live {
         }
     }
 
-    /// Leaves the last state on the screen; what to say of the failed step.
+    /// Stops updating the display, and returns the failure summary of the failed step, if any.
     pub(crate) fn end(&self) -> Option<String> {
         for (_, bar) in self.steps.values().filter(|(_, bar)| !bar.is_finished()) {
             bar.abandon();

@@ -1,20 +1,20 @@
-//! `--cidfile`: the file that tells scripts the id of their container.
+//! `--cidfile`: writes the container ID to a file for scripts.
 
 use anyhow::{Context, Result, anyhow};
 use std::fs::File;
 use std::io::{ErrorKind, Write};
 
-/// A file that was made for an id. It goes again unless one is written.
+/// A container ID file, which is removed on drop unless an ID was written.
 pub(crate) struct IdFile {
     path: String,
     file: Option<File>,
 }
 
 impl IdFile {
-    /// Makes the file before there is a container, so that no two commands write one.
+    /// Creates the file exclusively before the container exists, so that two commands cannot use the same file.
     ///
     /// # Errors
-    /// It is there already, or cannot be made.
+    /// The file already exists or cannot be created.
     pub(crate) fn create(path: &str) -> Result<Self> {
         match File::create_new(path) {
             Ok(file) => Ok(Self { path: path.to_owned(), file: Some(file) }),
@@ -25,8 +25,10 @@ impl IdFile {
         }
     }
 
+    /// Writes the container ID and keeps the file.
+    ///
     /// # Errors
-    /// The disk is full, or the like.
+    /// The write fails, for example because the disk is full.
     pub(crate) fn write(mut self, id: &str) -> Result<()> {
         let mut file = self.file.take().context("an id is written once")?;
         file.write_all(id.as_bytes()).with_context(|| format!("failed to write the container ID to {}", self.path))
@@ -36,7 +38,7 @@ impl IdFile {
 impl Drop for IdFile {
     fn drop(&mut self) {
         if self.file.is_some() {
-            // Nobody is left to tell, and an empty file says that there is no container.
+            // Errors cannot be reported from `drop`, and a leftover empty file still means "no container".
             let _ = std::fs::remove_file(&self.path);
         }
     }

@@ -1,4 +1,4 @@
-//! `skep console`, and its users.
+//! `skep console`: runs the web console and manages its users.
 
 use super::swarm_lock::ask;
 use crate::flags::Skep;
@@ -11,7 +11,8 @@ use skep_console::{Access, Dial, Program, Stream};
 use std::ffi::OsString;
 use std::path::Path;
 
-/// Returns this program with the flags that chose the daemon. Its path holds also after an upgrade has replaced the file.
+/// Returns a command for running this executable with the current connection flags. The path stays valid even after an
+/// upgrade replaces the binary.
 pub(super) fn same_daemon(parsed: &Skep) -> Program {
     let (tls, mut flags) = (&parsed.tls, Vec::<OsString>::new());
     let files = [("--tlscacert", &tls.tlscacert), ("--tlscert", &tls.tlscert), ("--tlskey", &tls.tlskey)];

@@ -1,4 +1,4 @@
-//! Verbs on containers that need no attached terminal.
+//! Container subcommands that need no attached terminal.
 
 use super::inspect::{CONTAINER, inspect_with};
 use super::ports::ports;
@@ -69,7 +69,7 @@ pub(crate) async fn list(client: &Client, flags: &Ps) -> Outcome {
     } else {
         asked_for(&flags.list.format, &formats, flags.list.quiet)
     };
-    // Sizes cost the daemon a walk through the files: only for those who see them.
+    // Only request sizes if they are shown, because the daemon must walk the files to compute them.
     let size = flags.size || shows_size(&format)?;
     let limit = if flags.latest { 1 } else { flags.last.max(0) };
     let path = query(&[
@@ -87,10 +87,10 @@ pub(crate) async fn list(client: &Client, flags: &Ps) -> Outcome {
     Listing { columns: &columns, rows, id: "ID", formats }.print(&format, flags.list.quiet)
 }
 
-/// Whether a format names the size.
+/// Whether a format template uses the `Size` field.
 ///
 /// # Errors
-/// A malformed template.
+/// The template is malformed.
 fn shows_size(format: &str) -> anyhow::Result<bool> {
     match format {
         "" | "table" | "raw" | "json" => Ok(false),
@@ -144,7 +144,7 @@ pub(crate) fn row(container: &Value, whole: bool) -> Value {
     })
 }
 
-/// A verb without options, for each name.
+/// Applies a parameterless action, such as `pause`, to each named container.
 pub(crate) async fn each(client: &Client, names: &[String], verb: &str) -> Outcome {
     for_each(names, |name| async move {
         client.post(&format!("/containers/{}/{verb}", segment(name)), Value::Null).await?;
@@ -182,7 +182,7 @@ pub(crate) async fn remove(client: &Client, flags: &Rm) -> Outcome {
     for_each(&flags.names, |name| async move {
         let options = query(&[("force", one(flags.force)), ("v", one(flags.volumes))]);
         match client.delete(&format!("/containers/{}{options}", segment(name))).await {
-            // `rm -f` of what is gone already says so and is no failure, as in docker.
+            // As in Docker, `rm -f` of a missing container prints the error but succeeds.
             Err(Failure::Api(error)) if flags.force && error.status == 404 => {
                 eprintln!("{error}");
                 Ok(None)

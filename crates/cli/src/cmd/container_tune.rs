@@ -13,9 +13,9 @@ use skep_json::json;
 use skep_units::size;
 use std::time::Duration;
 
-/// Time before a list that was empty is asked for again.
+/// Delay before listing the containers again if there were none.
 const EMPTY_PERIOD: Duration = Duration::from_secs(1);
-/// Clears the terminal and goes to its first column.
+/// Escape sequence that clears the terminal and moves the cursor to the top left.
 const CLEAR: &str = "\x1b[2J\x1b[H";
 
 const COLUMNS: [(&str, &str); 8] = [
@@ -33,13 +33,13 @@ pub(crate) async fn stats(client: &Client, flags: &Stats) -> Outcome {
     loop {
         let names =
             if flags.containers.is_empty() { running(client, flags.all).await? } else { flags.containers.clone() };
-        // Each reading takes a second at the daemon, so all are asked for at once.
+        // Each sample takes the daemon a second, so request them concurrently.
         let readings = join_all(names.iter().map(|name| reading(client, name))).await;
         let mut rows = Vec::new();
         for (name, reading) in names.iter().zip(readings) {
             match reading {
                 Ok(value) => rows.push(row(name, &value, flags.no_trunc)),
-                // One that was listed and went is no failure; one that was named is.
+                // A listed container may disappear, but a missing named container is an error.
                 Err(Failure::Api(error)) if flags.containers.is_empty() && error.status == 404 => {}
                 Err(failure) => return Err(failure),
             }
@@ -89,7 +89,7 @@ fn row(container: &str, reading: &Value, whole: bool) -> Value {
     })
 }
 
-/// Share of one CPU between two readings, in percent.
+/// Computes the CPU usage between two samples, as a percentage of one CPU.
 fn cpu(reading: &Value) -> f64 {
     let number = |which: &str, path: &str| reading[which].pointer(path).and_then(Value::as_f64).unwrap_or(0.0);
     let used = number("cpu_stats", "/cpu_usage/total_usage") - number("precpu_stats", "/cpu_usage/total_usage");
@@ -98,7 +98,7 @@ fn cpu(reading: &Value) -> f64 {
     if used > 0.0 && machine > 0.0 { used / machine * cpus * 100.0 } else { 0.0 }
 }
 
-/// Returns the memory usage less the inactive page cache, and the limit.
+/// Returns the memory usage excluding inactive page cache, and the memory limit.
 fn memory(stats: &Value) -> (f64, f64) {
     let usage = stats["usage"].as_f64().unwrap_or(0.0);
     let cache = ["total_inactive_file", "inactive_file"].iter().find_map(|name| stats["stats"][*name].as_f64());

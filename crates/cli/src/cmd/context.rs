@@ -1,4 +1,4 @@
-//! Verbs on contexts. None asks a daemon.
+//! The `context` subcommands, none of which contacts a daemon.
 
 use super::for_each;
 use crate::context::{Context, DEFAULT, Said, Store, TlsFile, check_name, pack, unpack};
@@ -11,7 +11,7 @@ use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Write};
 use std::os::unix::fs::OpenOptionsExt;
 
-/// The list, which marks the context in use.
+/// The default format of `context ls`, which marks the current context with `*`.
 const TABLE: &str = "table {{.Name}}{{if .Current}} *{{end}}\t{{.Description}}\t{{.DockerEndpoint}}\t{{.Error}}";
 const DEFAULT_DESCRIPTION: &str = "Current DOCKER_HOST based configuration";
 
@@ -32,7 +32,7 @@ pub(crate) async fn dispatch(said: &Said, verb: Verb) -> Outcome {
     }
 }
 
-/// A context by name; the default one is made of what the environment says.
+/// Looks up a context by name. The default context is derived from the environment.
 fn find(said: &Said, store: &Store, name: &str) -> Result<Context> {
     if name != DEFAULT {
         return store.get(name);
@@ -59,7 +59,7 @@ fn list(said: &Said, flags: &Ls) -> Outcome {
         ("Description", "DESCRIPTION"),
         ("DockerEndpoint", "DOCKER ENDPOINT"),
         ("Error", "ERROR"),
-        // Only the mark behind a name.
+        // Has no column: it only controls the `*` after the name.
         ("Current", ""),
     ];
     let format = match asked_for(&flags.format, &raw::NONE, flags.quiet).as_str() {
@@ -92,7 +92,7 @@ fn inspect(said: &Said, flags: &Inspect) -> Outcome {
     if missing.is_empty() { Ok(()) } else { Err(Failure::Code(1)) }
 }
 
-/// The context's file, and where it lies.
+/// Builds the `context inspect` JSON: the context's metadata, TLS files and storage paths.
 fn described(store: &Store, context: &Context) -> String {
     let place = |part: &str| match context.name.as_str() {
         DEFAULT => "<IN MEMORY>".to_owned(),
@@ -136,7 +136,7 @@ fn update(flags: &Update) -> Result<()> {
     Ok(())
 }
 
-/// A context with what the flags say of it. A daemon that is given takes the place of the whole old one.
+/// Applies the settings flags to a context. `--docker` replaces the whole endpoint.
 fn changed(said: &Said, store: &Store, mut context: Context, settings: &Settings) -> Result<Context> {
     if let Some(description) = &settings.description {
         context.metadata = json!({"Description": description});
@@ -173,7 +173,7 @@ fn changed(said: &Said, store: &Store, mut context: Context, settings: &Settings
     Ok(context)
 }
 
-/// An address that docker's clients know, whether or not this one can reach it.
+/// Checks that Docker clients support the address's scheme, even if this client cannot connect to it.
 fn checked_host(host: &str) -> Result<String> {
     match host.split_once("://") {
         Some(("unix" | "tcp" | "http" | "https" | "ssh" | "npipe" | "fd", rest)) if !rest.is_empty() => {

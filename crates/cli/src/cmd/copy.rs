@@ -1,4 +1,4 @@
-//! `cp`: between a container and this machine, as a tar stream either way.
+//! `cp`: copies files between a container and the host as a tar stream.
 
 use super::copy_paths::{Target, land, split};
 use crate::client::{Payload, query, segment};
@@ -16,12 +16,12 @@ use std::io::{BufReader, BufWriter, Read};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Component, Path, PathBuf};
 
-/// Bytes that pass between the threads that rename and unpack entries.
+/// Buffer size of the pipe between the threads that rename and unpack entries.
 const PIECE_BYTES: usize = 64 * 1024;
-/// Go's bits of a file mode that say folder and symbolic link.
+/// The directory bit of Go's `os.FileMode`. `MODE_LINK` is the symlink bit.
 const MODE_FOLDER: u64 = 1 << 31;
 const MODE_LINK: u64 = 1 << 27;
-/// Links inside a container that are followed at most.
+/// Maximum number of symlinks followed inside a container.
 const LINKS_MAX: usize = 8;
 
 pub(crate) async fn cp(client: &Client, flags: &Cp) -> Outcome {
@@ -101,14 +101,14 @@ async fn archive(
     client.send(method, &format!("/containers/{}/archive{options}", segment(container)), &[], payload).await
 }
 
-/// Where a path inside the container leads to, and what is there.
+/// Resolves a destination path inside the container, and returns it with the kind of file there.
 async fn destination(client: &Client, container: &str, path: &str) -> Outcome<(String, Target)> {
     match follow(client, container, path).await {
         Ok((path, true)) => Ok((path, Target::Folder)),
         Ok((path, false)) => Ok((path, Target::File)),
-        // An answer to HEAD has no body, so the status is all there is.
+        // A HEAD response has no body, so only the status is available.
         Err(Failure::Api(error)) if error.status == 404 => {
-            // Either the path or the container itself.
+            // Check whether the path or the container itself is missing.
             client.get(&format!("/containers/{}/json", segment(container))).await?;
             Ok((path.to_owned(), Target::Nothing))
         }
@@ -116,7 +116,7 @@ async fn destination(client: &Client, container: &str, path: &str) -> Outcome<(S
     }
 }
 
-/// Follows symbolic links; gives the path and whether a folder is there.
+/// Follows symlinks in a container. Returns the final path and whether it is a directory.
 async fn follow(client: &Client, container: &str, path: &str) -> Outcome<(String, bool)> {
     let mut path = path.to_owned();
     for _ in 0..LINKS_MAX {
@@ -155,7 +155,7 @@ fn base_name(path: &str) -> String {
     absolute.file_name().map_or_else(|| ".".into(), |name| name.to_string_lossy().into_owned())
 }
 
-/// Unpacks below a folder; `rename` takes the place of the archive's topmost name.
+/// Unpacks an archive into `folder`. If `rename` is set, it replaces the name of the top-level entry.
 fn unpack(reader: &mut dyn Read, folder: &Path, rename: Option<String>, keep_owner: bool) -> anyhow::Result<()> {
     let Some(name) = rename else { return extract(reader, folder, keep_owner) };
     let (renamed, writer) = std::io::pipe()?;
@@ -167,7 +167,7 @@ fn unpack(reader: &mut dyn Read, folder: &Path, rename: Option<String>, keep_own
     })
 }
 
-/// Entries that would leave the folder are left out by the tar crate.
+/// Extracts a tar archive into `folder`. The tar crate skips entries that would escape the directory.
 pub(super) fn extract(reader: impl Read, folder: &Path, keep_owner: bool) -> anyhow::Result<()> {
     let mut archive = tar::Archive::new(reader);
     archive.set_preserve_permissions(true);
@@ -191,12 +191,12 @@ fn special(kind: tar::EntryType) -> Option<SFlag> {
     }
 }
 
-/// Puts a pipe or device in the place of the empty file that the tar crate made of it.
+/// Creates a FIFO or device node in place of the empty file that the tar crate extracted for it.
 fn make_special(entry: &tar::Entry<'_, impl Read>, folder: &Path, kind: SFlag) -> anyhow::Result<()> {
     let name = entry.path()?.into_owned();
     let place = folder.join(name.components().filter(|part| matches!(part, Component::Normal(_))).collect::<PathBuf>());
     let (header, made) = (entry.header(), std::fs::metadata(&place)?);
-    // A pipe has no such numbers, and not everybody writes a zero there.
+    // A FIFO has no device numbers, and some tar writers leave those fields blank.
     let number = |field: std::io::Result<Option<u32>>| field.ok().flatten().unwrap_or_default().into();
     let device = makedev(number(header.device_major()), number(header.device_minor()));
     std::fs::remove_file(&place)?;
@@ -206,11 +206,11 @@ fn make_special(entry: &tar::Entry<'_, impl Read>, folder: &Path, kind: SFlag) -
     Ok(())
 }
 
-/// The same archive under another topmost name; hard links inside it follow.
+/// Rewrites an archive with its top-level entry renamed to `name`, adjusting hard link targets too.
 fn rename_entries(reader: impl Read, writer: impl std::io::Write, name: &str) -> anyhow::Result<()> {
     let mut archive = tar::Archive::new(reader);
     let mut renamed = tar::Builder::new(writer);
-    // The first entry is the topmost. A folder's content and the root folder have no name there.
+    // The first entry is the top-level one. Its name is empty for a directory's contents and for the root directory.
     let mut topmost = None;
     for entry in archive.entries()? {
         let mut entry = entry?;
@@ -236,7 +236,7 @@ fn named_parts(path: &Path) -> impl Iterator<Item = Component<'_>> {
     path.components().filter(|part| !matches!(part, Component::CurDir | Component::RootDir))
 }
 
-/// A path with its topmost parts replaced.
+/// Replaces the first `topmost` components of `path` with `name`.
 fn under(name: &str, path: &Path, topmost: usize) -> PathBuf {
     named_parts(path).skip(topmost).fold(PathBuf::from(name), |path, part| path.join(part))
 }
@@ -245,7 +245,7 @@ fn under(name: &str, path: &Path, topmost: usize) -> PathBuf {
 mod tests {
     use super::*;
 
-    /// An archive of these names, each a file, or a folder when it ends with a slash.
+    /// Builds an archive with these entries. Names that end in a slash are directories.
     fn archive(names: &[&str]) -> Vec<u8> {
         let mut archive = tar::Builder::new(Vec::new());
         for name in names {
@@ -254,7 +254,7 @@ mod tests {
             header.set_entry_type(kind);
             header.set_mode(0o755);
             header.set_size(0);
-            // As the daemon writes it: the builder would refuse the root's name.
+            // Write the name directly, as the daemon does. The tar builder would reject the root's name.
             header.as_old_mut().name[..name.len()].copy_from_slice(name.as_bytes());
             header.set_cksum();
             archive.append(&header, std::io::empty()).unwrap();

@@ -1,4 +1,4 @@
-//! Where a copy lands. Pure; the rules are cp's.
+//! Determines the destination of a copy, following the rules of `cp`. Does no I/O.
 
 use std::path::Path;
 
@@ -10,14 +10,14 @@ pub(super) enum Target {
     Folder,
 }
 
-/// Where the archive is unpacked, and the name its topmost entry gets there.
+/// The directory to unpack the archive into, and the new name of its top-level entry, if any.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Landing {
     pub(super) folder: String,
     pub(super) rename: Option<String>,
 }
 
-/// Why a copy has no place to go.
+/// Why a copy's destination is invalid.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 pub(super) enum Misfit {
     #[error("cannot copy directory")]
@@ -32,10 +32,10 @@ impl From<Misfit> for crate::Failure {
     }
 }
 
-/// `CONTAINER:PATH`, or a path of this machine: absolute, relative, or `-`.
+/// Splits `CONTAINER:PATH` into container and path. Local paths (absolute, relative or `-`) have no container.
 pub(super) fn split(text: &str) -> (Option<&str>, &str) {
     match text.split_once(':') {
-        // A container's name has no slash and begins no relative path.
+        // A container name contains no slash and does not start with a dot.
         Some((name, path)) if !text.starts_with(['/', '.']) && !name.is_empty() => {
             (Some(name), if path.is_empty() { "/" } else { path })
         }
@@ -43,10 +43,12 @@ pub(super) fn split(text: &str) -> (Option<&str>, &str) {
     }
 }
 
+/// Determines where a copy is unpacked.
+///
 /// # Errors
-/// A folder cannot replace a file; a file cannot become a folder that is not there.
+/// A directory would replace a file, or a file is copied into a directory that does not exist.
 pub(super) fn land(source: &str, is_folder: bool, target: &str, there: Target) -> Result<Landing, Misfit> {
-    // `folder/.` means what is in the folder, not the folder itself. The root folder has no name to keep.
+    // `dir/.` means the directory's contents. The root directory is treated the same way, as it has no name.
     let content_only = source == "." || source.ends_with("/.") || source.trim_end_matches('/').is_empty();
     let parent = |path: &str| {
         let trimmed = path.trim_end_matches('/');

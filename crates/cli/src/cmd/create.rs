@@ -1,4 +1,4 @@
-//! Flags of `run` and `create` as the API's create body. Pure but for environment files.
+//! Converts the flags of `run` and `create` to a create request. Does no I/O except for reading files named in flags.
 
 use crate::flags::container::{CreateFlags, HealthFlags};
 use crate::flags::container_limits::LimitFlags;
@@ -7,7 +7,7 @@ use anyhow::{Result, anyhow, bail};
 use serde_json::{Map, Value};
 use skep_json::json;
 
-/// The body of `POST /containers/create`.
+/// Builds the body of `POST /containers/create`.
 pub(crate) fn body(flags: &CreateFlags, attach: bool, auto_remove: bool) -> Result<Value> {
     let (exposed, bindings) = ports(flags)?;
     let (network_mode, endpoints) = networks(flags)?;
@@ -40,7 +40,7 @@ pub(crate) fn body(flags: &CreateFlags, attach: bool, auto_remove: bool) -> Resu
         config["Cmd"] = flags.words[1..].into();
     }
     if let Some(entrypoint) = &flags.entrypoint {
-        // An empty one resets the image's.
+        // An empty entrypoint resets the image's entrypoint.
         config["Entrypoint"] = json!([entrypoint]);
     }
     if let Some(timeout) = flags.stop_timeout {
@@ -168,7 +168,8 @@ fn hosts(given: &[String]) -> Result<Vec<String>> {
     given.iter().map(|text| parse::extra_host(text).map(|(name, address)| format!("{name}:{address}"))).collect()
 }
 
-/// A seccomp profile is read here and sent by value, since the daemon may not see our files.
+/// Converts `--security-opt` values. A seccomp profile is read and sent inline, because the daemon may not have access
+/// to local files.
 fn security_options(given: &[String]) -> Result<Vec<String>> {
     given
         .iter()
@@ -177,7 +178,7 @@ fn security_options(given: &[String]) -> Result<Vec<String>> {
             Some(("seccomp", path)) if path != "unconfined" && path != "builtin" => {
                 let text =
                     std::fs::read(path).map_err(|e| anyhow::anyhow!("opening seccomp profile ({path}) failed: {e}"))?;
-                // A comment may be in an old encoding.
+                // Decode lossily, because comments may use a legacy encoding.
                 let profile: Value = serde_json::from_str(&String::from_utf8_lossy(&text))
                     .map_err(|e| anyhow::anyhow!("seccomp profile ({path}): {e}"))?;
                 Ok(format!("seccomp={profile}"))
@@ -298,7 +299,7 @@ pub(crate) fn health(flags: &HealthFlags, mut current: Value) -> Result<Option<V
         return Ok(None);
     }
     if current["Test"][0] == "NONE" {
-        // Who sets how it is checked wants it checked: by the image's command, if no other is given.
+        // Setting health options re-enables a disabled check, with the image's command unless one is given.
         current = json!({});
     }
     if let Some(command) = &flags.health_cmd {

@@ -1,4 +1,4 @@
-//! `system df`: what takes space, and how much of it could be freed.
+//! `system df`: shows disk usage and how much of it is reclaimable.
 
 use crate::cell::text;
 use crate::flags::system::Df;
@@ -25,7 +25,7 @@ pub(crate) async fn usage(client: &Client, flags: &Df) -> Outcome {
     Listing { columns: &COLUMNS, rows: rows(&usage), id: "Type", formats: raw::DISK }.print(&flags.format, false)
 }
 
-/// A table for each kind of object.
+/// Renders the verbose output, with one table per object type.
 fn details(usage: &Value) -> String {
     let size =
         |value: &Value| value.as_f64().filter(|size| *size >= 0.0).map_or_else(|| "N/A".to_owned(), size::decimal);
@@ -70,13 +70,13 @@ fn details(usage: &Value) -> String {
     [images, containers, volumes, cache].concat()
 }
 
-/// Pure. Sizes that are not known are negative and count nothing.
+/// Builds the summary rows. Unknown sizes are negative and count as zero.
 fn rows(usage: &Value) -> Vec<Value> {
     let list = |name: &str| usage[name].as_array().map_or(&[][..], Vec::as_slice);
     let size = |value: &Value| value.as_f64().filter(|size| *size > 0.0).unwrap_or(0.0);
     let used = |image: &Value| image["Containers"].as_i64().unwrap_or(0) > 0;
     let layers = size(&usage["LayersSize"]);
-    // What other images share stays when one goes.
+    // Layers shared with other images are not freed by removing one image.
     let needed = total(list("Images").iter().filter(|i| used(i)).map(|i| size(&i["Size"]) - size(&i["SharedSize"])));
     let runs = |container: &Value| matches!(container["State"].as_str(), Some("running" | "paused" | "restarting"));
     let written = |wanted: bool| -> f64 {
@@ -113,7 +113,7 @@ fn rows(usage: &Value) -> Vec<Value> {
     ]
 }
 
-/// The standard sum of nothing is minus zero, which shows.
+/// Sums sizes starting from positive zero. `Iterator::sum` returns `-0.0` for no items, which would be printed.
 fn total(sizes: impl Iterator<Item = f64>) -> f64 {
     sizes.fold(0.0, |sum, size| sum + size)
 }

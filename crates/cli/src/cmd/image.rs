@@ -1,4 +1,4 @@
-//! Verbs on images.
+//! The `image` subcommands.
 
 use super::inspect::{IMAGE, inspect_with};
 use super::platform::{check_platform, platform};
@@ -70,7 +70,7 @@ pub(crate) async fn list(client: &Client, flags: &Images) -> Outcome {
     Listing { columns: &columns, rows, id: "ID", formats }.print(&flags.list.format, flags.list.quiet)
 }
 
-/// A row for each name of an image, or one without.
+/// Builds one row per tag of an image, or a single `<none>` row if it is untagged.
 fn rows(image: &Value, flags: &Images) -> Vec<Value> {
     let id = text(&image["Id"]);
     let words = |value: &Value| value.as_array().into_iter().flatten().map(text).collect::<Vec<_>>();

@@ -28,7 +28,7 @@ pub(super) async fn list(client: &Client, flags: &Images) -> Outcome {
     Listing { columns: &columns, rows, id: "ID", formats: raw::NONE }.print(&flags.list.format, flags.list.quiet)
 }
 
-/// Makes a row for each tag that the image has on any node. Without one it is shown if a service names it.
+/// Builds a row for each tag that the image has on any node. An untagged image is shown if a service uses it.
 fn rows(id: &str, copies: &[&Value], flags: &Images) -> Vec<Value> {
     let all = |field: &str| -> BTreeSet<String> {
         let values = copies

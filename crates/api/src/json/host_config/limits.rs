@@ -24,10 +24,10 @@ wire!(ThrottleDevice { path: String, rate: u64 });
 wire!(DeviceJson { path_on_host: String, path_in_container: String, cgroup_permissions: String });
 
 impl HostConfig {
-    /// The limits alone, which `update` changes.
+    /// Extracts the resource limits, which `update` can change.
     ///
     /// # Errors
-    /// Limits that contradict each other, with Docker's texts.
+    /// The limits conflict. The messages match Docker's.
     pub(crate) fn resources(&self) -> Result<Resources> {
         let invalid = |why: &str| Err(Error::invalid(why));
         if self.memory != 0 && self.memory < MEMORY_MIN {
@@ -102,7 +102,7 @@ impl HostConfig {
 }
 
 impl ThrottleDevice {
-    /// The limits of one kind.
+    /// Returns the device rate limits of the given kind.
     pub(crate) fn of(rates: &[DeviceRate], kind: RateKind) -> Vec<Self> {
         let of_kind = rates.iter().filter(|limit| limit.kind == kind);
         of_kind.map(|limit| Self { path: limit.path.clone(), rate: limit.rate }).collect()

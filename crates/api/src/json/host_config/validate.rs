@@ -1,17 +1,17 @@
-//! Fields of `HostConfig` that are words of a fixed set, or whose values have a form.
+//! Validation of `HostConfig` fields that have a fixed set of values or a required format.
 
 use super::HostConfig;
 use skep_model::{Error, Result};
 use std::net::IpAddr;
 
-/// The kernel's range.
+/// The kernel's range for `oom_score_adj`.
 const OOM_SCORES: std::ops::RangeInclusive<i32> = -1000..=1000;
 const HOST_GATEWAY: &str = "host-gateway";
 
-/// Refuses what means nothing, in Docker's words.
+/// Rejects invalid `HostConfig` values with Docker's messages.
 ///
 /// # Errors
-/// Names the field and its value.
+/// The error names the field and its value.
 pub(crate) fn check(host: &HostConfig) -> Result<()> {
     let words = [
         ("IPC mode", &host.ipc_mode, &["none", "private", "shareable", "host"][..], true),
@@ -39,7 +39,7 @@ pub(crate) fn check(host: &HostConfig) -> Result<()> {
     Ok(())
 }
 
-/// `name:address` or `name=address`.
+/// Checks that an extra host has the form `name:address` or `name=address`.
 fn check_host(entry: &str) -> Result<()> {
     let parts = entry.split_once(['=', ':']).filter(|(name, address)| !name.is_empty() && !address.is_empty());
     let (_, address) = parts.ok_or_else(|| Error::invalid(format!("bad format for add-host: {entry:?}")))?;

@@ -1,4 +1,4 @@
-//! The output of containers that `up` started, until they end or are to end.
+//! Attached mode of `up`: shows the containers' output until they exit or are stopped.
 
 use super::logs::{self, Options, Prefixes, short};
 use super::seen::{self, Seen};
@@ -16,10 +16,10 @@ use std::collections::BTreeSet;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::mpsc;
 
-/// Exit code after Ctrl-C, as shells count it.
+/// Exit code after Ctrl-C, by shell convention (128 + SIGINT).
 const INTERRUPTED: i32 = 130;
 
-/// The reaction to the first container that stops.
+/// What to do when a container exits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum FirstEnd {
     IsSaid,
@@ -39,7 +39,7 @@ impl FirstEnd {
 
 /// Options for following the output.
 pub(super) struct Follow {
-    /// Point in time, seconds since the epoch.
+    /// Show output from this time on, in seconds since the Unix epoch.
     pub(super) since: String,
     pub(super) timestamps: bool,
     pub(super) prefix: bool,
@@ -51,7 +51,7 @@ pub(super) struct Follow {
     pub(super) timeout: Option<i64>,
 }
 
-/// Containers whose output is shown or whose end is waited for.
+/// The containers whose output is shown or whose exit is awaited.
 struct Attached<'a> {
     context: &'a Context<'a>,
     prefixes: Prefixes,
@@ -60,7 +60,7 @@ struct Attached<'a> {
     services: BTreeSet<String>,
     ends: FuturesUnordered<BoxFuture<'static, (Seen, Outcome<i64>)>>,
     waited: BTreeSet<String>,
-    /// Includes containers that have exited.
+    /// IDs of all containers attached so far, including those that have exited.
     present: BTreeSet<String>,
 }
 
@@ -80,7 +80,7 @@ impl Attached<'_> {
         }));
     }
 
-    /// A container of the project started: again, in another's place, or as one more.
+    /// Attaches to a project container that just started, whether it is restarted, a replacement or new.
     async fn started(&mut self, id: &str, since: &str) -> Outcome {
         if self.waited.contains(id) {
             return Ok(());
@@ -99,10 +99,10 @@ impl Attached<'_> {
     }
 }
 
-/// Shows the output of containers until all have stopped, or Ctrl-C stops them.
+/// Shows the containers' output until all have exited or Ctrl-C stops them.
 ///
 /// # Errors
-/// Exit code 130 after Ctrl-C, or the code that was asked for.
+/// Exit code 130 after Ctrl-C, or the non-zero exit code selected by the flags.
 pub(super) async fn follow_all(context: &Context<'_>, containers: &[Seen], follow: &Follow) -> Outcome {
     let shown: Vec<&Seen> = containers.iter().filter(|one| follow.shown.contains(&one.id)).collect();
     let names: Vec<String> = shown.iter().map(|one| short(context.name(), one)).collect();
@@ -136,7 +136,7 @@ pub(super) async fn follow_all(context: &Context<'_>, containers: &[Seen], follo
                 attached.started(&id, &follow.since).await?;
                 continue;
             }
-            // A daemon that tells no events has nothing more to say of this.
+            // The event stream ended, so no more starts will be reported.
             _ = &mut events, if !started.is_closed() => {
                 started.close();
                 continue;
@@ -157,7 +157,7 @@ pub(super) async fn follow_all(context: &Context<'_>, containers: &[Seen], follo
     Ok(())
 }
 
-/// Stops what still runs, and ends with the code that was asked for.
+/// Stops the remaining containers, then returns the exit code selected by the flags.
 async fn stop_all(context: &Context<'_>, follow: &Follow, first: i64, asked: Option<i64>) -> Outcome {
     stopping::stop_all(context, &context.seen().await?, follow.timeout).await?;
     let code = match (follow.first_end, asked) {
@@ -183,14 +183,14 @@ async fn started_containers(client: &Client, project: &str, sender: mpsc::Unboun
     let path = format!("/events{}", query(&[("filters", &filters.to_string())]));
     let answer = stream::get_stream(client, &path).await?;
     stream::json_lines(answer, |event| {
-        // Whoever listens ends with the command.
+        // The receiver is only dropped when the command ends.
         let _ = sender.send(text(&event["Actor"]["ID"]));
         Ok(())
     })
     .await
 }
 
-/// The code of the service that was asked for, once all are stopped.
+/// Returns the exit code of the `--exit-code-from` service after all containers have stopped.
 async fn code_of(context: &Context<'_>, follow: &Follow) -> Outcome<Option<i64>> {
     let Some(key) = &follow.exit_code_from else { return Ok(None) };
     let Some(one) = context.seen().await?.into_iter().find(|one| one.service == *key && !one.one_off) else {

@@ -1,10 +1,10 @@
-//! Describes a project's builds as a file for `docker buildx bake`. Pure.
+//! Converts a project's builds to a `docker buildx bake` file. Does no I/O.
 
 use serde_json::{Map, Value};
 use skep_compose::{Build, LocalService};
 use skep_json::json;
 
-/// One target a service.
+/// Builds the bake file, with one target per service.
 pub(super) fn file(services: &[&LocalService]) -> Value {
     let built = || services.iter().filter_map(|service| Some((&service.key, service.build.as_ref()?)));
     let names: Vec<&String> = built().map(|(key, _)| key).collect();

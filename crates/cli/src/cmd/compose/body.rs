@@ -1,5 +1,5 @@
-//! The body of one container: the service's, with labels, ids in the place of names, and the
-//! anonymous volumes of the container before. Pure.
+//! Builds a container's create request from its service: adds labels, resolves service names to container IDs and
+//! inherits the anonymous volumes of the previous container. Does no I/O.
 
 use super::labels;
 use super::seen::Seen;
@@ -20,7 +20,7 @@ pub(super) struct Origin {
     pub(super) variables: String,
 }
 
-/// The container a body is for.
+/// The kind of container to create: a numbered replica or a one-off.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Purpose<'a> {
     Number(u64),
@@ -28,10 +28,10 @@ pub(super) enum Purpose<'a> {
     OneOff(&'a str),
 }
 
-/// The service's body with the project's labels.
+/// Builds the create request for a service's container, including the project labels.
 ///
 /// # Errors
-/// A service whose spaces or volumes are shared has no container.
+/// A service whose namespaces or volumes are shared has no container.
 pub(super) fn build(
     service: &LocalService,
     origin: &Origin,
@@ -68,7 +68,7 @@ pub(super) fn build(
     Ok(body)
 }
 
-/// Keys of services become ids and names of their containers.
+/// Replaces references to services in namespaces, `VolumesFrom` and links with their containers' IDs or names.
 fn share(body: &mut Value, seen: &[Seen]) -> Result<()> {
     let containers = |key: &str| {
         let all: Vec<&Seen> = seen.iter().filter(|one| one.service == key && !one.one_off).collect();
@@ -120,7 +120,7 @@ pub(super) fn linked_services(body: &Value) -> BTreeSet<String> {
     words(&body["HostConfig"]["Links"]).iter().map(|link| before_colon(link)).collect()
 }
 
-/// Names of the volumes that a body mounts, and where.
+/// Returns the name and target path of each named volume in a create request.
 pub(super) fn named_volumes(body: &Value) -> Vec<(String, String)> {
     let host = &body["HostConfig"];
     let of_bind = |bind: String| {
@@ -133,8 +133,8 @@ pub(super) fn named_volumes(body: &Value) -> Vec<(String, String)> {
     binds.chain(mounts.map(|mount| (text(&mount["Source"]), normal(&text(&mount["Target"]))))).collect()
 }
 
-/// Gives a body the anonymous volumes of the container it replaces, where it would get new ones: those that
-/// the file names by their place alone, and those that the image has (`of_image`, by place).
+/// Makes a create request reuse the anonymous volumes of the `old` container that it replaces. Applies to mounts that
+/// have only a target path, and to the image's volumes (`of_image`, keyed by path).
 pub(super) fn inherit(body: &mut Value, old: &Value, of_image: &Value) {
     let host = &body["HostConfig"];
     let of_bind = |bind: String| bind.split(':').nth(1).unwrap_or_default().to_owned();
@@ -154,14 +154,14 @@ pub(super) fn inherit(body: &mut Value, old: &Value, of_image: &Value) {
             None if of_image.as_object().into_iter().flatten().any(|(place, _)| normal(place) == normal(&target)) => {
                 kept.push(json!({"Type": "volume", "Source": name, "Target": target, "ReadOnly": mount["RW"] == false}))
             }
-            // Nothing asks for it any more.
+            // Neither the service nor the image uses this volume any more.
             None => {}
         }
     }
     body["HostConfig"]["Mounts"] = kept.into();
 }
 
-/// The daemon names what nobody named by 64 hexadecimal digits.
+/// Whether a volume name looks daemon-generated (64 hexadecimal digits).
 pub(super) fn is_anonymous(name: &str) -> bool {
     name.len() == 64 && name.bytes().all(|byte| byte.is_ascii_hexdigit())
 }

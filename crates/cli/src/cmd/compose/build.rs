@@ -1,4 +1,4 @@
-//! `build`: images that the compose file says how to make.
+//! `compose build`: builds the images of services that have a `build` section.
 
 use super::delegate::{push_one, type_in};
 use super::progress::{self, note};
@@ -43,7 +43,7 @@ pub(super) async fn build(context: &Context<'_>, flags: &BuildFlags) -> Outcome 
     Ok(())
 }
 
-/// The builds of one command: each image is built once, also where others build on it.
+/// Tracks the builds of one command, so that each image is built only once even if other images depend on it.
 pub(super) struct Builds<'a> {
     context: &'a Context<'a>,
     flags: &'a BuildFlags,
@@ -55,7 +55,7 @@ impl<'a> Builds<'a> {
         Self { context, flags, built: BTreeSet::new() }
     }
 
-    /// Builds a service's image, and before it those of the services that its `additional_contexts` name.
+    /// Builds a service's image, after the images of the services in its `additional_contexts`.
     pub(super) async fn build(&mut self, service: &LocalService) -> Outcome {
         let services = self.context.services();
         for one in bases_first(services, &service.key, &mut Vec::new())? {
@@ -67,7 +67,8 @@ impl<'a> Builds<'a> {
     }
 }
 
-/// Pure: a service after all that its image is made from. `asking` are those that need it.
+/// Returns the build order for a service: its base services first, then itself. `asking` is the chain of dependents,
+/// used to detect cycles.
 fn bases_first<'a>(
     services: &'a [LocalService],
     key: &str,
@@ -121,7 +122,7 @@ async fn build_one(context: &Context<'_>, service: &LocalService, flags: &BuildF
         note(&format!("WARNING: service {}: cache_to is passed over: the daemon keeps its cache itself", service.key));
     }
     progress::lead_in("Image", &service.image, "Building");
-    // Whoever runs a service's command reads its output alone.
+    // Keep build output off stdout, where callers expect only the output of the service's command.
     let diverted = match (flags.check, flags.quiet) {
         (true, _) => None,
         (false, true) => Some(Diverted::to_nowhere()),
@@ -137,13 +138,13 @@ async fn build_one(context: &Context<'_>, service: &LocalService, flags: &BuildF
     Ok(())
 }
 
-/// `NAME`, or `type=registry,ref=NAME`.
+/// Whether a `cache_from` source is an image: `NAME` or `type=registry,ref=NAME`.
 fn is_image(source: &str) -> bool {
     !source.contains('=') || source.split(',').any(|pair| pair == "type=registry")
 }
 
-/// Secrets as `skep build` takes them. What only a file of variables knows becomes a file, for as long as the
-/// image is built.
+/// Converts secrets to `skep build --secret` values. A secret whose variable is only set in an env file is written to a
+/// temporary file, which must be kept until the build ends.
 fn secrets(
     given: &[String],
     variables: &BTreeMap<String, String>,
@@ -163,7 +164,7 @@ fn secrets(
     Ok((words, files))
 }
 
-/// The build as `skep build` takes it, but for secrets, the Dockerfile of the compose file and the context.
+/// Returns the `skep build` command line, without the secrets, the Dockerfile and the context.
 fn words(wish: &Build, flags: &BuildFlags) -> Vec<String> {
     let mut words: Vec<String> = vec!["skep".into(), "build".into()];
     let mut add = |flag: &str, values: &[String]| {
@@ -172,7 +173,7 @@ fn words(wish: &Build, flags: &BuildFlags) -> Vec<String> {
         }
     };
     add("tag", &wish.tags);
-    // Of two values of one argument the later counts.
+    // If a build argument is given twice, the later value wins.
     add("build-arg", &wish.arguments);
     add("build-arg", &flags.build_arg);
     add("build-context", &wish.named_contexts);
@@ -187,7 +188,7 @@ fn words(wish: &Build, flags: &BuildFlags) -> Vec<String> {
     add("ssh", if flags.ssh.is_empty() { &wish.ssh } else { &flags.ssh });
     add("memory", flags.memory.as_slice());
     add("progress", std::slice::from_ref(&flags.progress));
-    // There is no way to run the steps of some stages alone again.
+    // The cache cannot be disabled for single stages, so disable it for all.
     let no_cache = wish.no_cache || flags.no_cache || !wish.no_cache_filter.is_empty();
     for (flag, on) in [
         ("--no-cache", no_cache),
@@ -202,7 +203,7 @@ fn words(wish: &Build, flags: &BuildFlags) -> Vec<String> {
     words
 }
 
-/// A text of the compose file as a file that only its owner reads, for as long as the image is built.
+/// Writes `text` to a temporary file that only its owner can read. The file is removed on drop.
 fn written(text: &str) -> anyhow::Result<tempfile::NamedTempFile> {
     let mut file =
         tempfile::Builder::new().prefix("skep-build-").tempfile().context("a temporary file for the build")?;

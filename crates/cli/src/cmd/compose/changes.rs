@@ -1,4 +1,4 @@
-//! Maps changed files to actions, by the rules of `develop.watch`. Pure.
+//! Maps changed files to actions according to the `develop.watch` rules. Does no I/O.
 
 use anyhow::{Result, anyhow};
 use skep_compose::{Action, Hook, LocalService, Watch};
@@ -6,37 +6,37 @@ use skep_model::ignore::Ignore;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-/// Patterns for the scratch files of editors and version control.
+/// Ignore patterns for editor temporary files and version control directories.
 const PASSED_OVER: &str =
     ".git\n**/.git\n**/.idea\n**/*~\n**/.#*\n**/#*#\n**/*.swp\n**/*.swx\n**/.*.sw?\n**/4913\n**/.DS_Store";
 
-/// One rule with its patterns read.
+/// A watch rule with its patterns parsed.
 #[derive(Debug)]
 pub(super) struct Rule {
     pub(super) service: String,
     pub(super) watch: Watch,
     ignore: Ignore,
-    /// Empty where all counts.
+    /// The `include` patterns. Empty means that all files are included.
     include: Ignore,
-    /// The folder that the service is built from, and what of it no build sees.
+    /// The service's build context directory and its `.dockerignore` patterns.
     context: (PathBuf, Ignore),
 }
 
 /// The pending actions for one service.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Work {
-    /// Files to copy or remove, and their places in the containers.
+    /// Files to copy or remove, mapped to their paths in the containers.
     pub(super) sync: BTreeMap<PathBuf, String>,
     pub(super) exec: Vec<Hook>,
     pub(super) restart: bool,
-    /// Replaces the containers, so that nothing else is to be done.
+    /// Whether to rebuild and replace the containers, which supersedes the other actions.
     pub(super) rebuild: bool,
 }
 
-/// The rules of a service; `ignored` is the .dockerignore of its build.
+/// Parses a service's watch rules. `ignored` is the content of its build's `.dockerignore`.
 ///
 /// # Errors
-/// A malformed pattern.
+/// A pattern is malformed.
 pub(super) fn rules(service: &LocalService, ignored: &str) -> Result<Vec<Rule>> {
     let context = service.build.as_ref().filter(|build| !build.is_remote).map(|build| build.context.as_str());
     let read = |text: &str| Ignore::parse(text).map_err(|text| anyhow!("service {}: {text}", service.key));
@@ -53,7 +53,7 @@ pub(super) fn rules(service: &LocalService, ignored: &str) -> Result<Vec<Rule>> 
 }
 
 impl Rule {
-    /// Returns a changed file's path relative to the rule's path; `None` for one that does not count.
+    /// Returns a changed file's path relative to the watched path, or `None` if the rule does not cover the file.
     fn below(&self, path: &Path) -> Option<String> {
         let relative = path.strip_prefix(&self.watch.path).ok()?.to_string_lossy().into_owned();
         if relative.is_empty() {
@@ -119,7 +119,7 @@ mod tests {
         LocalService { key: "web".into(), build, watch, ..LocalService::default() }
     }
 
-    /// Places of what is copied, and what else is done.
+    /// Checks the target paths of synced files and the other actions.
     fn check(watch: Vec<Watch>, changed: &[&str], expect: &str) {
         let rules = rules(&service(watch), "secret").unwrap();
         let found = work(&rules, &changed.iter().map(PathBuf::from).collect());
@@ -147,7 +147,7 @@ mod tests {
     fn what_nobody_means_does_not_count() {
         let all = || vec![watch("/src", Action::Sync, "/app")];
         check(all(), &["/src/node_modules/x/y.js", "/src/.git/index", "/src/a.js~", "/src/sub/.a.js.swp"], "");
-        // What no build sees, no container has.
+        // Files excluded from the build context are not synced.
         check(all(), &["/src/secret", "/src/open"], "/app/open");
         let only = Watch { include: vec!["**/*.js".into()], ..watch("/src", Action::Sync, "/app") };
         check(vec![only], &["/src/a/b.js", "/src/a/b.css"], "/app/a/b.js");

@@ -1,4 +1,5 @@
-//! Brings a project about: looks at what is there, plans, says what will happen, and does it.
+//! Converges a project to its desired state: inspects the current state, plans the changes, announces them and applies
+//! them.
 
 use super::make::{self, Manner};
 use super::objects::Fate;
@@ -20,18 +21,18 @@ use std::collections::{BTreeMap, BTreeSet};
 pub(super) struct Options {
     pub(super) named: Vec<String>,
     pub(super) no_deps: bool,
-    /// Replace dependencies too where `making` says to replace all.
+    /// Whether to force-recreate dependencies too.
     pub(super) recreate_deps: bool,
     pub(super) renew_volumes: bool,
     pub(super) timeout: Option<i64>,
     pub(super) making: Making,
 }
 
-/// Makes networks, volumes, images and containers; starts nothing. Gives the keys of the
-/// services that were meant.
+/// Creates or updates the project's networks, volumes, images and containers without starting anything. Returns the
+/// keys of the selected services.
 ///
 /// # Errors
-/// The first failure; objects made before it stay.
+/// Stops at the first failure. Objects created before it are kept.
 pub(super) async fn bring_about(context: &Context<'_>, options: &Options) -> Outcome<BTreeSet<String>> {
     let files = context.files()?;
     let chosen = order::select(&files.local.services, &options.named, !options.no_deps)?;
@@ -68,7 +69,7 @@ pub(super) async fn bring_about(context: &Context<'_>, options: &Options) -> Out
     let mut needs = order::needs_of_services(&files.local.services);
     needs.retain(|key, _| chosen.contains(key));
     for wave in order::waves(&needs) {
-        // Ids of what was just made may be needed by what follows.
+        // List again, because this wave may need the IDs of containers just created.
         let seen = context.seen().await?;
         let works = works.iter().filter(|work| wave.contains(&work.service));
         let of_wave: Vec<(&LocalService, &Work)> =
@@ -86,7 +87,7 @@ pub(super) async fn bring_about(context: &Context<'_>, options: &Options) -> Out
     Ok(chosen)
 }
 
-/// Whether a service uses what is a container's of another project.
+/// Whether a service shares namespaces or volumes with a container outside the project.
 fn shares_others(service: &LocalService) -> bool {
     !sharing::shared_containers(&service.body).is_empty()
 }
@@ -127,7 +128,7 @@ fn wish(
     }
 }
 
-/// Says what will be replaced, and why; in a dry run all that would be done.
+/// Prints what will be replaced and why. In a dry run, prints all planned steps.
 fn announce(context: &Context<'_>, objects: &Objects<'_>, works: &[Work]) {
     let is_dry = context.is_dry();
     for (kind, name, fate) in objects.fates() {
@@ -150,7 +151,7 @@ fn announce(context: &Context<'_>, objects: &Objects<'_>, works: &[Work]) {
     }
 }
 
-/// Says which containers that nobody asked for will be left behind by those that are replaced.
+/// Warns about unselected services that share namespaces or volumes with a container that is being replaced.
 fn warn_of_left_behind(chosen: &BTreeSet<String>, works: &[Work], context: &Context<'_>, seen: &[Seen]) {
     let is_replaced = |key: &String| {
         let steps = works.iter().filter(|work| work.service == *key).flat_map(|work| &work.steps);

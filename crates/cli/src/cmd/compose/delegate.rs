@@ -1,4 +1,4 @@
-//! Hands work over to `skep build` and `skep push`.
+//! Delegates builds and pushes to `skep build` and `skep push`.
 
 use super::progress;
 use crate::flags::{Skep, Verb};
@@ -6,7 +6,7 @@ use crate::{Client, Outcome, cmd};
 use anyhow::anyhow;
 use skep_compose::LocalService;
 
-/// Runs a command line of either verb with compose's own client, which has the TLS keys.
+/// Runs a `skep build` or `skep push` command line in-process, reusing compose's client and its TLS settings.
 pub(super) async fn type_in(client: &Client, words: Vec<String>) -> Outcome {
     match Skep::read(words).map_err(|error| anyhow!("{error}"))?.verb {
         Verb::Build(flags) => Box::pin(cmd::build::build(client, *flags)).await,

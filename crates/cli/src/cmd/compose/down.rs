@@ -1,4 +1,4 @@
-//! `down`: takes a project away, dependents first.
+//! `compose down`: removes a project, dependents first.
 
 use super::namesake::Namesake;
 use super::progress::{note, say};
@@ -25,7 +25,7 @@ pub(super) async fn down(context: &Context<'_>, flags: &Down) -> Outcome {
     let orphans = flags.remove_orphans || context.loaded.settings.is_on("COMPOSE_REMOVE_ORPHANS");
     let ours = |service: &String| match flags.services.as_slice() {
         [] if context.loaded.files.is_none() => true,
-        // Services whose profiles are off run on.
+        // Services with disabled profiles keep running.
         [] => context.service(service).is_some() || orphans && !known.contains(service),
         named => named.contains(service),
     };
@@ -51,7 +51,7 @@ pub(super) async fn down(context: &Context<'_>, flags: &Down) -> Outcome {
     Ok(())
 }
 
-/// Networks or volumes that bear the project's label; how many there were.
+/// Removes the networks or volumes that have the project's label. Returns how many were found.
 async fn remove_labelled(context: &Context<'_>, section: &str) -> Outcome<usize> {
     let filters = json!({"label": [format!("{}={}", labels::PROJECT, context.name())]}).to_string();
     let answer = context.client.get(&format!("/{section}{}", query(&[("filters", &filters)]))).await?;
@@ -75,7 +75,7 @@ async fn remove_labelled(context: &Context<'_>, section: &str) -> Outcome<usize>
         match context.client.delete(&format!("/{section}/{}", segment(&id))).await {
             Ok(_) => say(kind, &name, "Removed"),
             Err(Failure::Api(error)) if error.status == 404 => say(kind, &name, "Removed"),
-            // Others that use it have the last word.
+            // Keep the object if something else still uses it.
             Err(Failure::Api(error)) if matches!(error.status, 403 | 409) => {
                 say(kind, &name, "Resource is still in use");
             }

@@ -1,4 +1,4 @@
-//! `config`: the files as they are understood.
+//! `compose config`: prints the resolved configuration.
 
 use super::project::{self, FromFiles, Need, Reading, Settings};
 use super::{labels, order};
@@ -18,7 +18,7 @@ use std::collections::BTreeMap;
 pub(super) async fn config(client: &Client, files: &Files, settings: &Settings, flags: &Config) -> Outcome {
     let mut chosen = files.clone();
     if flags.profiles {
-        // All of them are asked for, so all services must be there.
+        // Listing all profiles requires loading all services.
         chosen.profile = vec!["*".into()];
     }
     let mut reading = Reading {
@@ -125,10 +125,10 @@ fn variables(found: &FromFiles, format: &str) -> anyhow::Result<String> {
     Ok(Listing { columns: &columns, rows, id: "Name", formats: raw::NONE }.table())
 }
 
-/// A file that names the services' images by the digests that their registries tell now.
+/// Returns a compose override file that pins the services' images to their current registry digests.
 ///
 /// # Errors
-/// A registry that does not know one of them.
+/// An image is not found in its registry.
 async fn with_digests(client: &Client, services: &[LocalService]) -> Outcome<String> {
     let mut digests: BTreeMap<&str, String> = BTreeMap::new();
     let mut all = json!({});
@@ -147,6 +147,6 @@ async fn with_digests(client: &Client, services: &[LocalService]) -> Outcome<Str
         digests.insert(image, digest.clone());
         all["services"][&service.key] = json!({ "image": format!("{image}@{digest}") });
     }
-    // JSON is YAML, too.
+    // JSON is valid YAML.
     Ok(serde_json::to_string_pretty(&all)?)
 }

@@ -1,12 +1,12 @@
-//! The `config-hash` of networks and volumes. It is docker compose's own, so that neither tool takes the
-//! other's for changed: SHA-256 of the definition as JSON, with the fields in this order and without empty
-//! ones. Pure.
+//! Computes the `config-hash` label of networks and volumes exactly like docker compose, so that neither tool sees the
+//! other's objects as changed. The hash is the SHA-256 of the definition as JSON, with fields in a fixed order and
+//! empty ones omitted. Does no I/O.
 
 use crate::cell::text;
 use serde_json::Value;
 use sha2::{Digest, Sha256};
 
-/// Driver of volumes that name none.
+/// The default volume driver.
 const VOLUME_DRIVER: &str = "local";
 
 /// Hashes a network's definition, including its name.
@@ -29,7 +29,7 @@ pub(super) fn network(definition: &Value) -> String {
         ("name", word(&definition["name"])),
         ("driver", word(&definition["driver"])),
         ("driver_opts", words(&definition["driver_opts"])),
-        // The one field that is there when it is empty.
+        // The only field that is included even when empty.
         ("ipam", Some(object(&[("driver", word(&ipam["driver"])), ("config", pools)]))),
         ("internal", flag(&definition["internal"])),
         ("attachable", flag(&definition["attachable"])),
@@ -53,7 +53,7 @@ fn of(json: &str) -> String {
     hex::encode(Sha256::digest(json.as_bytes()))
 }
 
-/// An object of the fields that are there, in their order.
+/// Encodes the fields that are present as a JSON object, in the given order.
 fn object(fields: &[(&str, Option<String>)]) -> String {
     let present = fields.iter().filter_map(|(name, value)| Some(format!("\"{name}\":{}", value.as_ref()?)));
     format!("{{{}}}", present.collect::<Vec<_>>().join(","))
@@ -67,7 +67,7 @@ fn flag(value: &Value) -> Option<String> {
     (value.as_bool() == Some(true)).then(|| "true".to_owned())
 }
 
-/// A map of texts, by key.
+/// Encodes a string map as JSON, sorted by key. Returns `None` if it is empty.
 fn words(value: &Value) -> Option<String> {
     let map = value.as_object().filter(|map| !map.is_empty())?;
     let mut pairs: Vec<(&String, String)> = map.iter().map(|(key, value)| (key, quoted(&text(value)))).collect();
@@ -76,7 +76,7 @@ fn words(value: &Value) -> Option<String> {
     Some(format!("{{{}}}", pairs.collect::<Vec<_>>().join(",")))
 }
 
-/// A text in JSON as Go writes it: these characters are escaped, lest a browser take them for HTML.
+/// Encodes a JSON string like Go does, with HTML-sensitive characters escaped.
 fn quoted(word: &str) -> String {
     let mut quoted = Value::from(word).to_string();
     for (character, escaped) in

@@ -1,4 +1,4 @@
-//! Commands of `post_start` and `pre_stop`, run in containers as they start and stop.
+//! Runs the `post_start` and `pre_stop` lifecycle hooks in containers.
 
 use super::seen::Seen;
 use super::{Context, progress, requests};
@@ -11,11 +11,13 @@ use skep_json::json;
 use std::time::Duration;
 use tokio::io::AsyncReadExt;
 
-/// How often a command is asked for its end once its output has ended.
+/// Interval for polling a hook's exit status after its output has ended.
 const POLL: Duration = Duration::from_millis(20);
 
+/// Runs a container's `post_start` hooks.
+///
 /// # Errors
-/// The first command that fails, or the daemon's refusal.
+/// A hook fails, or the daemon returns an error.
 pub(super) async fn after_start(context: &Context<'_>, one: &Seen) -> Outcome {
     let Some(service) = context.service(&one.service) else { return Ok(()) };
     for hook in &service.post_start {
@@ -28,17 +30,19 @@ fn explained(what: &str, one: &Seen, failure: Failure) -> Failure {
     anyhow!("container {}: {what}: {failure}", one.name).into()
 }
 
-/// Stops a container of a service; what the service wants to be done before is done.
+/// Runs a container's `pre_stop` hooks, then stops it.
 ///
 /// # Errors
-/// A command that fails, or the daemon's refusal.
+/// A hook fails, or the daemon returns an error.
 pub(super) async fn stop(context: &Context<'_>, service: &str, id: &str, name: &str, timeout: Option<i64>) -> Outcome {
     before_stop(context, service, id, name).await?;
     requests::stop(context.client, id, name, timeout).await
 }
 
+/// Runs a container's `pre_stop` hooks. Does nothing if the container is not running.
+///
 /// # Errors
-/// The first command that fails; a container that does not run is no failure.
+/// A hook fails.
 pub(super) async fn before_stop(context: &Context<'_>, service: &str, id: &str, name: &str) -> Outcome {
     let hooks = context.service(service).map(|service| service.pre_stop.as_slice()).unwrap_or_default();
     for hook in hooks.iter().filter(|_| !context.is_dry()) {
@@ -51,10 +55,10 @@ pub(super) async fn before_stop(context: &Context<'_>, service: &str, id: &str, 
     Ok(())
 }
 
-/// Runs one command to its end and shows what it says.
+/// Runs one hook to completion and prints its output.
 ///
 /// # Errors
-/// Its exit code, unless that is 0.
+/// The hook exits with a non-zero code.
 pub(super) async fn run(client: &Client, id: &str, name: &str, hook: &Hook) -> Outcome {
     let body = json!({
         "Cmd": hook.command, "Env": hook.environment, "User": hook.user, "WorkingDir": hook.working_dir,
@@ -71,7 +75,7 @@ pub(super) async fn run(client: &Client, id: &str, name: &str, hook: &Hook) -> O
             (true, _) => tokio::time::sleep(POLL).await,
             (false, Some(0) | None) => return Ok(()),
             (false, Some(code)) => {
-                // Its arguments may be secrets.
+                // Only name the program, because its arguments may contain secrets.
                 let program = hook.command.first().map(String::as_str).unwrap_or_default();
                 return Err(anyhow!("\"{program}\" exited with status {code}").into());
             }
@@ -79,7 +83,7 @@ pub(super) async fn run(client: &Client, id: &str, name: &str, hook: &Hook) -> O
     }
 }
 
-/// Shows whole lines behind the container's name.
+/// Prints a hook's output line by line, prefixed with the container's name.
 async fn show(mut stream: impl tokio::io::AsyncRead + Unpin, multiplexed: bool, name: &str) -> Outcome {
     let mut pending = Vec::new();
     if multiplexed {

@@ -1,4 +1,4 @@
-//! Images of services: built, pulled, pushed.
+//! Builds, pulls and pushes the images of services.
 
 use super::build::Builds;
 use super::delegate::push_one;
@@ -19,17 +19,17 @@ use std::time::Duration;
 
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// An image that is here.
+/// A locally available image.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Image {
     pub(super) id: String,
-    /// Places of its volumes, as keys.
+    /// The image's volumes, as a JSON object keyed by path.
     pub(super) volumes: Value,
-    /// When it was pulled or built last, as the daemon knows it.
+    /// When the image was last pulled or built, if the daemon knows.
     tagged: Option<DateTime<Utc>>,
 }
 
-/// The step that an image needs before containers are made of it.
+/// What must be done to get an image before containers can be created from it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Action {
     Nothing,
@@ -37,10 +37,10 @@ enum Action {
     Pull,
 }
 
-/// Makes sure that the services' images are here; they by the services' keys.
+/// Builds or pulls the services' images as needed, and returns them by service key.
 ///
 /// # Errors
-/// One that is missing and may not be built or pulled, or that cannot be.
+/// A missing image may not or cannot be built or pulled.
 pub(super) async fn ensure(
     context: &Context<'_>,
     services: &[&LocalService],
@@ -67,7 +67,7 @@ pub(super) async fn ensure(
             (Action::Pull, true) => progress::say("Image", &service.image, "Pull"),
             (Action::Build, false) => builds.build(service).await?,
             (Action::Pull, false) => match pull_one(context.client, service, making.quiet_pull).await {
-                // An older one is better than none.
+                // If a periodic refresh fails, keep using the older image.
                 Err(failure) if present.is_some() && age_limit(&service.pull_policy).is_some() => {
                     note(&format!("WARNING: image {} is not refreshed: {failure}", service.image));
                 }
@@ -85,7 +85,7 @@ pub(super) async fn ensure(
     Ok(images)
 }
 
-/// Pure: what `up` does about an image.
+/// Decides whether `up` builds an image, pulls it or does nothing.
 fn action(service: &LocalService, pull: &str, making: &Making, present: Option<&Image>, now: DateTime<Utc>) -> Action {
     let policy = if pull.is_empty() { service.pull_policy.as_str() } else { pull };
     let may_build = service.build.is_some() && !making.no_build;
@@ -98,7 +98,7 @@ fn action(service: &LocalService, pull: &str, making: &Making, present: Option<&
         _ => match (present, age_limit(policy)) {
             (Some(image), Some(limit)) if service.build.is_none() && is_old(image, limit) => Action::Pull,
             (Some(_), _) => Action::Nothing,
-            // What only a build can make is not looked for in a registry.
+            // A missing image that can be built is not looked up in a registry.
             (None, _) if may_build => Action::Build,
             (None, _) if policy == "never" || service.build.is_some() => Action::Nothing,
             (None, _) => Action::Pull,
@@ -106,7 +106,7 @@ fn action(service: &LocalService, pull: &str, making: &Making, present: Option<&
     }
 }
 
-/// How old an image may become by a policy such as `daily` or `every_1d12h`.
+/// Returns the maximum image age for a pull policy such as `daily` or `every_1d12h`.
 fn age_limit(policy: &str) -> Option<Duration> {
     match policy {
         "daily" => Some(DAY),
@@ -115,13 +115,13 @@ fn age_limit(policy: &str) -> Option<Duration> {
     }
 }
 
-/// `1w2d`, `12h`
+/// Parses a positive duration such as `1w2d` or `12h`.
 fn span(text: &str) -> Option<Duration> {
     let nanoseconds = duration::parse_ns_with_days(text).filter(|nanoseconds| *nanoseconds > 0)?;
     Some(Duration::from_nanos(nanoseconds.unsigned_abs()))
 }
 
-/// An image, if it is here.
+/// Inspects a local image. Returns `None` if it does not exist.
 async fn find(client: &Client, image: &str) -> Outcome<Option<Image>> {
     match client.get(&format!("/images/{}/json", segment(image))).await {
         Ok(found) => Ok(Some(Image {
@@ -134,7 +134,7 @@ async fn find(client: &Client, image: &str) -> Outcome<Option<Image>> {
     }
 }
 
-/// `None` for the year 1, by which a daemon says that it does not know.
+/// Parses `LastTagTime`. Returns `None` for year 1, which the daemon uses for "unknown".
 fn tagged(time: &str) -> Option<DateTime<Utc>> {
     let at = DateTime::parse_from_rfc3339(time).ok()?.with_timezone(&Utc);
     (at.timestamp() > 0).then_some(at)
@@ -198,7 +198,7 @@ pub(super) async fn push(context: &Context<'_>, flags: &Push) -> Outcome {
     let files = context.files()?;
     let chosen = order::select(&files.local.services, &flags.services, flags.include_deps)?;
     for service in context.services().iter().filter(|service| chosen.contains(&service.key)) {
-        // Images of others are not ours to push.
+        // Only push images that the project builds.
         if service.build.is_none() {
             continue;
         }
@@ -269,7 +269,7 @@ mod tests {
         check("every_12h", 12, Action::Pull);
         check("every_1d12h", 25, Action::Nothing);
         check("refresh", 1000, Action::Nothing);
-        // It was made here in the future, by a clock that was wrong.
+        // The tag time is in the future because the clock was wrong.
         check("daily", -5, Action::Nothing);
         assert_eq!(tagged("0001-01-01T00:00:00Z"), None);
         assert_eq!((span("12"), span("h"), span("0s")), (None, None, None));

@@ -1,4 +1,4 @@
-//! The labels of docker compose, by which either tool knows a project's objects.
+//! The docker compose labels, which both tools use to identify a project's objects.
 
 use serde_json::Value;
 use sha2::{Digest, Sha256};
@@ -24,7 +24,7 @@ pub(super) fn hash(service: &LocalService) -> String {
     hash_of(&service.definition, service)
 }
 
-/// Returns the hash that containers of the first releases carry for the same service.
+/// Returns the config hash that skep's first releases put on containers of the same service.
 pub(super) fn former_hash(service: &LocalService) -> String {
     hash_of(&service.written_definition, service)
 }
@@ -39,7 +39,7 @@ fn hash_of(definition: &str, service: &LocalService) -> String {
     hex::encode(hasher.finalize())
 }
 
-/// `db:service_healthy:false,cache:service_started:true`
+/// Formats the `depends_on` label, such as `db:service_healthy:false,cache:service_started:true`.
 pub(super) fn depends_on(service: &LocalService) -> String {
     let word = |condition| match condition {
         Condition::Started => "service_started",
@@ -50,13 +50,13 @@ pub(super) fn depends_on(service: &LocalService) -> String {
     service.depends_on.iter().map(one).collect::<Vec<_>>().join(",")
 }
 
-/// The keys of what a container made by either tool depends on.
+/// Parses a `depends_on` label, written by skep or docker compose, into service keys.
 pub(super) fn needed(label: &str) -> Vec<String> {
     let key = |part: &str| part.split(':').next().unwrap_or_default().to_owned();
     label.split(',').map(key).filter(|key| !key.is_empty()).collect()
 }
 
-/// Puts labels beside those that a body has.
+/// Adds labels to a create request, keeping the existing ones.
 pub(super) fn add(body: &mut Value, labels: &[(&str, String)]) {
     if !body["Labels"].is_object() {
         body["Labels"] = skep_json::json!({});
@@ -97,7 +97,7 @@ volumes: {data: {}}
             local: Some(LocalRequest::default()),
         };
         let local = skep_compose::load(&request, &Disk).unwrap().to_local(&Disk).unwrap();
-        // What `config --hash web` printed then.
+        // The hash that `config --hash web` printed in those releases.
         let released = "98f92fa69b917f9db1c28496e59c99da59494d74c2c55f8da3733974837cad2b";
         assert_eq!(former_hash(&local.services[0]), released);
     }

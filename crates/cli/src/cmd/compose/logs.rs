@@ -1,4 +1,4 @@
-//! Output of several containers at once, each line behind its container's name.
+//! Shows the logs of several containers at once, prefixing each line with the container's name.
 
 use super::seen::Seen;
 use super::{Context, progress};
@@ -14,12 +14,12 @@ use serde_json::Value;
 use std::time::Duration;
 use tokio::io::AsyncReadExt;
 
-/// How often it is asked whether a container that stopped starts again.
+/// Interval for polling a container that is restarting.
 const POLL: Duration = Duration::from_millis(100);
 const CHUNK_BYTES: usize = 32 * 1024;
-/// Longer lines are shown in parts.
+/// Lines longer than this are split.
 const LINE_BYTES_MAX: usize = 1 << 20;
-/// Colours of the names, one container after the other.
+/// ANSI colour codes for the name prefixes, used in rotation.
 const COLORS: [u8; 6] = [36, 33, 32, 35, 34, 31];
 pub(super) async fn logs(context: &Context<'_>, flags: &Logs) -> Outcome {
     let mut containers = context.chosen(&flags.services).await?;
@@ -49,17 +49,17 @@ pub(super) async fn logs(context: &Context<'_>, flags: &Logs) -> Outcome {
     Ok(())
 }
 
-/// `web-1`
+/// Returns a container's name without the project prefix, such as `web-1`.
 pub(super) fn short(project: &str, one: &Seen) -> String {
     let rest = one.name.strip_prefix(project).and_then(|rest| rest.strip_prefix(['-', '_']));
     rest.unwrap_or(&one.name).to_owned()
 }
 
-/// Prefixes of log lines: containers' names, padded, each service in its colour.
+/// Builds log line prefixes: the padded container name, coloured by service.
 pub(super) struct Prefixes {
     project: String,
     width: usize,
-    /// Services in the order of their colours; `None` for no colours.
+    /// The services in colour order, or `None` if colours are off.
     services: Option<Vec<String>>,
     is_wanted: bool,
 }
@@ -80,7 +80,7 @@ impl Prefixes {
             _ if !self.is_wanted => String::new(),
             None => format!("{name:width$}  | "),
             Some(services) => {
-                // One that came later has the place it would have.
+                // A service that appears later gets the colour of its sorted position.
                 let place = services.partition_point(|service| *service < one.service);
                 format!("\u{1b}[{}m{name:width$}  | \u{1b}[0m", COLORS[place % COLORS.len()])
             }
@@ -88,7 +88,7 @@ impl Prefixes {
     }
 }
 
-/// The selection of log lines.
+/// Options that select and format log lines.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Options {
     pub(super) since: String,
@@ -98,7 +98,7 @@ pub(super) struct Options {
     pub(super) follow: bool,
 }
 
-/// Follows a container through its restarts; its exit code.
+/// Follows a container's logs across restarts, and returns its final exit code.
 pub(super) async fn follow(client: &Client, one: &Seen, prefix: String, options: &Options) -> Outcome<i64> {
     output(client, one, &prefix, options).await?;
     loop {
@@ -120,7 +120,7 @@ pub(super) async fn follow(client: &Client, one: &Seen, prefix: String, options:
     }
 }
 
-/// Waits until a container has stopped for good; its exit code.
+/// Waits until a container has exited and is not restarting, and returns its exit code.
 pub(super) async fn end(client: &Client, one: &Seen) -> Outcome<i64> {
     loop {
         let Some(state) = state(client, one).await? else { return Ok(0) };
@@ -135,7 +135,7 @@ pub(super) async fn end(client: &Client, one: &Seen) -> Outcome<i64> {
     }
 }
 
-/// `None` when it was removed meanwhile.
+/// Returns a container's `State`, or `None` if the container has been removed.
 async fn state(client: &Client, one: &Seen) -> Outcome<Option<Value>> {
     match client.get(&format!("/containers/{}/json", one.id)).await {
         Ok(seen) => Ok(Some(seen["State"].clone())),
@@ -157,7 +157,7 @@ async fn output(client: &Client, one: &Seen, prefix: &str, options: &Options) ->
         ("until", &options.until),
     ]);
     let answer = match stream::get_stream(client, &format!("/containers/{}/logs{path}", one.id)).await {
-        // A driver that keeps nothing is no reason to hide what the others wrote.
+        // An unreadable log driver must not hide the logs of other containers.
         Err(Failure::Api(error)) if error.message.contains("does not support reading") => {
             progress::note(&format!("WARNING: {}: {}", one.name, error.message));
             return Ok(());
@@ -180,7 +180,8 @@ async fn output(client: &Client, one: &Seen, prefix: &str, options: &Options) ->
     lines.end()
 }
 
-/// Whole lines of two streams. Both go to standard output, where programs look for all that a project says.
+/// Buffers a container's stdout and stderr into whole lines. Both are written to stdout, where scripts expect all of a
+/// project's logs.
 struct Lines<'a> {
     prefix: &'a str,
     pending: [Vec<u8>; 2],

@@ -1,5 +1,5 @@
-//! Verbs that look: images, top, port, events, stats, volumes, version; and cp, commit and export, which only
-//! look containers up.
+//! The read-only compose commands (images, top, port, events, stats, volumes, version), plus cp, commit and export,
+//! which only resolve a container and delegate.
 
 use super::seen::Seen;
 use super::{Context, labels};
@@ -18,7 +18,7 @@ use skep_json::json;
 use skep_units::size;
 use std::collections::BTreeSet;
 
-/// Scripts compare it with what they need of docker compose, so it begins with the version that this one follows.
+/// The reported compose version. It starts with the docker compose version that skep matches, because scripts check it.
 const VERSION: &str = concat!("5.6.1+skep-", env!("CARGO_PKG_VERSION"));
 
 pub(super) async fn images(context: &Context<'_>, flags: &Images) -> Outcome {
@@ -57,7 +57,7 @@ pub(super) async fn images(context: &Context<'_>, flags: &Images) -> Outcome {
     Listing { columns: &columns, rows, id: "ID", formats: raw::NONE }.print(&flags.format, false)
 }
 
-/// The image of a container, for programs.
+/// Builds the unformatted `compose images` row for a container's image.
 fn image_row(container: &str, image: &Value) -> Value {
     let named = image["RepoTags"].as_array().into_iter().flatten().map(text).next().unwrap_or_default();
     let (repository, tag) = named.rsplit_once(':').unwrap_or(("<none>", "<none>"));
@@ -69,7 +69,7 @@ fn image_row(container: &str, image: &Value) -> Value {
     })
 }
 
-/// One table of all containers, with the columns that any of them has.
+/// `compose top`: prints the processes of all containers in one table, with the union of their columns.
 pub(super) async fn top(context: &Context<'_>, named: &[String]) -> Outcome {
     let containers = context.chosen(named).await?;
     let mut answers = Vec::new();
@@ -142,7 +142,7 @@ pub(super) async fn events(context: &Context<'_>, flags: Events) -> Outcome {
     .await
 }
 
-/// An event as docker compose has it: of a service, without the labels.
+/// Converts an event to docker compose's format: adds the service and drops the compose labels.
 fn shown_event(event: &Value) -> Value {
     let all = event["Actor"]["Attributes"].as_object().into_iter().flatten();
     let own: Map<String, Value> = all
@@ -199,7 +199,7 @@ pub(super) async fn export(context: &Context<'_>, flags: Export) -> Outcome {
     cmd::container_files::export(context.client, &container_files::Export { output: flags.output, container }).await
 }
 
-/// Volumes that belong to the project, or only those that containers of some services mount.
+/// `compose volumes`: lists the project's volumes, or only those mounted by the given services.
 pub(super) async fn volumes(context: &Context<'_>, flags: &Volumes) -> Outcome {
     let filters = json!({"label": [format!("{}={}", labels::PROJECT, context.name())]}).to_string();
     let answer = context.client.get(&format!("/volumes{}", query(&[("filters", &filters)]))).await?;
@@ -225,7 +225,7 @@ pub(super) fn version(flags: &Version) -> Outcome {
     Ok(())
 }
 
-/// Copies from one container of a service, or to all of them.
+/// `compose cp`: copies from one container of a service, or to all of them.
 pub(super) async fn copy(context: &Context<'_>, flags: Cp) -> Outcome {
     let service = |place: &str| match place.split_once(':') {
         Some((service, path)) if !service.contains('/') && !service.starts_with('.') => {

@@ -1,4 +1,4 @@
-//! Does what a plan says of containers.
+//! Executes the container steps of a plan.
 
 use super::body::{self, Origin, Purpose};
 use super::images::Image;
@@ -31,18 +31,20 @@ pub(super) fn origin(context: &Context<'_>) -> anyhow::Result<Origin> {
     })
 }
 
-/// Options for carrying out a service's steps.
+/// Options for executing a service's steps.
 pub(super) struct Manner<'a> {
     pub(super) service: &'a LocalService,
     pub(super) image: Option<&'a Image>,
     pub(super) renew_volumes: bool,
     pub(super) timeout: Option<i64>,
-    /// Containers to replace that are gone already.
+    /// Inspect data of the containers to replace that have already been removed.
     pub(super) former: &'a Former,
 }
 
+/// Executes a service's steps: renames first, then the rest concurrently.
+///
 /// # Errors
-/// The first step that failed.
+/// Returns the error of the first step that fails.
 pub(super) async fn steps(context: &Context<'_>, manner: &Manner<'_>, steps: &[Step], seen: &[Seen]) -> Outcome {
     for step in steps {
         if let Step::Rename { id, from, to } = step {
@@ -55,7 +57,7 @@ pub(super) async fn steps(context: &Context<'_>, manner: &Manner<'_>, steps: &[S
 
 async fn one(context: &Context<'_>, manner: &Manner<'_>, step: &Step, seen: &[Seen]) -> Outcome {
     match step {
-        // Done before all others; stopped already, and started with everything else.
+        // Renames are already done. Containers to restart are already stopped and start with the rest.
         Step::Rename { .. } | Step::Restart { .. } => Ok(()),
         Step::Remove { id, name, runs } => {
             if *runs {
@@ -76,7 +78,7 @@ async fn one(context: &Context<'_>, manner: &Manner<'_>, step: &Step, seen: &[Se
     }
 }
 
-/// Makes the new container before the old one goes, so that one that cannot be made costs nothing.
+/// Replaces a container. The new one is created first, so that the old one survives if creation fails.
 async fn replace(
     context: &Context<'_>,
     manner: &Manner<'_>,
@@ -118,10 +120,10 @@ fn container(context: &Context<'_>, manner: &Manner<'_>, number: u64, seen: &[Se
     body::build(manner.service, &origin(context)?, Purpose::Number(number), image_id, seen)
 }
 
-/// Makes a container with its files in it; one that lacks them is not left behind.
+/// Creates a container and copies the service's files into it. The container is removed if the copy fails.
 ///
 /// # Errors
-/// The daemon's refusal.
+/// The daemon returns an error.
 pub(super) async fn create(client: &Client, name: &str, body: Value, service: &LocalService) -> Outcome<String> {
     let path = format!("/containers/create{}", query(&[("name", name), ("platform", &service.platform)]));
     let created = explain(client.post(&path, body).await, || format!("failed to create container {name}"))?;

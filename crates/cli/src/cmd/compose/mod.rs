@@ -93,7 +93,7 @@ async fn obey(client: &Client, flags: Compose, settings: Settings) -> Outcome {
     match flags.verb {
         Verb::Attach(flags) => run::attach(context, flags).await,
         Verb::Build(flags) => build::build(context, &flags).await,
-        // They need no project.
+        // Handled above, because they need no project.
         Verb::Bridge(_) | Verb::Config(_) | Verb::Ls(_) | Verb::Publish(_) | Verb::Version(_) => Ok(()),
         Verb::Commit(flags) => look::commit(context, flags).await,
         Verb::Cp(flags) => look::copy(context, flags).await,
@@ -126,7 +126,7 @@ async fn obey(client: &Client, flags: Compose, settings: Settings) -> Outcome {
     }
 }
 
-/// Gives an image that the files do not name the name that docker-compose 1 gave it.
+/// Renames a default image name from `project-service` to `project_service`, as in docker-compose 1.
 fn rename_image(project: &str, service: &mut LocalService) {
     if service.image != format!("{project}-{}", service.key) {
         return;
@@ -141,7 +141,7 @@ fn rename_image(project: &str, service: &mut LocalService) {
     service.image = name;
 }
 
-/// The verb as it is typed, for the head of its progress.
+/// Returns the subcommand's name, for the progress heading.
 fn word(verb: &Verb) -> &'static str {
     match verb {
         Verb::Attach(_) => "attach",
@@ -182,7 +182,7 @@ fn word(verb: &Verb) -> &'static str {
     }
 }
 
-/// Whether it can be said what a verb would do.
+/// Whether a subcommand supports `--dry-run`.
 fn can_be_foreseen(verb: &Verb) -> bool {
     !matches!(
         verb,
@@ -190,8 +190,8 @@ fn can_be_foreseen(verb: &Verb) -> bool {
     )
 }
 
-/// Services that a verb names, which are wanted whatever their profiles say, and whether it
-/// can do without files.
+/// Returns the services that a subcommand names, which are enabled regardless of their profiles, and whether it needs
+/// the compose files.
 fn asked(verb: &Verb) -> (Vec<String>, Need) {
     let scaled = |numbers: &[String]| numbers.iter().filter_map(|n| Some(n.split_once('=')?.0.to_owned())).collect();
     let first = |words: &[String]| words.first().cloned().into_iter().collect();
@@ -213,7 +213,7 @@ fn asked(verb: &Verb) -> (Vec<String>, Need) {
     }
 }
 
-/// A project and the daemon it is on.
+/// The loaded project and the daemon client, shared by all compose subcommands.
 struct Context<'a> {
     client: &'a Client,
     loaded: Loaded,
@@ -226,7 +226,7 @@ impl Context<'_> {
         &self.loaded.name
     }
 
-    /// Whether nothing is to be changed.
+    /// Whether this is a dry run.
     fn is_dry(&self) -> bool {
         self.is_dry
     }
@@ -236,7 +236,7 @@ impl Context<'_> {
         if self.has_underscores { '_' } else { '-' }
     }
 
-    /// Whether the files leave the name of a service's image to us.
+    /// Whether the service's image has the generated default name.
     fn names_image_of(&self, service: &LocalService) -> bool {
         service.image == format!("{}{}{}", self.name(), self.separator(), service.key)
     }
@@ -245,7 +245,7 @@ impl Context<'_> {
         self.loaded.files.as_ref().ok_or_else(|| anyhow!("this needs the project's files: -f FILE"))
     }
 
-    /// Services in start order; none where only the project's name is known.
+    /// Returns the services in start order. Empty if only the project name is known.
     fn services(&self) -> &[LocalService] {
         self.loaded.files.as_ref().map(|files| files.local.services.as_slice()).unwrap_or_default()
     }
@@ -258,8 +258,8 @@ impl Context<'_> {
         seen::containers(self.client, self.name()).await
     }
 
-    /// Containers of the named services; of all whose profiles are on when none is named. One-off runs
-    /// excepted.
+    /// Lists the containers of the named services, or of all enabled services if none is named. One-off containers are
+    /// excluded.
     async fn chosen(&self, named: &[String]) -> Outcome<Vec<Seen>> {
         let seen = self.seen().await?;
         let known = self.known();
@@ -268,7 +268,7 @@ impl Context<'_> {
                 return Err(anyhow!("no such service: {name}").into());
             }
         }
-        // Services that the files do not name any more are another verb's business.
+        // Orphan containers are handled by other subcommands.
         let ours = |one: &Seen| match named {
             [] => self.loaded.files.is_none() || self.service(&one.service).is_some(),
             named => named.contains(&one.service),
@@ -276,14 +276,15 @@ impl Context<'_> {
         Ok(seen.into_iter().filter(|one| !one.one_off && ours(one)).collect())
     }
 
-    /// Keys of all services the files have, left out ones too.
+    /// Returns the keys of all services in the files, including those disabled by profiles.
     fn known(&self) -> Vec<String> {
         let Some(files) = &self.loaded.files else { return Vec::new() };
         let present = files.local.services.iter().map(|service| service.key.clone());
         present.chain(files.project.left_out().map(str::to_owned)).collect()
     }
 
-    /// One container of a service: the one with that number, or the first that runs.
+    /// Returns a service's container with number `index`. If `index` is 0, returns the first one, preferring a running
+    /// container.
     async fn one(&self, service: &str, index: u64) -> Outcome<Seen> {
         let all = self.chosen(&[service.to_owned()]).await?;
         let found = match index {
@@ -298,7 +299,7 @@ impl Context<'_> {
     }
 }
 
-/// `t=10`, if a time was given.
+/// Returns the query string for a stop timeout, such as `?t=10`. Empty if none is given.
 fn stop_query(timeout: Option<i64>) -> String {
     crate::client::query(&[("t", &timeout.map(|t| t.to_string()).unwrap_or_default())])
 }

@@ -1,5 +1,5 @@
-//! A stack with the project's name. Both give their volumes the same names, so the project would start a second
-//! database on the stack's data, or delete it.
+//! Detects a swarm stack with the same name as the project. Both would use the same volume names, so the project could
+//! start a second database on the stack's data, or delete that data.
 
 use crate::cell::text;
 use crate::client::{filters, query};
@@ -10,9 +10,9 @@ use serde_json::Value;
 use skep_compose::NAMESPACE_LABEL;
 use skep_model::task::SERVICE_ID_LABEL;
 
-/// A deployed stack, as far as this node knows it.
+/// A deployed stack with the project's name, as seen from this node.
 pub(super) enum Namesake {
-    /// A manager knows its services.
+    /// The stack's services, as seen by a manager.
     Services(Vec<Value>),
     /// A worker sees only the containers of its own tasks.
     Tasks,
@@ -25,7 +25,7 @@ impl Namesake {
         let wanted = filters(std::slice::from_ref(&of_stack))?;
         match client.get(&format!("/services{}", query(&[("filters", &wanted)]))).await {
             Ok(Value::Array(services)) if !services.is_empty() => return Ok(Some(Self::Services(services))),
-            // No manager, or one that does not show services to this client. Tasks also outlive a removed stack.
+            // This node is not a manager, or hides services from this client. Tasks can also outlive a removed stack.
             Ok(_) | Err(Failure::Api(_)) => {}
             Err(failure) => return Err(failure),
         }
@@ -44,7 +44,7 @@ impl Namesake {
     }
 }
 
-/// Whether a mount's source, which may be a template, can stand for a volume.
+/// Whether a mount source, which may be a template, can expand to the name `volume`.
 fn may_name(source: &str, volume: &str) -> bool {
     source.split_once("{{").map_or(source == volume, |(fixed, _)| volume.starts_with(fixed))
 }

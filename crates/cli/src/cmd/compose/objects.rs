@@ -1,4 +1,4 @@
-//! Which networks and volumes are made, made anew, or left as they are. Pure.
+//! Decides which networks and volumes to create, recreate or keep. Does no I/O.
 
 use super::{hashes, labels};
 use crate::cell::text;
@@ -6,23 +6,24 @@ use anyhow::{Result, anyhow};
 use serde_json::Value;
 use skep_compose::{LocalNetwork, LocalVolume};
 
-/// The planned treatment of a network or volume.
+/// The planned action for a network or volume.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Fate {
-    /// It is as it should be, or not ours to change.
+    /// The object is up to date or external.
     Stays,
     Made,
-    /// It is there and not as the files say.
+    /// The object exists but differs from its definition.
     Changed,
 }
 
-/// Networks that are there without being anybody's.
+/// The daemon's predefined networks, which belong to no project.
 const OF_THE_DAEMON: [&str; 3] = ["host", "none", "bridge"];
 
-/// `definition` is what the files say of it, `found` what the daemon shows of one with its name.
+/// Decides the action for a network. `definition` comes from the compose files, and `found` is the existing network of
+/// that name.
 ///
 /// # Errors
-/// An external one is missing.
+/// An external network does not exist.
 pub(super) fn network(wish: &LocalNetwork, definition: &Value, found: Option<&Value>) -> Result<Fate> {
     let Some(body) = &wish.body else {
         return match found {
@@ -35,7 +36,7 @@ pub(super) fn network(wish: &LocalNetwork, definition: &Value, found: Option<&Va
     let Some(found) = found else { return Ok(Fate::Made) };
     let hash = text(&found["Labels"][labels::HASH]);
     let same = match hash.as_str() {
-        // Of one that bears no hash only what cannot come from the daemon's defaults counts.
+        // Without a config hash, compare only the settings that the daemon does not fill with defaults.
         "" => {
             let subnets = |config: &Value| {
                 config.as_array().into_iter().flatten().map(|pool| text(&pool["Subnet"])).collect::<Vec<_>>()
@@ -52,11 +53,11 @@ pub(super) fn network(wish: &LocalNetwork, definition: &Value, found: Option<&Va
     Ok(if same { Fate::Stays } else { Fate::Changed })
 }
 
-/// The same for a volume. All that a file can say of one is seen in it, so that a hash alone never takes
-/// anybody's data away.
+/// Decides the action for a volume. Its actual settings are compared too, so that a hash mismatch alone never destroys
+/// data.
 ///
 /// # Errors
-/// An external one is missing.
+/// An external volume does not exist.
 pub(super) fn volume(wish: &LocalVolume, definition: &Value, found: Option<&Value>) -> Result<Fate> {
     let (body, found) = match (&wish.body, found) {
         (None, None) => return Err(anyhow!("external volume \"{}\" not found", wish.name)),
@@ -69,7 +70,7 @@ pub(super) fn volume(wish: &LocalVolume, definition: &Value, found: Option<&Valu
         || text(&body["Driver"]) == text(&found["Driver"])
             && holds(&found["Options"], &body["DriverOpts"])
             && holds(&body["DriverOpts"], &found["Options"])
-            // Labels are no reason to ask for data where nobody noted down what they were.
+            // Without a config hash, differing labels do not justify recreating the volume.
             && (hash.is_empty() || holds(&found["Labels"], &body["Labels"]));
     Ok(if same { Fate::Stays } else { Fate::Changed })
 }
@@ -78,7 +79,7 @@ fn flag(value: &Value) -> bool {
     value == true
 }
 
-/// Whether a map has all pairs of another.
+/// Whether `map` contains all entries of `pairs`.
 fn holds(map: &Value, pairs: &Value) -> bool {
     pairs.as_object().into_iter().flatten().all(|(key, value)| map.get(key).is_some_and(|own| text(own) == text(value)))
 }
@@ -131,7 +132,7 @@ mod tests {
         check_volume(Value::Null, same.clone(), Fate::Stays);
         check_volume(Value::Null, json!({"o": "size=2m"}), Fate::Changed);
         check_volume(Value::Null, json!({"o": "size=1m", "type": "tmpfs"}), Fate::Changed);
-        // A hash of another making.
+        // A hash computed in a different way.
         check_volume(json!({labels::HASH: "77", "a": "1"}), same.clone(), Fate::Stays);
         check_volume(json!({labels::HASH: "77", "a": "2"}), same, Fate::Changed);
     }

@@ -1,4 +1,4 @@
-//! Selects services and orders them by their dependencies. Pure.
+//! Selects services and orders them by their dependencies. Does no I/O.
 
 use super::Context;
 use super::seen::Seen;
@@ -9,11 +9,11 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The dependencies of each service, by its key.
 pub(super) type Needs = BTreeMap<String, BTreeSet<String>>;
 
-/// Keys of the services that are named, of all when none is; with what they depend on, if
-/// that is asked for.
+/// Returns the keys of the named services, or of all services if none is named. With `with_needs`, their transitive
+/// dependencies are included.
 ///
 /// # Errors
-/// A service that the files do not have.
+/// A service is not defined in the files.
 pub(super) fn select(services: &[LocalService], named: &[String], with_needs: bool) -> Result<BTreeSet<String>> {
     if named.is_empty() {
         return Ok(services.iter().map(|service| service.key.clone()).collect());
@@ -46,8 +46,8 @@ pub(super) fn needs_of_containers(seen: &[Seen]) -> Needs {
     all
 }
 
-/// Keys in waves: what is in a wave needs only what is in earlier ones. A circle, which only
-/// labels of foreign hands can have, becomes one last wave.
+/// Sorts services topologically into waves, each of which depends only on earlier waves. A cycle, which can only come
+/// from labels set by other tools, becomes one final wave.
 pub(super) fn waves(needs: &Needs) -> Vec<Vec<String>> {
     let mut left: BTreeMap<&String, BTreeSet<&String>> = needs
         .iter()
@@ -71,20 +71,22 @@ pub(super) fn waves(needs: &Needs) -> Vec<Vec<String>> {
     waves
 }
 
-/// Containers in the order in which they go: those of dependents first.
+/// Groups containers into waves in stop order, dependents first.
 pub(super) fn last_first<'s>(needs: &Needs, seen: &'s [Seen]) -> Vec<Vec<&'s Seen>> {
     let mut order = waves(needs);
     order.reverse();
     let of_wave = |wave: &Vec<String>| seen.iter().filter(|one| wave.contains(&one.service)).collect::<Vec<_>>();
     let mut all: Vec<Vec<&Seen>> = order.iter().map(of_wave).collect();
-    // What no key stands for depends on nothing that is known.
+    // Containers of unknown services have no known dependencies.
     all.insert(0, seen.iter().filter(|one| !needs.contains_key(&one.service)).collect());
     all.retain(|wave| !wave.is_empty());
     all
 }
 
+/// Checks that all the services are supported.
+///
 /// # Errors
-/// One of the services can be neither made nor built.
+/// A service can be neither created nor built.
 pub(super) fn able(services: &[&LocalService]) -> Result<()> {
     match services.iter().find_map(|service| service.refused.as_ref()) {
         Some(why) => Err(anyhow!("{why}")),

@@ -1,32 +1,32 @@
-//! Plans the containers to make, replace, restart and remove so that a project matches its files. Pure.
+//! Plans which containers to create, replace, restart and remove so that a project matches its files. Does no I/O.
 
 use super::seen::Seen;
 use anyhow::{Result, anyhow};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-/// Letters of an id before the name of a container that is on its way to another's name.
+/// Length of the ID prefix in the temporary name of a replacement container.
 pub(super) const TEMPORARY_ID_LETTERS: usize = 12;
 
-/// When a container is replaced.
+/// The policy for recreating containers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Recreate {
-    /// When it is not as the files say.
+    /// Recreate a container if it differs from its definition.
     Changed,
     Always,
     Never,
 }
 
-/// A network as containers should be connected to it.
+/// The planned state of a network that containers should be connected to.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Net {
-    /// It is there, with this id.
+    /// The network exists, with this ID.
     Present(String),
-    /// It is still to be made: what is connected to one of its name is connected to nothing.
+    /// The network must be created, so any existing endpoint with its name is stale.
     Missing,
-    /// It is made anew, and containers that were connected to it are connected again.
+    /// The network is recreated, and its containers are reconnected.
     Renewed,
-    /// It is to be made in the place of one with this name, whose containers move to it.
+    /// The network is created to replace the network with this name, whose containers move to it.
     Renamed(String),
 }
 
@@ -35,24 +35,24 @@ pub(super) enum Net {
 pub(super) struct Wish {
     pub(super) project: String,
     pub(super) service: String,
-    /// Stands between the parts of a container's name.
+    /// The separator between the parts of a container's name.
     pub(super) separator: char,
     pub(super) container_name: Option<String>,
-    /// Either says that a container is as the files say.
+    /// The config hashes in the current and the legacy format. A container with either is up to date.
     pub(super) hashes: [String; 2],
-    /// Id of its image; empty where that is not known, which replaces nothing.
+    /// The ID of the service's image. Empty if unknown, in which case the image causes no replacement.
     pub(super) image_id: String,
     pub(super) scale: u64,
     pub(super) recreate: Recreate,
-    /// By name.
+    /// The service's networks by name.
     pub(super) networks: BTreeMap<String, Net>,
-    /// Names of volumes, and where they are mounted.
+    /// The name and target path of each volume.
     pub(super) volumes: Vec<(String, String)>,
     /// The volumes that are recreated, losing their data.
     pub(super) renewed_volumes: BTreeSet<String>,
     /// Services whose namespaces or volumes its containers use.
     pub(super) shares: BTreeSet<String>,
-    /// Services with which it restarts.
+    /// Services whose replacement restarts this service.
     pub(super) follows: BTreeSet<String>,
 }
 
@@ -64,15 +64,15 @@ pub(super) enum Why {
     Image,
     Network(String),
     Volume(String),
-    /// The service whose namespaces or volumes it uses.
+    /// This service, whose namespaces or volumes the container shares, is replaced.
     Shared(String),
-    /// A container whose namespaces or volumes it uses is gone.
+    /// A container whose namespaces or volumes are shared no longer exists.
     Gone,
-    /// A service that it follows gets other containers.
+    /// This linked or `restart: true` dependency gets new containers.
     Follows(String),
-    /// The service whose namespaces it uses, and which is only restarted.
+    /// This service, whose namespaces the container shares, is restarted.
     SharedRestart(String),
-    /// A network that is made anew.
+    /// This network is recreated.
     Connected(String),
 }
 
@@ -93,15 +93,14 @@ impl fmt::Display for Why {
     }
 }
 
-/// One thing to do. Steps of one service may go on at the same time, but for `Rename`, which
-/// comes first.
+/// A planned action on one container. A service's steps may run concurrently, except that `Rename` runs first.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Step {
     Create {
         number: u64,
         name: String,
     },
-    /// Another container in its place; the old one's anonymous volumes stay.
+    /// Replaces a container, keeping its anonymous volumes.
     Replace {
         number: u64,
         name: String,
@@ -109,13 +108,13 @@ pub(super) enum Step {
         old_name: String,
         why: Why,
     },
-    /// The end of a replacement that was cut short.
+    /// Completes an interrupted replacement by giving the new container its final name.
     Rename {
         id: String,
         from: String,
         to: String,
     },
-    /// Stopped before the service that it follows is replaced, and started with everything else.
+    /// Stops the container before its dependency is replaced. It is started again with the other containers.
     Restart {
         id: String,
         name: String,
@@ -129,7 +128,7 @@ pub(super) enum Step {
 }
 
 impl Step {
-    /// Whether it is about a container that is there.
+    /// Whether the step acts on the existing container with this ID.
     pub(super) fn concerns(&self, container: &str) -> bool {
         match self {
             Self::Create { .. } => false,
@@ -151,16 +150,16 @@ pub(super) struct Work {
 /// The effects of the plan so far on other services.
 #[derive(Debug, Default)]
 struct Fallout {
-    /// Ids of containers that go.
+    /// The IDs of containers that will be removed, mapped to their services.
     gone: BTreeMap<String, String>,
-    /// Services that get other containers than they had.
+    /// Services that get new containers.
     renewed: BTreeSet<String>,
     /// Services whose containers are stopped and started again.
     restarted: BTreeSet<String>,
 }
 
 impl Wish {
-    /// The name of a container.
+    /// Returns the name of the service's container with this number.
     pub(super) fn name(&self, number: u64) -> String {
         match (&self.container_name, self.separator) {
             (Some(name), _) => name.clone(),
@@ -169,7 +168,7 @@ impl Wish {
     }
 
     fn changed(&self, one: &Seen, fallout: &Fallout) -> Option<Why> {
-        // Such a volume can only be made anew when its containers are gone.
+        // A volume can only be recreated once its containers are removed.
         if let Some((name, _)) = one.volumes.iter().find(|(name, _)| self.renewed_volumes.contains(name)) {
             return Some(Why::Volume(name.clone()));
         }
@@ -204,7 +203,7 @@ impl Wish {
         other.map(|(name, _)| Why::Volume(name.clone()))
     }
 
-    /// Why a container that stays must be down for a moment.
+    /// Returns why a container that is not replaced must be restarted, if it must.
     fn interrupted(&self, one: &Seen, fallout: &Fallout) -> Option<Why> {
         let anew = self.networks.iter().find(|(_, net)| matches!(net, Net::Renewed | Net::Renamed(_)));
         if let Some((name, _)) = anew {
@@ -220,8 +219,8 @@ impl Wish {
     }
 }
 
-/// Plans the steps for each service; `wishes` are in the order in which services start, `seen` holds the containers
-/// of their project.
+/// Plans the steps for each service. `wishes` must be in start order, and `seen` holds the project's existing
+/// containers.
 pub(super) fn project(wishes: &[Wish], seen: &[Seen]) -> Vec<Work> {
     let mut fallout = Fallout::default();
     let mut all = Vec::new();
@@ -245,7 +244,7 @@ pub(super) fn project(wishes: &[Wish], seen: &[Seen]) -> Vec<Work> {
     all
 }
 
-/// Steps for one service.
+/// Plans the steps for one service.
 fn service(wish: &Wish, seen: &[Seen], fallout: &Fallout) -> Vec<Step> {
     let ours = seen.iter().filter(|one| one.service == wish.service && !one.one_off);
     let (temporary, mut present): (Vec<Seen>, Vec<Seen>) = ours.cloned().partition(|one| is_temporary(&one.name));
@@ -260,7 +259,7 @@ fn service(wish: &Wish, seen: &[Seen], fallout: &Fallout) -> Vec<Step> {
             present.push(one);
         }
     }
-    // What is as it should be stays when there are too many, and so do low numbers.
+    // When scaling down, prefer to keep up-to-date containers and low numbers.
     present.sort_by_key(|one| (wish.changed(one, fallout).is_some(), one.number));
     let keep = usize::try_from(wish.scale).unwrap_or(usize::MAX).min(present.len());
     let last = present.iter().map(|one| one.number).max().unwrap_or(0);
@@ -283,21 +282,21 @@ fn service(wish: &Wish, seen: &[Seen], fallout: &Fallout) -> Vec<Step> {
     steps
 }
 
-/// `0123456789ab_shop-web-1`
+/// Whether `name` is the temporary name of a replacement, such as `0123456789ab_shop-web-1`.
 fn is_temporary(name: &str) -> bool {
     let id = name.split_once('_').map(|(id, _)| id).unwrap_or_default();
     id.len() == TEMPORARY_ID_LETTERS && id.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
 }
 
-/// Containers of services that the files do not have, left out ones excepted.
+/// Returns the orphans: containers whose service is not in the files. Services disabled by profiles do not count.
 pub(super) fn orphans(known: &[String], seen: &[Seen]) -> Vec<Seen> {
     seen.iter().filter(|one| !one.one_off && !known.contains(&one.service)).cloned().collect()
 }
 
-/// `web=3` flags.
+/// Parses scale flags such as `web=3`.
 ///
 /// # Errors
-/// Not a service and a number.
+/// A flag is not of the form `SERVICE=NUMBER`.
 pub(super) fn scales(given: &[String]) -> Result<BTreeMap<String, u64>> {
     let one = |text: &String| {
         let (service, number) = text.split_once('=').ok_or_else(|| anyhow!("invalid scale specifier: {text}"))?;

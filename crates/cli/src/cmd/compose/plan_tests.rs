@@ -41,7 +41,7 @@ fn line(step: &Step) -> String {
     }
 }
 
-/// Steps as one line.
+/// Checks the planned steps, formatted as one line.
 fn check(wish: &Wish, present: &[Seen], expect: &str) {
     check_all(std::slice::from_ref(wish), present, expect);
 }
@@ -102,7 +102,8 @@ fn scales_are_read() {
     assert!(scales(&["web".into()]).is_err() && scales(&["web=-1".into()]).is_err());
 }
 
-/// A gateway, one in its network, one behind that one, one linked to it, and one alone.
+/// Returns five services: a gateway, one that shares its network namespace, one that shares the second's, one linked to
+/// the gateway, and an independent one.
 fn gateway(hash: &str) -> Vec<Wish> {
     let one = |service: &str, shares: &[&str], follows: &[&str]| {
         let set = |keys: &[&str]| keys.iter().map(|key| (*key).to_owned()).collect();
@@ -157,7 +158,7 @@ fn what_stood_on_a_removed_container_follows_the_new_one() {
     seen[0].shares_what_is_gone = true;
     let expect = "+shop-gw-1 shop-net-1>shop-net-1 shop-more-1>shop-more-1 ~shop-link-1";
     check_all(&gateway("new"), &seen, expect);
-    // Only some services are wanted, and the gateway is another's business.
+    // Only some services are selected, and the gateway is not among them.
     check_all(&gateway("new")[1..2], &seen, "shop-net-1>shop-net-1");
 }
 
@@ -208,6 +209,6 @@ fn containers_mount_the_volumes_of_now() {
     let renewed_volumes = BTreeSet::from(["one".to_owned()]);
     let renewed = Wish { volumes: at("one"), renewed_volumes, ..wish(1, Recreate::Changed) };
     check_volume(&renewed, "shop-web-1>shop-web-1");
-    // It must go even where nothing is to be replaced, or the volume could not.
+    // The container must be replaced even with `Recreate::Never`, or the volume could not be removed.
     check_volume(&Wish { recreate: Recreate::Never, ..renewed }, "shop-web-1>shop-web-1");
 }

@@ -1,5 +1,5 @@
-//! Live progress of a project's objects: one line an object that changes in place on a terminal, a line for each
-//! change elsewhere. All of it goes to standard error.
+//! Progress output for a project's objects, written to stderr. On a terminal each object has one line that updates in
+//! place. Otherwise each change prints a line.
 
 use crate::flags::compose::Manner;
 use anyhow::{Result, anyhow};
@@ -12,10 +12,10 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 const TICK: Duration = Duration::from_millis(100);
-/// Stands before what would be done.
+/// The prefix of progress lines in a dry run.
 const DRY_RUN: &str = " DRY-RUN MODE - ";
 
-/// One for the process: who stops a container need not know who watches.
+/// The process-wide progress state, so that callers need not pass a reporter around.
 static REPORT: Mutex<Report> =
     Mutex::new(Report { kind: Kind::Plain, colors: Colors::Auto, verb: "", is_dry: false, live: None });
 
@@ -39,14 +39,14 @@ struct Report {
     colors: Colors,
     verb: &'static str,
     is_dry: bool,
-    /// On a terminal, from the first object on until somebody else writes there.
+    /// The live terminal display. It exists from the first update until other output needs the terminal.
     live: Option<Live>,
 }
 
-/// Decides how progress is shown. The variables of the surroundings stand behind the flags.
+/// Configures progress output from the flags, falling back to environment variables.
 ///
 /// # Errors
-/// A word that is none of those.
+/// The `--ansi` or `--progress` value is invalid.
 pub(super) fn begin(manner: &Manner, verb: &'static str, variables: &BTreeMap<String, String>) -> Result<()> {
     let is_terminal = std::io::stderr().is_terminal();
     let mut report = report();
@@ -94,12 +94,12 @@ pub(super) fn has_colors() -> bool {
     }
 }
 
-/// Says nothing from now on but warnings.
+/// Suppresses all further output except warnings.
 pub(super) fn hush() {
     report().kind = Kind::Quiet;
 }
 
-/// Reports an object's state: `Container`, `shop-web-1`, `Starting`.
+/// Reports an object's state, for example `Container`, `shop-web-1`, `Starting`.
 pub(super) fn say(object: &str, name: &str, what: &str) {
     let mut report = report();
     let dry = if report.is_dry { DRY_RUN } else { "" };
@@ -117,7 +117,7 @@ pub(super) fn say(object: &str, name: &str, what: &str) {
     }
 }
 
-/// Says the same before others show how it goes on.
+/// Ends the live display and reports an object's state, before an operation that prints its own progress.
 pub(super) fn lead_in(object: &str, name: &str, what: &str) {
     pause();
     let is_terminal = report().kind == Kind::Tty;
@@ -128,7 +128,7 @@ pub(super) fn lead_in(object: &str, name: &str, what: &str) {
     }
 }
 
-/// A line that belongs to no object, such as a warning.
+/// Prints a line that belongs to no object, such as a warning.
 pub(super) fn note(text: &str) {
     match &report().live {
         Some(live) => drop(live.bars.println(text)),
@@ -136,7 +136,7 @@ pub(super) fn note(text: &str) {
     }
 }
 
-/// Leaves the lines as they are: others write to the terminal now.
+/// Ends the live display, leaving its lines on screen, so that other output can follow.
 pub(super) fn pause() {
     if let Some(live) = report().live.take() {
         live.end();
@@ -191,13 +191,13 @@ fn phase(what: &str) -> Phase {
     }
 }
 
-/// Lines that change in place.
+/// The live terminal display, whose lines update in place.
 struct Live {
     bars: MultiProgress,
     verb: &'static str,
     title: ProgressBar,
     objects: BTreeMap<String, Line>,
-    /// Letters of the longest object.
+    /// The width of the longest object name, in characters.
     width: usize,
 }
 
@@ -212,7 +212,7 @@ impl Live {
         let bars = MultiProgress::with_draw_target(ProgressDrawTarget::stderr());
         let title = bars.add(ProgressBar::new_spinner());
         title.set_style(style("{msg}"));
-        // A line without a text is not counted when the lines are drawn again.
+        // An empty line would not be counted on redraw.
         title.set_message(format!("[+] {verb}"));
         Self { bars, verb, title, objects: BTreeMap::new(), width: 0 }
     }
@@ -261,7 +261,7 @@ impl Line {
 
 fn style(template: &str) -> ProgressStyle {
     let took = |state: &ProgressState, out: &mut dyn std::fmt::Write| {
-        // A line that cannot be formatted stays without its time.
+        // If formatting fails, the line is shown without its elapsed time.
         let _ = write!(out, "{:.1}s", state.elapsed().as_secs_f64());
     };
     let style = ProgressStyle::with_template(template).unwrap_or_else(|_| ProgressStyle::default_spinner());

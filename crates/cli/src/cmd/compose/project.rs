@@ -1,4 +1,4 @@
-//! Identifies the project: its files found and loaded, or its name alone.
+//! Resolves the compose project: finds and loads its files, or determines just its name.
 
 use super::progress::note;
 use crate::cmd::stack::files::{Disk, standard_input};
@@ -8,29 +8,29 @@ use skep_compose::{Files as _, Input, Local, LocalRequest, Project, Request};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-/// Names of a compose file, the first that is there counts.
+/// The default compose file names, in order of precedence.
 const NAMES: [&str; 4] = ["compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml"];
-/// Names of the file that is laid over it.
+/// The default override file names, in order of precedence.
 const OVERRIDES: [&str; 4] =
     ["compose.override.yaml", "compose.override.yml", "docker-compose.override.yml", "docker-compose.override.yaml"];
 
-/// Bytes of a file of variables.
+/// Maximum size of an env file in bytes.
 const VARIABLES_BYTES_MAX: usize = 1 << 20;
 
 /// A project that a command works on.
 pub(super) struct Loaded {
     pub(super) name: String,
-    /// The content of its files; `None` where only the name is known.
+    /// The loaded compose files, or `None` if only the project name is known.
     pub(super) files: Option<FromFiles>,
     pub(super) settings: Settings,
 }
 
-/// Settings of the command itself, from the environment and from env files.
+/// The variables that configure the compose command itself, from the environment and env files.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Settings(pub(super) BTreeMap<String, String>);
 
 impl Settings {
-    /// Whether a variable says yes.
+    /// Whether the variable `name` is set to a true value.
     pub(super) fn is_on(&self, name: &str) -> bool {
         self.0.get(name).is_some_and(|value| crate::parse::boolean(value).unwrap_or(false))
     }
@@ -39,13 +39,13 @@ impl Settings {
 /// A command's options for loading the files.
 #[derive(Default)]
 pub(super) struct Reading<'a> {
-    /// Services that are wanted whatever their profiles say.
+    /// Services that are enabled regardless of their profiles.
     pub(super) enabled: &'a [String],
     pub(super) keep_variables: bool,
     pub(super) keep_paths: bool,
     pub(super) keep_env_files: bool,
     pub(super) unchecked: bool,
-    /// The text of one more file, over all others.
+    /// The content of an extra compose file that overrides all others.
     pub(super) overlay: Option<String>,
 }
 
@@ -57,18 +57,18 @@ pub(super) struct FromFiles {
     pub(super) variables: Vec<String>,
 }
 
-/// How much must be known.
+/// What a subcommand needs to know about the project.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Need {
     Files,
-    /// A name is enough, as for what is running already.
+    /// The project name suffices, as for commands on existing containers.
     Name,
 }
 
-/// Finds, reads and checks; says on standard error what will not be honoured.
+/// Finds, loads and validates the project's files. Warns on stderr about unsupported keys.
 ///
 /// # Errors
-/// No file, or what is wrong with it.
+/// No compose file is found, or it is invalid.
 pub(super) fn load(flags: &Files, settings: &Settings, reading: &Reading<'_>, need: Need) -> Result<Loaded> {
     let here = here()?;
     let (paths, found_in) = paths(flags, &settings.0, &here);
@@ -85,7 +85,7 @@ pub(super) fn load(flags: &Files, settings: &Settings, reading: &Reading<'_>, ne
     };
     let folder = folder.canonicalize().with_context(|| folder.display().to_string())?;
     let named = variable_files(flags, &settings.0);
-    // Without files of its own the reader takes .env; one that is empty stands for none.
+    // The loader defaults to `.env` if given no env files, so pass an empty file to disable that.
     let none = if named.is_empty() && settings.is_on("COMPOSE_DISABLE_ENV_FILE") {
         Some(tempfile::NamedTempFile::new().context("an empty file in the place of .env")?)
     } else {
@@ -147,7 +147,7 @@ fn environment() -> BTreeMap<String, String> {
     all.filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?))).collect()
 }
 
-/// Files of variables that were named, by flags or else by the environment.
+/// Returns the env files given by `--env-file`, or else by `COMPOSE_ENV_FILES`.
 fn variable_files(flags: &Files, environment: &BTreeMap<String, String>) -> Vec<String> {
     if !flags.env_file.is_empty() {
         return flags.env_file.clone();
@@ -156,11 +156,11 @@ fn variable_files(flags: &Files, environment: &BTreeMap<String, String>) -> Vec<
     listed.split(',').map(str::trim).filter(|path| !path.is_empty()).map(str::to_owned).collect()
 }
 
-/// The environment, and what files of variables say of the command. What is wrong with them is said when they
-/// are read in full.
+/// Collects the environment and the `COMPOSE_*` variables from env files. Errors in those files are ignored here and
+/// reported when the project is loaded.
 ///
 /// # Errors
-/// This folder is gone.
+/// The working directory no longer exists.
 pub(super) fn settings(flags: &Files) -> Result<Settings> {
     let (environment, here) = (environment(), here()?);
     let folder = flags.project_directory.as_ref().map_or_else(|| here.clone(), |folder| here.join(folder));
@@ -178,7 +178,7 @@ pub(super) fn settings(flags: &Files) -> Result<Settings> {
     Ok(Settings(found))
 }
 
-/// The files, and the folder of the first.
+/// Returns the paths of the compose files and the directory of the first one.
 fn paths(flags: &Files, environment: &BTreeMap<String, String>, here: &Path) -> (Vec<String>, PathBuf) {
     let mut given = flags.file.clone();
     if given.is_empty() {

@@ -1,4 +1,4 @@
-//! `ps` and `ls`: containers of a project, and projects.
+//! `compose ps` and `compose ls`: list a project's containers, and all projects.
 
 use super::Context;
 use super::labels;
@@ -88,12 +88,12 @@ fn row(project: &str, one: &Seen, whole: bool) -> Value {
     ] {
         row[field] = value;
     }
-    // It is no part of what docker compose shows.
+    // docker compose does not show this field.
     row.as_object_mut().map(|fields| fields.remove("Platform"));
     row
 }
 
-/// All projects that have containers.
+/// `compose ls`: lists all projects that have containers.
 pub(super) async fn projects(client: &Client, flags: &Ls) -> Outcome {
     let mut names = Vec::new();
     for filter in &flags.filter {

@@ -1,4 +1,4 @@
-//! Networks and volumes of a project: looked at, made, and made anew where the files say something else.
+//! Creates a project's networks and volumes, and recreates those whose definition has changed.
 
 use super::objects::{self, Fate};
 use super::plan::{Net, Step, Work};
@@ -18,29 +18,29 @@ use std::io::Write;
 pub(super) struct Objects<'a> {
     networks: Vec<Object<'a, LocalNetwork>>,
     volumes: Vec<Object<'a, LocalVolume>>,
-    /// Networks that the project had before the files named them otherwise.
+    /// Project networks that are obsolete because the files now give them a different name.
     outdated: Vec<Outdated>,
 }
 
-/// A network of a former name.
+/// A project network under its previous name.
 struct Outdated {
     id: String,
     name: String,
-    /// Its current name.
+    /// The network's new name.
     present: String,
 }
 
 struct Object<'a, T> {
     wish: &'a T,
     fate: Fate,
-    /// The hash of its definition, by which it is recognised.
+    /// The config hash of the object's definition.
     hash: String,
-    /// Its id, where it is there.
+    /// The object's ID, or empty if it does not exist.
     id: String,
 }
 
 impl Objects<'_> {
-    /// How containers are connected to a network; `None` for one that is not the project's to know.
+    /// Returns the planned state of the network `name`, or `None` if the project does not track it.
     pub(super) fn net(&self, name: &str) -> Option<Net> {
         let found = self.networks.iter().find(|one| one.wish.name == name)?;
         match found.fate {
@@ -58,18 +58,18 @@ impl Objects<'_> {
         self.volumes.iter().filter(|one| one.fate == Fate::Changed).map(|one| one.wish.name.clone()).collect()
     }
 
-    /// Kind, name and fate of each.
+    /// Yields the kind, name and planned action of each network and volume.
     pub(super) fn fates(&self) -> impl Iterator<Item = (&'static str, String, Fate)> {
         let networks = self.networks.iter().map(|one| ("Network", one.wish.name.clone(), one.fate));
         networks.chain(self.volumes.iter().map(|one| ("Volume", one.wish.name.clone(), one.fate)))
     }
 }
 
-/// Compares networks and volumes with the files. What has changed and is in use by others than the `chosen`
-/// services stays, and so does a volume unless somebody agrees that its data is lost.
+/// Plans the actions for networks and volumes by comparing them with the files. A changed object is kept if containers
+/// outside the `chosen` services use it. A changed volume is also kept unless the user agrees to lose its data.
 ///
 /// # Errors
-/// An external one is missing, or the daemon's refusal.
+/// An external object is missing, or the daemon returns an error.
 pub(super) async fn look<'a>(
     context: &'a Context<'_>,
     seen: &[Seen],
@@ -82,7 +82,7 @@ pub(super) async fn look<'a>(
     Ok(objects)
 }
 
-/// Compares only what these services use: what others name may be wrong, or not there yet.
+/// Compares only the networks and volumes that `services` use. Those of other services may be invalid or not exist yet.
 async fn compare<'a>(context: &'a Context<'_>, services: &[&LocalService]) -> Outcome<Objects<'a>> {
     let is_used = |wish: &&LocalNetwork| {
         services.iter().any(|service| service.body["NetworkingConfig"]["EndpointsConfig"].get(&wish.name).is_some())
@@ -142,7 +142,7 @@ fn warn_of_stranger(kind: &str, name: &str, found: &Value, project: &str) {
     }
 }
 
-/// Takes back what must not be made anew.
+/// Cancels the recreation of objects that other containers use, and of volumes that the user wants to keep.
 async fn spare(
     context: &Context<'_>,
     objects: &mut Objects<'_>,
@@ -186,7 +186,7 @@ fn held(kind: &str, name: &str, users: &str) {
     ));
 }
 
-/// Asks whether a volume may lose its data; no answer is none.
+/// Asks the user whether a volume may be recreated, losing its data. No answer means no.
 fn is_agreed(name: &str) -> bool {
     progress::pause();
     eprint!(
@@ -201,14 +201,14 @@ fn is_agreed(name: &str) -> bool {
     is_read && matches!(answer.trim().to_ascii_lowercase().as_str(), "y" | "yes" | "1" | "t" | "true")
 }
 
-/// Containers that went before those in their place could be made, by id, as the daemon showed them.
+/// Inspect data, by ID, of containers that had to be removed before their replacements were created.
 pub(super) type Former = BTreeMap<String, Value>;
 
-/// Makes what is missing, and anew what has changed. Containers that must be down for it, or that restart with
-/// others, are stopped.
+/// Creates missing networks and volumes and recreates changed ones. First stops the affected containers and those
+/// planned for a restart.
 ///
 /// # Errors
-/// The daemon's refusal.
+/// The daemon returns an error.
 pub(super) async fn make(
     context: &Context<'_>,
     objects: &Objects<'_>,
@@ -267,15 +267,15 @@ pub(super) async fn make(
     Ok(former)
 }
 
-/// Removes networks of former names, once nobody is connected to them any more.
+/// Removes the networks left under previous names, unless they are still in use.
 ///
 /// # Errors
-/// The daemon does not answer.
+/// The daemon is unreachable.
 pub(super) async fn remove_outdated(context: &Context<'_>, objects: &Objects<'_>) -> Outcome {
     for Outdated { id, name, .. } in &objects.outdated {
         match context.client.delete(&format!("/networks/{}", segment(id))).await {
             Ok(_) => progress::say("Network", name, "Removed"),
-            // Others have the last word, as with `down`.
+            // As in `down`, keep a network that is still in use.
             Err(Failure::Api(_)) => {}
             Err(failure) => return Err(failure),
         }
@@ -283,10 +283,10 @@ pub(super) async fn remove_outdated(context: &Context<'_>, objects: &Objects<'_>
     Ok(())
 }
 
-/// Makes what is missing of the networks and volumes of a service, and leaves alone what is there.
+/// Creates a service's missing networks and volumes, without changing existing ones.
 ///
 /// # Errors
-/// An external one is missing, or the daemon's refusal.
+/// An external object is missing, or the daemon returns an error.
 pub(super) async fn make_missing(context: &Context<'_>, service: &LocalService) -> Outcome {
     let objects = compare(context, &[service]).await?;
     for network in objects.networks.iter().filter(|one| one.fate == Fate::Made) {
@@ -303,7 +303,7 @@ async fn disconnect(context: &Context<'_>, network: &str, one: &Seen) -> Outcome
     context.client.post(&format!("/networks/{}/disconnect", segment(network)), body).await.map(drop)
 }
 
-/// Connects a container to a network as the files say.
+/// Connects a container to a network with the endpoint settings from the compose files.
 async fn connect(context: &Context<'_>, network: &str, one: &Seen) -> Outcome {
     let endpoints = context.service(&one.service).map(|service| &service.body["NetworkingConfig"]["EndpointsConfig"]);
     let endpoint = endpoints.map(|endpoints| endpoints[network].clone()).unwrap_or_default();

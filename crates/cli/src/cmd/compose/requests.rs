@@ -1,4 +1,4 @@
-//! Requests that stop or remove one container, and the handling of refusals.
+//! Helpers that stop or remove a single container and add context to daemon errors.
 
 use super::progress::say;
 use super::stop_query;
@@ -6,8 +6,10 @@ use crate::client::{query, segment};
 use crate::{Client, Failure, Outcome};
 use serde_json::Value;
 
+/// Stops a container and reports progress.
+///
 /// # Errors
-/// The daemon's refusal; one that is gone already is none.
+/// The daemon returns an error other than "not found".
 pub(super) async fn stop(client: &Client, id: &str, name: &str, timeout: Option<i64>) -> Outcome {
     say("Container", name, "Stopping");
     absent_is_fine(
@@ -17,8 +19,10 @@ pub(super) async fn stop(client: &Client, id: &str, name: &str, timeout: Option<
     Ok(())
 }
 
+/// Force-removes a container and reports progress.
+///
 /// # Errors
-/// The daemon's refusal; one that is gone already is none.
+/// The daemon returns an error other than "not found".
 pub(super) async fn remove(client: &Client, id: &str, name: &str, volumes: bool) -> Outcome {
     say("Container", name, "Removing");
     let options = query(&[("v", if volumes { "1" } else { "" }), ("force", "1")]);
@@ -34,7 +38,7 @@ fn absent_is_fine(result: Outcome<Value>) -> Outcome {
     }
 }
 
-/// Says what was being done when the daemon refused.
+/// Adds the context `doing` to a daemon error.
 pub(super) fn explain<T>(result: Outcome<T>, doing: impl FnOnce() -> String) -> Outcome<T> {
     result.map_err(|failure| match failure {
         Failure::Api(error) => Failure::Other(anyhow::Error::from(error).context(doing())),

@@ -1,4 +1,4 @@
-//! `run` and `exec`: one command, in a new container of a service or in one that is there.
+//! `compose run` and `compose exec`: run a command in a new or an existing container of a service.
 
 use super::body::{self, Purpose};
 use super::converge::{Options, bring_about};
@@ -103,13 +103,13 @@ pub(super) async fn run(context: &Context<'_>, flags: Run) -> Outcome {
     };
     let ended = process::run_attached(context.client, &attached, &id).await;
     if flags.rm && matches!(ended, Err(Failure::Api(_))) {
-        // One that never started removes itself never; another's removal is as good.
+        // Auto-remove does not apply to a container that never started. Ignore the error if it is already gone.
         let _ = context.client.delete(&format!("/containers/{id}?v=1&force=1")).await;
     }
     ended
 }
 
-/// Brings what the service depends on about, and starts it.
+/// Creates and starts a service's dependencies.
 async fn start_needed(context: &Context<'_>, key: &str, making: Making) -> Outcome {
     let mut needed = order::select(context.services(), &[key.to_owned()], true)?;
     needed.remove(key);
@@ -118,7 +118,7 @@ async fn start_needed(context: &Context<'_>, key: &str, making: Making) -> Outco
     starting::start_services(context, &chosen, true).await
 }
 
-/// The service's body as this one run wants it.
+/// Applies the `run` flags to the service's create request.
 fn change(body: &mut Value, flags: &Run, tty: bool) -> anyhow::Result<()> {
     let (interactive, attached) = (flags.interactive && !flags.detach, !flags.detach);
     for (field, value) in [
@@ -176,7 +176,7 @@ fn change(body: &mut Value, flags: &Run, tty: bool) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The service's ports only where they are asked for, and those of this run.
+/// Adds the `--publish` ports to the request. The service's own ports are kept only with `--service-ports`.
 fn publish(body: &mut Value, flags: &Run) -> anyhow::Result<()> {
     if !flags.service_ports {
         body["HostConfig"]["PortBindings"] = json!({});
@@ -195,13 +195,13 @@ fn publish(body: &mut Value, flags: &Run) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A line as a shell would split it.
+/// Splits a command line into words like a shell.
 fn parse_words(line: &str) -> anyhow::Result<Value> {
     let words = shlex::split(line).ok_or_else(|| anyhow!("--entrypoint: a quote is opened and never closed"))?;
     Ok(words.into())
 }
 
-/// `./here:/there` begins in this folder.
+/// Resolves relative bind sources such as `./here:/there` against the working directory.
 fn absolute(binds: Vec<String>) -> anyhow::Result<Vec<String>> {
     let here = std::env::current_dir().context("the working directory is gone")?;
     let one = |bind: String| match bind.split_once(':') {
@@ -219,7 +219,7 @@ fn extend(list: &mut Value, more: Vec<String>) {
     }
 }
 
-/// Random letters for a name.
+/// Generates the random suffix for a one-off container's name.
 fn slug() -> anyhow::Result<String> {
     let mut bytes = [0; SLUG_BYTES];
     std::fs::File::open("/dev/urandom").and_then(|mut file| file.read_exact(&mut bytes)).context("/dev/urandom")?;

@@ -14,24 +14,24 @@ pub(super) struct Seen {
     pub(super) id: String,
     pub(super) name: String,
     pub(super) service: String,
-    /// 0 where the label is missing.
+    /// The container's number within its service, or 0 if the label is missing.
     pub(super) number: u64,
     pub(super) hash: String,
     pub(super) image_id: String,
-    /// `created`, `running`, `exited`, ...
+    /// The container state, such as `created`, `running` or `exited`.
     pub(super) state: String,
-    /// Made by `run`.
+    /// Whether the container was created by `compose run`.
     pub(super) one_off: bool,
-    /// Keys of the services it was made to depend on.
+    /// Keys of the services in the container's `depends_on` label.
     pub(super) needs: Vec<String>,
-    /// Ids of the networks it is connected to, by their names.
+    /// The IDs of the connected networks, by network name.
     pub(super) networks: BTreeMap<String, String>,
-    /// Names of its volumes, and where they are mounted.
+    /// The name and target path of each mounted volume.
     pub(super) volumes: Vec<(String, String)>,
-    /// Ids of containers whose namespaces or volumes it uses; see [`find_shares`].
+    /// IDs of the containers whose namespaces or volumes this one uses. Filled in by [`find_shares`].
     pub(super) shares: BTreeSet<String>,
     pub(super) shares_what_is_gone: bool,
-    /// The whole row.
+    /// The container's raw entry in the daemon's list.
     pub(super) row: Value,
 }
 
@@ -41,24 +41,25 @@ impl Seen {
     }
 }
 
-/// All containers of a project, also stopped ones, by service and number.
+/// Lists all containers of a project, including stopped ones, sorted by service and number.
 pub(super) async fn containers(client: &Client, project: &str) -> Outcome<Vec<Seen>> {
     let filters = json!({"label": [format!("{}={project}", labels::PROJECT)]}).to_string();
     let rows = client.get(&format!("/containers/json{}", query(&[("all", "1"), ("filters", &filters)]))).await?;
     Ok(sorted(&rows))
 }
 
-/// Looks up whose namespaces and volumes containers of these services use, which no list tells.
+/// Inspects the containers of `services` to find whose namespaces and volumes they share, which the container list does
+/// not show.
 ///
 /// # Errors
-/// The daemon's refusal; a container that is gone meanwhile is none.
+/// The daemon returns an error other than "not found".
 pub(super) async fn find_shares(client: &Client, seen: &mut [Seen], services: &BTreeSet<String>) -> Outcome {
     let known: BTreeSet<String> = seen.iter().map(|one| one.id.clone()).collect();
     for one in seen.iter_mut().filter(|one| services.contains(&one.service)) {
         let Some(whole) = inspect(client, &one.id).await? else { continue };
         for reference in sharing::shared_containers(&whole) {
             if !known.contains(&reference) {
-                // Of another project, by its id or name.
+                // A container of another project, referenced by ID or name.
                 one.shares_what_is_gone |= inspect(client, &reference).await?.is_none();
             }
             one.shares.insert(reference);
@@ -84,7 +85,7 @@ pub(super) fn sorted(rows: &Value) -> Vec<Seen> {
 fn of(row: &Value) -> Seen {
     let label = |name: &str| text(&row["Labels"][name]);
     let names = row["Names"].as_array().into_iter().flatten().filter_map(Value::as_str);
-    // A name with a second slash is a link's, not the container's own.
+    // Names with a second slash are link aliases.
     let own = names.map(|name| name.trim_start_matches('/')).find(|name| !name.contains('/'));
     Seen {
         id: text(&row["Id"]),

@@ -4,17 +4,17 @@ use crate::cell::text;
 use serde_json::Value;
 use std::collections::BTreeSet;
 
-/// Fields that may name a container whose namespace is used.
+/// The `HostConfig` fields that can join another container's namespace.
 pub(super) const SPACES: [&str; 3] = ["NetworkMode", "PidMode", "IpcMode"];
 
-/// Containers whose namespaces or volumes a container uses, as it was made: ids or names.
+/// Returns the IDs or names of the containers whose namespaces or volumes `container` was created to use.
 pub(super) fn shared_containers(container: &Value) -> BTreeSet<String> {
     let host = &container["HostConfig"];
     let spaces = SPACES.iter().filter_map(|field| text(&host[*field]).strip_prefix("container:").map(str::to_owned));
     spaces.chain(words(&host["VolumesFrom"]).iter().map(|wish| before_colon(wish))).collect()
 }
 
-/// A path in a container, as the daemon shows it.
+/// Normalizes a container path to the form that the daemon reports.
 pub(super) fn normal(path: &str) -> String {
     let parts: Vec<&str> = path.split('/').filter(|part| !matches!(*part, "" | ".")).collect();
     format!("/{}", parts.join("/"))

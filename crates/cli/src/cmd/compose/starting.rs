@@ -13,7 +13,7 @@ pub(super) async fn containers_of(context: &Context<'_>, chosen: &BTreeSet<Strin
     Ok(seen.into_iter().filter(|one| !one.one_off && chosen.contains(&one.service)).collect())
 }
 
-/// Starts services in order, each once what it depends on is as far as it asks.
+/// Starts services in dependency order. With `wait`, each first waits for its `depends_on` conditions.
 pub(super) async fn start_services(context: &Context<'_>, chosen: &BTreeSet<String>, wait: bool) -> Outcome {
     let mut needs = order::needs_of_services(context.services());
     if context.loaded.files.is_none() {

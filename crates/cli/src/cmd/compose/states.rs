@@ -1,4 +1,4 @@
-//! Verbs that change the state of containers that are there.
+//! Compose subcommands that change the state of existing containers.
 
 use super::progress::{self, note, say};
 use super::seen::Seen;
@@ -21,7 +21,7 @@ pub(super) async fn stop(context: &Context<'_>, flags: &Stop) -> Outcome {
 pub(super) async fn restart(context: &Context<'_>, flags: &Restart) -> Outcome {
     let mut named = flags.services.clone();
     if !named.is_empty() && !flags.no_deps {
-        // Dependents that asked for it restart as well.
+        // Dependents with `restart: true` are restarted as well.
         let follows = |key: &str| {
             let all = context.services().iter();
             let wishes = all.filter(|one| one.depends_on.iter().any(|wish| wish.restart && wish.service == key));
@@ -73,7 +73,8 @@ pub(super) async fn kill(context: &Context<'_>, flags: &Kill) -> Outcome {
     .map(drop)
 }
 
-/// A verb without options for every running container.
+/// Applies a parameterless action, such as `pause`, to every running container. `words` are the progress labels before
+/// and after.
 pub(super) async fn each(context: &Context<'_>, named: &[String], verb: &str, words: [&str; 2]) -> Outcome {
     let containers = context.chosen(named).await?;
     try_join_all(containers.iter().filter(|one| one.runs()).map(|one| async move {
@@ -106,7 +107,7 @@ pub(super) async fn remove(context: &Context<'_>, flags: &Rm) -> Outcome {
     try_join_all(all).await.map(drop)
 }
 
-/// Ends with the code of the first container that stops.
+/// `compose wait`: exits with the exit code of the first container that stops.
 pub(super) async fn wait(context: &Context<'_>, flags: &Wait) -> Outcome {
     let named = flags.services.as_slice();
     if named.is_empty() {

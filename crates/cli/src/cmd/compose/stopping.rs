@@ -6,7 +6,7 @@ use crate::cell::text;
 use crate::{Failure, Outcome};
 use futures_util::future::try_join_all;
 
-/// Stops containers, those of dependents first.
+/// Stops containers, dependents first.
 pub(super) async fn stop_all(context: &Context<'_>, containers: &[Seen], timeout: Option<i64>) -> Outcome {
     for wave in order::last_first(&order::needs(context, containers), containers) {
         let running = wave.into_iter().filter(|one| one.runs());
@@ -15,7 +15,7 @@ pub(super) async fn stop_all(context: &Context<'_>, containers: &[Seen], timeout
     Ok(())
 }
 
-/// Stops and removes containers, those of dependents first.
+/// Stops and removes containers, dependents first.
 pub(super) async fn stop_and_remove(
     context: &Context<'_>,
     containers: &[Seen],
@@ -35,8 +35,8 @@ pub(super) async fn stop_and_remove(
     Ok(())
 }
 
-/// Volumes that nobody named go with the container that has them, also when it took them over
-/// from the one before, which made them named ones for the daemon.
+/// Removes a container's anonymous volumes explicitly. The daemon would keep those inherited from a previous container,
+/// because they are mounted by name.
 async fn remove_anonymous(context: &Context<'_>, one: &Seen) -> Outcome {
     for mount in one.row["Mounts"].as_array().into_iter().flatten() {
         let name = text(&mount["Name"]);
@@ -44,7 +44,7 @@ async fn remove_anonymous(context: &Context<'_>, one: &Seen) -> Outcome {
             continue;
         }
         match context.client.delete(&format!("/volumes/{name}")).await {
-            // Gone with the container, or in use by another.
+            // Already removed with the container, or in use by another one.
             Err(Failure::Api(error)) if matches!(error.status, 404 | 409) => {}
             other => drop(other?),
         }

@@ -1,4 +1,4 @@
-//! `up`, `create`, `scale` and `start`: makes a project as its files say, and runs it.
+//! `compose up`, `create`, `scale` and `start`: create a project from its files and run it.
 
 use super::converge::{Options, bring_about};
 use super::seen::Seen;
@@ -70,7 +70,8 @@ pub(super) async fn up(context: &Context<'_>, flags: Up) -> Outcome {
     }
 }
 
-/// Whether a container's output is shown: the named services', else all that no flag or file excludes.
+/// Whether `up` shows a container's output, based on the named services, the attach flags and the service's `attach`
+/// setting.
 fn is_shown(context: &Context<'_>, flags: &Up, one: &Seen) -> bool {
     let is_named = flags.services.is_empty() || flags.services.contains(&one.service) || flags.attach_dependencies;
     let is_wanted = if flags.attach.is_empty() { is_named } else { flags.attach.contains(&one.service) };
@@ -86,7 +87,7 @@ async fn wait_for(context: &Context<'_>, chosen: &BTreeSet<String>, seconds: Opt
     try_join_all(all).await.map(drop)
 }
 
-/// Returns the goal of `--wait`, which is completion for a service whose completion others await.
+/// Returns the state that `--wait` waits for: completion if another service depends on it, otherwise readiness.
 fn goal(context: &Context<'_>, one: &Seen) -> waiting::Goal {
     let ends = |wish: &Dependency| wish.service == one.service && wish.condition == Condition::Completed;
     let awaited = context.services().iter().any(|service| service.depends_on.iter().any(ends));
@@ -109,7 +110,7 @@ pub(super) async fn scale(context: &Context<'_>, flags: Scale) -> Outcome {
     start_services(context, &chosen, !flags.no_deps).await
 }
 
-/// Starts what is there and does not run.
+/// `compose start`: starts existing containers that are not running.
 pub(super) async fn start(context: &Context<'_>, flags: &Start) -> Outcome {
     let containers = context.chosen(&flags.services).await?;
     let without = flags.services.iter().find(|name| !containers.iter().any(|one| one.service == **name));

@@ -1,4 +1,4 @@
-//! Waits until containers are as far as those that depend on them ask.
+//! Waits for containers to meet `depends_on` and `--wait` conditions.
 
 use super::Context;
 use super::progress::{self, note};
@@ -17,7 +17,7 @@ const POLL: Duration = Duration::from_millis(100);
 pub(super) enum Goal {
     Healthy,
     Completed,
-    /// Healthy where there is a check, else running.
+    /// Healthy if the container has a health check, otherwise running.
     Ready,
 }
 
@@ -28,14 +28,14 @@ enum Verdict {
     Failed(String),
 }
 
-/// Waits for all that a service depends on.
+/// Waits until all of a service's dependencies meet their conditions.
 ///
 /// # Errors
-/// A required one that cannot get there any more.
+/// A required dependency can no longer meet its condition.
 pub(super) async fn dependencies(context: &Context<'_>, dependencies: &[Dependency]) -> Outcome {
     for wish in dependencies {
         let goal = match wish.condition {
-            // Its start was asked for before, and that is all there is to it.
+            // The dependency was started in an earlier wave, so there is nothing to wait for.
             Condition::Started => continue,
             Condition::Healthy => Goal::Healthy,
             Condition::Completed => Goal::Completed,
@@ -57,10 +57,10 @@ pub(super) async fn dependencies(context: &Context<'_>, dependencies: &[Dependen
     Ok(())
 }
 
-/// Waits for one container.
+/// Waits until a container reaches `goal`.
 ///
 /// # Errors
-/// It cannot get there any more, or the time is up.
+/// The container can no longer reach the goal, or the deadline has passed.
 pub(super) async fn container(client: &Client, one: &Seen, goal: Goal, until: Option<Instant>) -> Outcome {
     progress::say("Container", &one.name, "Waiting");
     loop {

@@ -1,4 +1,4 @@
-//! `watch`: follows the files of services and copies, restarts and builds as they change.
+//! `compose watch`: watches source files, and syncs, restarts or rebuilds services when they change.
 
 use super::changes::{self, Rule, Work};
 use super::converge::{Options, bring_about};
@@ -20,18 +20,18 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio::sync::mpsc;
 
-/// Changes that come within this time of each other are one: who saves one file often saves more.
+/// Debounce interval: changes this close together are handled as one batch.
 const QUIET: Duration = Duration::from_millis(300);
-/// Folders below each other that are looked through.
+/// Maximum directory depth that is scanned.
 const DEPTH_MAX: usize = 64;
 
-/// The options of a watch.
+/// Options for `compose watch`.
 pub(super) struct Rules {
-    /// Services; all that have rules when none is named.
+    /// The services to watch. Empty means all services that have watch rules.
     pub(super) services: Vec<String>,
-    /// Builds say nothing.
+    /// Whether to suppress build output.
     pub(super) quiet: bool,
-    /// Removes images that a new build leaves without a name.
+    /// Whether to remove images left dangling by a rebuild.
     pub(super) prune: bool,
 }
 
@@ -61,10 +61,11 @@ fn watched<'a>(context: &'a Context<'_>, named: &[String]) -> anyhow::Result<Vec
     if services.is_empty() { Err(nothing_to_watch()) } else { Ok(services) }
 }
 
-/// Acts on changes until it is interrupted.
+/// Watches files and handles changes until interrupted. A failure to handle a change only prints a warning, since the
+/// next change may fix it.
 ///
 /// # Errors
-/// Files that cannot be watched. What fails for one change is said, and the next may mend it.
+/// The files cannot be watched.
 pub(super) async fn go_on(context: &Context<'_>, flags: &Rules) -> Outcome {
     let mut rules = Vec::new();
     for service in watched(context, &flags.services)? {
@@ -72,13 +73,13 @@ pub(super) async fn go_on(context: &Context<'_>, flags: &Rules) -> Outcome {
     }
     let (sender, mut events) = mpsc::unbounded_channel();
     let mut watcher = notify::recommended_watcher(move |event| {
-        // Nobody listens any more when the command ends.
+        // The receiver is only dropped when the command ends.
         let _ = sender.send(event);
     })
     .context("cannot watch files")?;
     for path in rules.iter().map(|rule| rule.watch.path.as_path()).collect::<BTreeSet<_>>() {
         let is_folder = path.is_dir();
-        // Editors replace a file by another one, which only its folder tells.
+        // Watch a file's parent directory, because editors save by replacing the file.
         let (place, mode) = match path.parent() {
             Some(parent) if !is_folder => (parent, RecursiveMode::NonRecursive),
             _ => (path, RecursiveMode::Recursive),
@@ -99,7 +100,7 @@ pub(super) async fn go_on(context: &Context<'_>, flags: &Rules) -> Outcome {
     Ok(())
 }
 
-/// The .dockerignore of a service's build.
+/// Reads the `.dockerignore` of a service's build context. Empty if there is none.
 fn ignored(service: &LocalService) -> anyhow::Result<String> {
     let Some(build) = service.build.as_ref().filter(|build| !build.is_remote) else { return Ok(String::new()) };
     let path = Path::new(&build.context).join(".dockerignore");
@@ -112,7 +113,7 @@ fn ignored(service: &LocalService) -> anyhow::Result<String> {
 
 fn take(event: notify::Result<Event>, rules: &[Rule], changed: &mut BTreeSet<PathBuf>) {
     match event {
-        // The kernel had more to tell than it could keep: everything may have changed.
+        // The kernel's event queue overflowed, so anything may have changed.
         Ok(event) if event.need_rescan() => changed.extend(rules.iter().map(|rule| rule.watch.path.clone())),
         Ok(event) if !matches!(event.kind, EventKind::Access(_)) => changed.extend(event.paths),
         Ok(_) => {}
@@ -133,14 +134,14 @@ async fn act(context: &Context<'_>, flags: &Rules, rules: &[Rule], changed: &BTr
     }
 }
 
-/// A path with all that is in it: a folder may be told before anybody listens to what comes into it.
+/// Adds `path` to `files`, recursing into directories. Files can appear in a new directory before it is watched.
 fn add_files(path: &Path, files: &mut BTreeSet<PathBuf>, depth: usize) {
     let is_folder = path.symlink_metadata().is_ok_and(|seen| seen.is_dir());
     if !is_folder {
         files.insert(path.to_owned());
         return;
     }
-    // One that is gone meanwhile has nothing to copy.
+    // A directory that has since been removed has nothing to copy.
     for entry in std::fs::read_dir(path).into_iter().flatten().flatten().filter(|_| depth > 0) {
         add_files(&entry.path(), files, depth - 1);
     }
@@ -172,7 +173,7 @@ async fn serve(context: &Context<'_>, flags: &Rules, service: &str, work: &Work)
     Ok(())
 }
 
-/// Copies what is there into a container, and removes there what is not.
+/// Copies changed files into a container, and removes deleted files from it.
 async fn sync(context: &Context<'_>, one: &Seen, work: &Work) -> Outcome {
     let (present, gone): (Vec<_>, Vec<_>) = work.sync.iter().partition(|(path, _)| path.symlink_metadata().is_ok());
     if !gone.is_empty() {
@@ -210,7 +211,7 @@ async fn rebuild(context: &Context<'_>, flags: &Rules, service: &str) -> Outcome
             continue;
         }
         match context.client.delete(&format!("/images/{}", segment(&id))).await {
-            // Others use it.
+            // The image is still in use or already removed.
             Err(Failure::Api(error)) if matches!(error.status, 404 | 409) => {}
             other => drop(other?),
         }

@@ -1,4 +1,4 @@
-//! `import-docker`: images, volumes with their data, networks and containers of one machine.
+//! `import-docker`: imports the images, volumes with their data, networks and containers of one Docker host.
 
 use super::machine_plan::{Listing, plan};
 use super::plan::{Plan, Step};
@@ -17,12 +17,12 @@ use std::io::Cursor;
 
 /// Size of the buffer between the two daemons.
 const PIPE_BYTES: usize = 1 << 20;
-/// An image of nothing, for containers that never run: through them volumes are read and written.
+/// An empty image for the helper containers, which never run and only give access to volumes.
 const EMPTY_IMAGE: &str = "skep-import:empty";
-/// Two blocks of zeros end an archive, and may be all of it.
+/// An empty tar archive: just the two zero blocks that mark the end.
 const EMPTY_ARCHIVE: [u8; 1024] = [0; 1024];
 
-/// The volume that is here only in part as yet.
+/// The name of the volume currently being copied, which must be removed if the copy is interrupted.
 type Copying = RefCell<Option<String>>;
 
 pub(crate) async fn import(client: &Client, flags: &ImportDocker) -> Outcome {
@@ -59,7 +59,7 @@ async fn listing(client: &Client) -> Outcome<Listing> {
     let mut containers = Vec::new();
     for container in list(&client.get("/containers/json?all=1").await?) {
         match client.get(&format!("/containers/{}/json", segment(&text(&container["Id"])))).await {
-            // It was removed since.
+            // The container was removed since the listing.
             Err(Failure::Api(error)) if error.status == 404 => {}
             found => containers.push(found?),
         }
@@ -72,7 +72,7 @@ async fn listing(client: &Client) -> Outcome<Listing> {
     })
 }
 
-/// Returns how many steps failed.
+/// Executes the plan's steps and returns how many failed.
 async fn steps(docker: &Client, client: &Client, plan: &Plan, copying: &Copying) -> Outcome<usize> {
     let mut failed = 0;
     for step in &plan.steps {
@@ -109,7 +109,8 @@ async fn make(docker: &Client, client: &Client, step: &Step, copying: &Copying) 
     }
 }
 
-/// With its own addresses where they are free: on one machine Docker's bridge has them.
+/// Creates a network with its original subnets, falling back to new ones if those are taken. On the same host, Docker's
+/// bridge still holds them.
 async fn network(client: &Client, mut body: Value) -> Outcome {
     match client.post("/networks/create", body.clone()).await {
         Err(Failure::Api(error)) if !body["IPAM"].is_null() => {
@@ -122,10 +123,10 @@ async fn network(client: &Client, mut body: Value) -> Outcome {
     }
 }
 
-/// A volume with its data, or none: half a copy must not look like a whole one.
+/// Creates a volume and copies its data. The volume is removed on failure, so that a partial copy never looks complete.
 async fn volume(docker: &Client, client: &Client, name: &str, body: Value, copying: &Copying) -> Outcome {
     client.post("/volumes/create", body.clone()).await?;
-    // What options mount lies elsewhere, and is there already.
+    // A volume with driver options mounts external storage, which needs no copy.
     if body["DriverOpts"].as_object().is_some_and(|options| !options.is_empty()) {
         return Ok(());
     }
@@ -140,7 +141,7 @@ async fn volume(docker: &Client, client: &Client, name: &str, body: Value, copyi
     copied
 }
 
-/// Removes the volume whose copy did not come to its end.
+/// Removes the partially copied volume, if any.
 async fn discard(client: &Client, copying: &Copying) -> Outcome {
     match copying.take() {
         Some(name) => gone(client.delete(&format!("/volumes/{}", segment(&name))).await),
@@ -163,7 +164,7 @@ async fn copy(docker: &Client, client: &Client, name: &str) -> Outcome {
     remove_containers([docker, client]).await
 }
 
-/// Sends what one daemon answers to the other, without keeping it anywhere.
+/// Streams one daemon's response body into a request to the other, without storing it.
 async fn pass_on(from: Response<Incoming>, to: &Client, method: Method, path: &str) -> Outcome {
     let (writer, reader) = tokio::io::duplex(PIPE_BYTES);
     let payload = Payload::Stream { reader: Box::new(reader), content_type: "application/x-tar" };
@@ -172,7 +173,7 @@ async fn pass_on(from: Response<Incoming>, to: &Client, method: Method, path: &s
         Ok(answer) => json_lines(answer, |line| progress_error(&line)).await,
         Err(failure) => Err(failure),
     };
-    // Who refuses closes the pipe, and its reason says more than that.
+    // Report the receiver's error first, since the sender then only sees a closed pipe.
     answered?;
     sent.map(drop)
 }
@@ -188,7 +189,7 @@ async fn make_images(both: [&Client; 2]) -> Outcome {
     Ok(())
 }
 
-/// Removes the helpers, those of a killed import too.
+/// Removes the helper containers and images, including leftovers of a killed import.
 async fn remove_helpers(both: [&Client; 2]) -> Outcome {
     remove_containers(both).await?;
     for side in both {

@@ -1,4 +1,4 @@
-//! Two engines side by side: what one has and the other lacks. Pure.
+//! Plans a host import by comparing the objects of two engines. Does no I/O.
 
 use super::plan::Plan;
 use super::{OWN_NAME, list};
@@ -9,21 +9,21 @@ use skep_json::json;
 use skep_units::size;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Networks that every engine has by itself.
+/// Networks that every engine creates itself.
 const PREDEFINED: [&str; 5] = ["bridge", "host", "none", "docker_gwbridge", "ingress"];
-/// A tag that stands for none.
+/// The placeholder tag of an untagged image.
 const NO_TAG: &str = "<none>:<none>";
 const TASK_LABEL: &str = "com.docker.swarm.task.id";
-/// Characters of a container's id that are its host name unless it has one.
+/// Length of the short container ID, which is the default hostname.
 const SHORT_ID: usize = 12;
-/// Characters of the name that a volume without one gets.
+/// Length of an anonymous volume's generated name.
 const ANONYMOUS_NAME: usize = 64;
 
-/// One machine's objects, as the API lists them; containers as `inspect` shows them.
+/// The objects of one engine as the API lists them. Containers are in `inspect` format.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Listing {
     pub(super) images: Value,
-    /// With their sizes, as `system df` has them.
+    /// The volumes with their sizes, in `system df` format.
     pub(super) volumes: Value,
     pub(super) networks: Value,
     pub(super) containers: Vec<Value>,
@@ -43,7 +43,7 @@ fn tags(image: &Value) -> Vec<String> {
     list(&image["RepoTags"]).map(text).filter(|tag| tag != NO_TAG && !tag.starts_with(OWN_NAME)).collect()
 }
 
-/// Containers that are no tasks: those come with their services.
+/// Yields the standalone containers. Task containers are imported with their services instead.
 fn own_containers(listing: &Listing) -> impl Iterator<Item = &Value> {
     listing.containers.iter().filter(|container| container["Config"]["Labels"][TASK_LABEL].is_null())
 }
@@ -116,7 +116,7 @@ fn volumes(plan: &mut Plan, there: &Listing, here: &Listing) {
         }
         let bytes = |volume: &Value| volume["UsageData"]["Size"].as_i64().unwrap_or(-1);
         if let Some(old) = present.get(&name) {
-            // Services that were taken over make theirs when they start.
+            // Imported services create empty volumes when they start.
             if driver == "local" && bytes(old) == 0 && bytes(volume) > 0 {
                 plan.make("data of volume", &name, "it is empty here", Value::Null);
             } else if bytes(old) != bytes(volume) {
@@ -150,7 +150,7 @@ fn containers(plan: &mut Plan, there: &Listing, here: &Listing) {
         here.containers.iter().map(|container| (name(container), container)).collect();
     let names: BTreeMap<String, String> =
         there.containers.iter().map(|container| (text(&container["Id"]), name(container))).collect();
-    // One that shares another's namespaces comes after it.
+    // Containers that share another's namespaces must be created after it.
     let mut own: Vec<&Value> = own_containers(there).collect();
     own.sort_by_key(|container| (shares(container), text(&container["Created"])));
     for container in own {
@@ -183,7 +183,7 @@ fn container_body(container: &Value, names: &BTreeMap<String, String>) -> Value 
     let mut body = container["Config"].clone();
     let mut host = container["HostConfig"].clone();
     let shares_network = text(&host["NetworkMode"]).starts_with("container:");
-    // Whoever shares another's namespaces has its name and ports.
+    // A container that shares a namespace gets its hostname and ports from the owner.
     if shares_network || !text(&host["UTSMode"]).is_empty() || body["Hostname"] == *short {
         body["Hostname"] = Value::Null;
     }
@@ -211,8 +211,8 @@ fn container_body(container: &Value, names: &BTreeMap<String, String>) -> Value 
     normal(&body)
 }
 
-/// The mounts that were asked for, and the volumes that the image asked for: by their names they come again with
-/// what is in them.
+/// Returns the container's explicit mounts plus its image-defined volumes. Those are mounted by name, so that their
+/// data is kept.
 fn volumes_by_name(container: &Value, host: &Value) -> Vec<Value> {
     let mut mounts: Vec<Value> = list(&host["Mounts"]).cloned().collect();
     let asked: BTreeSet<String> = mounts
@@ -228,7 +228,7 @@ fn volumes_by_name(container: &Value, host: &Value) -> Vec<Value> {
     mounts
 }
 
-/// The part of a container that people choose: engines fill in the rest as they like.
+/// Extracts the user-chosen settings of a create request for comparison. Engines fill in the other fields differently.
 fn essence(body: &Value) -> Value {
     let pick = |from: &Value, names: &[&str]| -> Value {
         names.iter().map(|name| ((*name).to_owned(), from[*name].clone())).collect::<Map<_, _>>().into()

@@ -1,7 +1,8 @@
-//! Taking over what runs on Docker, by its API: a swarm into this daemon's swarm, one machine into this engine.
+//! Imports from Docker through its API: a swarm into this daemon's swarm, or a single host into this engine.
 //!
-//! `swarm_plan` and `machine_plan` compare two listings and decide (pure); `swarm` and `machine` ask both daemons
-//! and carry it out. Nothing of Docker's is changed but what an import itself makes there, which goes with it.
+//! `swarm_plan` and `machine_plan` compare two listings and plan the import without I/O. `swarm` and `machine` query
+//! both daemons and execute the plan. Docker's objects are never changed, and the import removes the helpers that it
+//! creates there.
 
 mod machine;
 mod machine_plan;
@@ -23,10 +24,10 @@ use tokio::signal::unix::{SignalKind, signal};
 
 /// The name of an import's temporary objects.
 const OWN_NAME: &str = "skep-import";
-/// Exit code of a program that SIGINT ended.
+/// Exit code after SIGINT, by shell convention.
 const INTERRUPTED: i32 = 128 + 2;
 
-/// The daemon behind a socket, which speaks the version of the API that it knows.
+/// Connects to the Docker daemon at `socket` and negotiates the API version.
 async fn source(socket: &str) -> Outcome<Client> {
     let host = if socket.contains("://") { socket.to_owned() } else { format!("unix://{socket}") };
     Client::new(Some(&host), None)?.at_its_version().await
@@ -36,7 +37,8 @@ fn list(value: &Value) -> impl Iterator<Item = &Value> {
     value.as_array().into_iter().flatten()
 }
 
-/// Shows the plan and asks; `false` where there is nothing to do, or it is not wanted.
+/// Prints the plan and asks for confirmation. Returns `false` for an empty plan or a dry run, and fails if the user
+/// declines.
 fn is_agreed(plan: &Plan, yes: bool, dry_run: bool) -> Outcome<bool> {
     print!("{}", plan.page());
     if plan.steps.is_empty() {
@@ -57,7 +59,7 @@ fn is_agreed(plan: &Plan, yes: bool, dry_run: bool) -> Outcome<bool> {
     Err(Failure::Code(1))
 }
 
-/// Says how a step ended, and whether it did well.
+/// Prints the outcome of a step, and returns whether it succeeded.
 fn told(kind: &str, name: &str, outcome: Outcome<()>) -> bool {
     match &outcome {
         Ok(()) => println!("made {kind} {name}"),
@@ -74,8 +76,8 @@ fn finished(failed: usize) -> Outcome {
     }
 }
 
-/// Makes something that must not stay and works with it. It is undone also when the user or the machine ends this
-/// program meanwhile; a signal waits until it is made, or it would come after its removal.
+/// Runs `make`, then `work`, and always `undo`, even after SIGINT, SIGTERM or SIGHUP. Signals are deferred until `make`
+/// has finished, so that an object cannot be created after its cleanup.
 async fn undone<T>(
     make: impl Future<Output = Outcome>,
     work: impl Future<Output = Outcome<T>>,

@@ -1,31 +1,31 @@
-//! An import's steps and omissions: the same form for a swarm and for one machine. Pure.
+//! The import plan, shared by swarm and host imports: what to create and what to skip. Does no I/O.
 
 use crate::cmd::stack::difference::{Line, fields};
 use serde_json::Value;
 
-/// Fields that differ and are named; of an object that has nothing in common the first few will do.
+/// Maximum number of differing fields that are listed per object.
 const FIELDS_NAMED_MAX: usize = 4;
 
-/// Something that is missing here.
+/// An object to create on this daemon.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct Step {
-    /// Docker's word: `network`, `service`.
+    /// The object type as Docker names it, such as `network` or `service`.
     pub(super) kind: &'static str,
     pub(super) name: String,
-    /// A remark shown beforehand; may be empty.
+    /// A remark to show in the plan. May be empty.
     pub(super) note: String,
     /// The request body.
     pub(super) body: Value,
 }
 
-/// All that was found there, by what becomes of it.
+/// The objects found in Docker, grouped by what the import does with them.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub(super) struct Plan {
-    /// In the order in which they need each other.
+    /// The objects to create, in dependency order.
     pub(super) steps: Vec<Step>,
-    /// There and equal.
+    /// Objects that already exist here and are identical.
     pub(super) same: Vec<String>,
-    /// There and not equal: left as they are here.
+    /// Objects that already exist here but differ. They are left unchanged.
     pub(super) differing: Vec<String>,
     /// Objects that cannot be imported, each with advice.
     pub(super) left: Vec<String>,
@@ -36,14 +36,15 @@ impl Plan {
         self.steps.push(Step { kind, name: name.to_owned(), note: note.into(), body });
     }
 
-    /// Notes an object that is there on both sides, compared in one form.
+    /// Compares an object that exists on both sides, and records it as identical or differing. Both values must have
+    /// the same format.
     pub(super) fn compare(&mut self, kind: &str, name: &str, here: &Value, there: &Value) {
         let lines = fields(here, there);
         if lines.is_empty() {
             self.same.push(format!("{kind} {name}"));
             return;
         }
-        // Values may be long, or private.
+        // List only field names, because values may be long or secret.
         let path = |line: &Line| {
             let (Line::Gone(text) | Line::Come(text)) = line;
             text.split(':').next().unwrap_or_default().to_owned()
@@ -58,7 +59,7 @@ impl Plan {
         self.differing.push(format!("{kind} {name}: {}", paths.join(", ")));
     }
 
-    /// For people, before anything is done.
+    /// Renders the plan for the user to review.
     pub(super) fn page(&self) -> String {
         let mut page = String::new();
         let mut list = |title: &str, lines: Vec<String>| {

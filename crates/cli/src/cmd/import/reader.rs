@@ -1,5 +1,5 @@
-//! The content of secrets, which the API never shows: a service of the import's own gets them all, and a process
-//! in its task prints each into the connection that asked. Nothing of it is in a log, a file or an argument.
+//! Reads the data of Docker's secrets, which its API never returns. A temporary service mounts all of them, and an exec
+//! in its task prints each one over the attached connection. The data never appears in a log, file or argument.
 
 use super::{OWN_NAME, list, undone};
 use crate::cell::text;
@@ -12,19 +12,19 @@ use skep_json::json;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-/// Marks what an import made on Docker's side, also for the next one if this is killed.
+/// The label on the import's helper service in Docker. It also lets a later import clean up after a killed one.
 const LABEL: &str = "skep.import";
-/// The image may have to come from a registry.
+/// Timeout for the reader task to start, which may include pulling its image.
 const START_MAX: Duration = Duration::from_secs(180);
 const STOP_MAX: Duration = Duration::from_secs(60);
 const POLL: Duration = Duration::from_millis(200);
-/// Docker takes secrets of 500 KiB.
+/// Maximum size of a secret that is read. Docker's own limit is 500 KiB.
 const SECRET_BYTES_MAX: usize = 1 << 20;
 
-/// Reads the secrets' contents, by name, through a task on Docker's side.
+/// Reads the secrets' data through a task in Docker's swarm, and returns it by name.
 ///
 /// # Errors
-/// The task does not run on the daemon's own node, or cannot print them.
+/// The task does not start on the Docker daemon's own node, or cannot print a secret.
 pub(super) async fn contents(
     docker: &Client,
     node: &str,
@@ -65,7 +65,7 @@ pub(super) async fn contents(
     .await
 }
 
-/// Removes readers, those of killed imports too, and waits until none of their tasks is left.
+/// Removes all reader services, including leftovers of killed imports, and waits until their containers are gone.
 async fn remove(docker: &Client) -> Outcome {
     let label = query(&[("filters", &filters(&[format!("label={LABEL}")])?)]);
     let begin = Instant::now();
@@ -95,7 +95,7 @@ async fn remove_image(docker: &Client, image: &str) -> Outcome {
     }
 }
 
-/// Waits until the task runs; returns its container.
+/// Waits until the reader task is running, and returns its container ID.
 async fn started(docker: &Client, image: &str) -> Outcome<String> {
     let options = query(&[("filters", &filters(&[format!("service={OWN_NAME}")])?)]);
     let begin = Instant::now();
@@ -120,7 +120,7 @@ async fn started(docker: &Client, image: &str) -> Outcome<String> {
     }
 }
 
-/// A file's content, printed by a process in the container.
+/// Reads a file in a container by running `cat` in it.
 async fn printed(docker: &Client, container: &str, path: &str) -> Outcome<Vec<u8>> {
     let body = json!({"AttachStdout": true, "AttachStderr": true, "Cmd": ["cat", path]});
     let exec = text(&docker.post(&format!("/containers/{container}/exec"), body).await?["Id"]);

@@ -1,4 +1,4 @@
-//! `swarm import`: networks, configs, secrets, services and nodes' labels of a live swarm of Docker's.
+//! `swarm import`: imports the networks, configs, secrets, services and node labels of a running Docker swarm.
 
 use super::plan::{Plan, Step};
 use super::swarm_plan::{Listing, plan};
@@ -35,7 +35,7 @@ pub(crate) async fn import(client: &Client, flags: &Import) -> Outcome {
     Ok(())
 }
 
-/// The id of the node behind Docker's socket, which must manage another swarm than ours.
+/// Returns the node ID of the Docker daemon, after checking that both daemons are managers of different swarms.
 async fn manager(docker: &Client, own: &Value, socket: &str) -> Outcome<String> {
     if own["Swarm"]["ControlAvailable"] != true {
         return Err(
@@ -63,7 +63,7 @@ async fn listing(client: &Client) -> Outcome<Listing> {
     })
 }
 
-/// The content of the secrets that are to be made.
+/// Reads the data of the secrets that the plan creates.
 async fn secrets(
     docker: &Client,
     node: &str,
@@ -106,7 +106,7 @@ async fn make(client: &Client, step: &Step, contents: &BTreeMap<String, Vec<u8>>
     }
 }
 
-/// Puts the ids of this swarm's secrets and configs beside their names.
+/// Sets the IDs in a spec's secret and config references, by looking up their names in this swarm.
 async fn fill_ids(client: &Client, spec: &mut Value) -> Outcome {
     for (kind, path, id, name) in
         [("Secrets", "secrets", "SecretID", "SecretName"), ("Configs", "configs", "ConfigID", "ConfigName")]
