@@ -1,20 +1,20 @@
-//! The keys that leave an attached container running: `ctrl-p,ctrl-q`, or others that were asked for.
+//! Detach keys: the sequence (by default `ctrl-p,ctrl-q`) that detaches from a container and leaves it running.
 
 use crate::docker_config::DockerConfig;
 use anyhow::{Result, bail};
 
-/// Looks for the keys in what is typed.
+/// Detects the detach sequence in terminal input.
 pub(crate) struct DetachKeys {
     keys: Vec<u8>,
-    /// How many of them were typed last, and are held back.
+    /// How many keys of the sequence have matched so far and are held back.
     seen: usize,
 }
 
 impl DetachKeys {
-    /// The keys of `--detach-keys`, else the user's own in `config.json`, else docker's.
+    /// Uses the sequence from `--detach-keys`, else from `config.json`, else Docker's default.
     ///
     /// # Errors
-    /// `typed` is not a key sequence.
+    /// `typed` is not a valid key sequence.
     pub(crate) fn of(typed: &str) -> Result<Self> {
         let own = || DockerConfig::read().ok()?.setting("detachKeys").and_then(|keys| parse(&keys).ok());
         let keys = match typed {
@@ -24,7 +24,7 @@ impl DetachKeys {
         Ok(Self { keys, seen: 0 })
     }
 
-    /// Returns the input that goes on to the container; nothing more once the keys are complete.
+    /// Returns the input to forward to the container. Input after a complete sequence is dropped.
     pub(crate) fn filter(&mut self, input: &[u8]) -> Filtered {
         let mut passed = Vec::with_capacity(input.len());
         for &byte in input {
@@ -45,14 +45,14 @@ impl DetachKeys {
     }
 }
 
-/// Input without the keys.
+/// Terminal input with the detach sequence removed, and whether the sequence is complete.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Filtered {
     pub(crate) passed: Vec<u8>,
     pub(crate) is_complete: bool,
 }
 
-/// `ctrl-p,ctrl-q`, `ctrl-\\`, `a,b`
+/// Parses a key sequence such as `ctrl-p,ctrl-q`, `ctrl-\\` or `a,b`.
 fn parse(text: &str) -> Result<Vec<u8>> {
     let key = |name: &str| match (name.as_bytes(), name.strip_prefix("ctrl-").map(str::as_bytes)) {
         ([letter], _) => Ok(*letter),

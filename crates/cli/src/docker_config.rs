@@ -1,5 +1,5 @@
-//! `config.json`, which docker's clients share: the one reader and writer of credentials for
-//! registries, in the file itself or with the helpers that it names.
+//! Docker's `config.json`. All registry credentials are read and written here, either in the file itself or through its
+//! credential helpers.
 
 use anyhow::{Context, anyhow};
 use base64::Engine as _;
@@ -14,11 +14,11 @@ use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::sync::OnceLock;
 
-/// Docker's own registry, as its clients call it.
+/// The key under which Docker clients store Docker Hub credentials.
 pub(crate) const DOCKER_HUB: &str = "https://index.docker.io/v1/";
 const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 
-/// Runs a credential helper: its name, its verb, what goes in; gives what it says.
+/// A function that runs a credential helper with its name, command and stdin, and returns its stdout.
 type Helper = dyn Fn(&str, &str, &str) -> anyhow::Result<String>;
 
 /// The content of `config.json`.
@@ -26,16 +26,16 @@ pub(crate) struct DockerConfig {
     content: Value,
 }
 
-/// The store that took a login.
+/// Where a login was stored.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Kept {
     WithHelper,
-    /// Readable for whoever reads the file.
+    /// Stored unencrypted in this config file.
     InFile(PathBuf),
 }
 
-/// The name under which a registry's credentials are kept: its host and port, whatever address
-/// somebody typed or an older client wrote.
+/// Normalizes a registry address, as typed or as written by older clients, to the key for its credentials: the host and
+/// port.
 pub(crate) fn registry_key(address: &str) -> String {
     let address = address.trim();
     let bare = address.strip_prefix("https://").or_else(|| address.strip_prefix("http://")).unwrap_or(address);
@@ -46,10 +46,10 @@ pub(crate) fn registry_key(address: &str) -> String {
 }
 
 impl DockerConfig {
-    /// An empty or missing file holds nothing.
+    /// Reads `config.json`. A missing or empty file is an empty config.
     ///
     /// # Errors
-    /// The file cannot be read, or is no JSON object.
+    /// The file cannot be read or is not a JSON object.
     pub(crate) fn read() -> anyhow::Result<Self> {
         let path = path()?;
         let bytes = match std::fs::read(&path) {
@@ -59,7 +59,7 @@ impl DockerConfig {
         Self::parse(&bytes).with_context(|| format!("{} is not the JSON of docker's clients", path.display()))
     }
 
-    /// For those who go on without credentials; says why there are none.
+    /// Reads `config.json`. On error, prints a warning and returns an empty config without credentials.
     pub(crate) fn read_or_warn() -> Self {
         Self::read().unwrap_or_else(|error| {
             eprintln!("WARNING: no credentials for registries are used: {error:#}");
@@ -76,7 +76,7 @@ impl DockerConfig {
         if content.is_object() { Ok(Self { content }) } else { Err(anyhow!("it holds no object")) }
     }
 
-    /// A text that the user has set, such as `psFormat`.
+    /// Returns a string setting, such as `psFormat`.
     pub(crate) fn setting(&self, name: &str) -> Option<String> {
         Some(field(&self.content, name)?.as_str()?.to_owned())
     }
@@ -86,7 +86,7 @@ impl DockerConfig {
         self.credentials_with(registry, &run_helper)
     }
 
-    /// The same for every registry that the file names.
+    /// Returns the stored credentials of every registry in the config.
     pub(crate) fn all_credentials(&self) -> Map<String, Value> {
         let named = ["auths", "credHelpers"].into_iter().filter_map(|name| field(&self.content, name)?.as_object());
         let registries: BTreeSet<String> = named.flat_map(Map::keys).map(|address| registry_key(address)).collect();
@@ -110,10 +110,10 @@ impl DockerConfig {
         })
     }
 
-    /// Keeps a login: with the helper that the file names, else in the file.
+    /// Stores a login with the configured credential helper, or else in the file.
     ///
     /// # Errors
-    /// The helper refuses, or the file cannot be written. Nothing is kept then.
+    /// The helper fails, or the file cannot be written. The login is not stored then.
     pub(crate) fn log_in(&mut self, registry: &str, username: &str, password: &str) -> anyhow::Result<Kept> {
         let kept = self.keep(registry, username, password, &run_helper)?;
         self.write()?;
@@ -137,10 +137,10 @@ impl DockerConfig {
         if helper.is_some() { Ok(Kept::WithHelper) } else { Ok(Kept::InFile(path()?)) }
     }
 
-    /// Forgets a login; `false` when there was none.
+    /// Removes a login. Returns `false` if there was none.
     ///
     /// # Errors
-    /// The helper refuses, or the file cannot be written.
+    /// The helper fails, or the file cannot be written.
     pub(crate) fn log_out(&mut self, registry: &str) -> anyhow::Result<bool> {
         let registry = registry_key(registry);
         let was_known = self.remove_entries(&registry);
@@ -158,7 +158,7 @@ impl DockerConfig {
         Ok(was_known)
     }
 
-    /// The entries of `auths` that are about a registry, whatever address names it.
+    /// Returns the `auths` entries for a registry, under any form of its address.
     fn entries(&self, registry: &str) -> Vec<(&String, &Value)> {
         let entries = field(&self.content, "auths").and_then(Value::as_object);
         let mut found: Vec<_> =
@@ -173,7 +173,7 @@ impl DockerConfig {
         addresses.iter().filter(|address| entries.remove(*address).is_some()).count() > 0
     }
 
-    /// The program that keeps a registry's credentials.
+    /// Returns the name of the credential helper for a registry, if one is configured.
     fn helper(&self, registry: &str) -> Option<String> {
         let own = field(&self.content, "credHelpers")
             .and_then(Value::as_object)
@@ -182,7 +182,7 @@ impl DockerConfig {
         Some(format!("docker-credential-{name}"))
     }
 
-    /// All or nothing, for the user's eyes only, and where a link leads.
+    /// Writes the config atomically and readable only by the user, following a symlink.
     fn write(&self) -> anyhow::Result<()> {
         let named = path()?;
         let path = std::fs::canonicalize(&named).unwrap_or(named);
@@ -194,12 +194,12 @@ impl DockerConfig {
     }
 }
 
-/// The folder that `--config` names.
+/// The configuration directory set by `--config`.
 static FOLDER: OnceLock<PathBuf> = OnceLock::new();
 
-/// Takes another folder than the environment says, for all of this command.
+/// Overrides the configuration directory for the rest of the process.
 pub(crate) fn use_folder(folder: PathBuf) {
-    // Said twice, the first counts: there is one command line in a process.
+    // A process has only one command line, so a second call can be ignored.
     let _ = FOLDER.set(folder);
 }
 
@@ -207,10 +207,10 @@ fn path() -> anyhow::Result<PathBuf> {
     Ok(folder()?.join("config.json"))
 }
 
-/// Returns the configuration folder of docker's clients.
+/// Returns the Docker client configuration directory.
 ///
 /// # Errors
-/// Nothing says where.
+/// Neither `DOCKER_CONFIG` nor `HOME` is set.
 pub(crate) fn folder() -> anyhow::Result<PathBuf> {
     if let Some(folder) = FOLDER.get() {
         return Ok(folder.clone());
@@ -220,7 +220,7 @@ pub(crate) fn folder() -> anyhow::Result<PathBuf> {
     own.or_else(home).context("neither DOCKER_CONFIG nor HOME says where the client's configuration is")
 }
 
-/// Names of keys count in any case, as for docker's clients.
+/// Looks up a JSON field case-insensitively, as Docker clients do.
 fn field<'a>(object: &'a Value, name: &str) -> Option<&'a Value> {
     object.get(name).or_else(|| Some(object.as_object()?.iter().find(|(key, _)| key.eq_ignore_ascii_case(name))?.1))
 }
@@ -230,7 +230,7 @@ fn field_mut<'a>(object: &'a mut Value, name: &str) -> Option<&'a mut Value> {
     object.get_mut(&key)
 }
 
-/// The login of an entry, encoded or in words.
+/// Extracts the credentials from an `auths` entry: an identity token, base64 `auth`, or a plain username and password.
 fn login_of(entry: &Value) -> Option<Value> {
     let text = |name: &str| field(entry, name)?.as_str().filter(|text| !text.is_empty()).map(str::to_owned);
     if let Some(token) = text("identitytoken") {
@@ -249,20 +249,20 @@ fn login_of(entry: &Value) -> Option<Value> {
 fn helper_login(answer: &Value) -> Option<Value> {
     match answer["Username"].as_str()? {
         "" => None,
-        // The protocol's word for a secret that is no password.
+        // In the helper protocol, this username marks the secret as an identity token.
         "<token>" => Some(json!({"identitytoken": answer["Secret"]})),
         name => Some(json!({"username": name, "password": answer["Secret"]})),
     }
 }
 
-/// Runs a credential helper.
+/// Runs a credential helper and returns its stdout.
 ///
 /// # Errors
-/// It cannot be run, or fails; it says on its standard output why.
+/// The helper cannot be started or fails, in which case its stdout is the message.
 fn run_helper(program: &str, verb: &str, input: &str) -> anyhow::Result<String> {
     let mut command = Command::new(program);
     let mut helper = command.arg(verb).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
-    // One that does not read says itself what is wrong.
+    // If the helper does not read its input, it reports the error itself.
     drop(helper.stdin.take().map(|mut stdin| stdin.write_all(input.as_bytes())));
     let output = helper.wait_with_output()?;
     let said = String::from_utf8_lossy(&output.stdout).into_owned();

@@ -1,11 +1,12 @@
-//! A daemon for tests of what verbs ask for, and in which order.
+//! A fake daemon for testing which requests the subcommands send, and in which order.
 
 use crate::Client;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpListener;
 use std::sync::{Arc, Mutex};
 
-/// Answers each request (`GET /path`) with a status, headers and a body; says which have come.
+/// Starts a fake daemon. `answer` maps each request (`GET /path`) to a status, headers and body. Returns a client and
+/// the log of requests.
 pub(crate) fn daemon(
     answer: impl Fn(&str) -> (u16, &'static str, String) + Send + 'static,
 ) -> (Client, Arc<Mutex<Vec<String>>>) {
@@ -13,7 +14,7 @@ pub(crate) fn daemon(
     let client = Client::new(Some(&format!("tcp://{}", listener.local_addr().unwrap())), None).unwrap();
     let seen = Arc::new(Mutex::new(Vec::new()));
     let requests = Arc::clone(&seen);
-    // It ends with the tests' process.
+    // The thread exits with the test process.
     std::thread::spawn(move || {
         for stream in listener.incoming() {
             let mut stream = BufReader::new(stream.unwrap());
@@ -28,7 +29,7 @@ pub(crate) fn daemon(
     (client, seen)
 }
 
-/// Reads a request to its end; returns method and path without the API's version.
+/// Reads a whole request, and returns its method and its path without the version prefix.
 fn request(stream: &mut BufReader<std::net::TcpStream>) -> String {
     let mut lines = Vec::new();
     loop {

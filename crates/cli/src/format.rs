@@ -1,4 +1,4 @@
-//! Tables, JSON and templates: how lists are shown.
+//! Output formatting for lists and objects: tables, JSON and Go templates.
 
 use crate::cell::text;
 use crate::docker_config::DockerConfig;
@@ -9,14 +9,14 @@ use anyhow::Context;
 use serde_json::Value;
 use unicode_width::UnicodeWidthStr;
 
-/// Column widths are at least this, as in docker.
+/// The minimum column width, as in Docker.
 const COLUMN_WIDTH_MIN: usize = 10;
 /// Spaces between columns.
 const COLUMN_GAP: usize = 3;
 
-/// A list that can be shown: each row is an object whose fields templates may name.
+/// A printable list. Each row is a JSON object whose fields are available to templates.
 pub(crate) struct Listing<'a> {
-    /// (field, header) of the default table, in order.
+    /// The columns of the default table, as (field, header) pairs.
     pub(crate) columns: &'a [(&'a str, &'a str)],
     pub(crate) rows: Vec<Value>,
     /// Field printed by `--quiet`.
@@ -25,10 +25,10 @@ pub(crate) struct Listing<'a> {
 }
 
 impl Listing<'_> {
-    /// Prints in the format asked for: empty or `table` is the default table.
+    /// Prints the list in the given format. An empty format or `table` selects the default table.
     ///
     /// # Errors
-    /// A malformed template, or one that names a field that rows do not have.
+    /// The template is malformed or uses a field that the rows lack.
     pub(crate) fn print(&self, format: &str, quiet: bool) -> Outcome {
         let format = asked_for(format, &self.formats, quiet);
         match format.as_str() {
@@ -44,7 +44,7 @@ impl Listing<'_> {
         Ok(())
     }
 
-    /// The default table as a text.
+    /// Renders the default table.
     pub(crate) fn table(&self) -> String {
         table(&self.headers(), &self.cells())
     }
@@ -65,7 +65,8 @@ impl Listing<'_> {
         Ok(())
     }
 
-    /// `table {{.ID}}\t{{.Names}}`: the same template over the headers gives the first line.
+    /// Prints a custom table such as `table {{.ID}}\t{{.Names}}`. The header line comes from applying the template to
+    /// the column titles.
     fn print_table(&self, template: &str) -> Outcome {
         let template = Format::of_list(template)?;
         let split = |line: String| line.split('\t').map(str::to_owned).collect::<Vec<_>>();
@@ -76,7 +77,7 @@ impl Listing<'_> {
     }
 }
 
-/// The format that was typed, or that the user has set for this list.
+/// Returns the `--format` value, falling back to the user's default for this list in `config.json`.
 pub(crate) fn asked_for(typed: &str, formats: &Formats, quiet: bool) -> String {
     let own = || DockerConfig::read().ok()?.setting(formats.setting);
     match typed.trim_matches(' ') {
@@ -85,14 +86,14 @@ pub(crate) fn asked_for(typed: &str, formats: &Formats, quiet: bool) -> String {
     }
 }
 
-/// A row as JSON; labels by name are for templates only.
+/// Serializes a row as JSON, without the `Label` map that exists only for templates.
 fn json_of(row: &Value) -> String {
     let mut row = row.clone();
     row.as_object_mut().map(|fields| fields.remove("Label"));
     row.to_string()
 }
 
-/// `CurrentState` becomes `CURRENT STATE`.
+/// Converts a field name to a column header, such as `CurrentState` to `CURRENT STATE`.
 fn header_of(field: &str) -> String {
     const OTHERS: [(&str, &str); 5] = [
         ("VirtualSize", "SIZE"),
@@ -116,12 +117,12 @@ fn header_of(field: &str) -> String {
     header
 }
 
-/// Columns aligned as docker aligns them; the last is not padded.
+/// Renders a table with Docker's column alignment. The last column is not padded.
 pub(crate) fn table(headers: &[String], rows: &[Vec<String>]) -> String {
     table_with(headers, rows, COLUMN_WIDTH_MIN)
 }
 
-/// The same with columns of at least a width of their own.
+/// Like [`table`], with a custom minimum column width.
 pub(crate) fn table_with(headers: &[String], rows: &[Vec<String>], width_min: usize) -> String {
     let count = headers.len();
     let mut widths: Vec<usize> = headers.iter().map(|h| h.width()).collect();
@@ -144,11 +145,11 @@ pub(crate) fn table_with(headers: &[String], rows: &[Vec<String>], width_min: us
     text
 }
 
-/// Prints objects as `inspect` does: an indented list, or a template per object. One that does not fit the template
-/// does not keep the others from being shown.
+/// Prints objects for `inspect`, as an indented JSON array or through a template. An object that fails to render does
+/// not stop the others.
 ///
 /// # Errors
-/// A malformed template or answer, or a template that names what an object does not have.
+/// The template or the JSON is malformed, or the template uses a field that an object lacks.
 pub(crate) fn inspect(objects: &[(&str, bytes::Bytes)], format: &str) -> Outcome {
     if !format.is_empty() && format != "json" {
         let template = Format::parse(format).map_err(malformed)?;
@@ -172,14 +173,14 @@ pub(crate) fn inspect(objects: &[(&str, bytes::Bytes)], format: &str) -> Outcome
     Ok(())
 }
 
-/// A template with a fault in it has an exit code of its own.
+/// Prints a template error and returns the dedicated exit code for it.
 pub(crate) fn malformed(error: anyhow::Error) -> Failure {
     const EXIT_CODE: i32 = 64;
     eprintln!("{error}");
     Failure::Code(EXIT_CODE)
 }
 
-/// JSON without blanks, in the order of its fields.
+/// Minifies JSON, preserving the field order.
 fn one_line(json: &[u8]) -> anyhow::Result<String> {
     let mut out = Vec::new();
     let mut deserializer = serde_json::Deserializer::from_slice(json);
@@ -196,7 +197,7 @@ pub(crate) fn indent(json: &[u8]) -> anyhow::Result<String> {
     indent_with(json, b"    ")
 }
 
-/// The same with an indent of one's own.
+/// Indents JSON with the given string and keeps the order of its fields.
 ///
 /// # Errors
 /// Malformed JSON.
@@ -209,7 +210,7 @@ pub(crate) fn indent_with(json: &[u8], indent: &[u8]) -> anyhow::Result<String> 
     Ok(String::from_utf8(out)?)
 }
 
-/// `key=value` in order; a key with an empty value stands alone.
+/// Formats a JSON map as `key=value` strings in order. A key with an empty value is shown alone.
 pub(crate) fn pairs(map: &Value) -> Vec<String> {
     let pair = |(key, value): (&String, &Value)| match text(value) {
         value if value.is_empty() => key.clone(),
@@ -218,7 +219,7 @@ pub(crate) fn pairs(map: &Value) -> Vec<String> {
     map.as_object().into_iter().flatten().map(pair).collect()
 }
 
-/// `a=b,c=`: labels as lists show them.
+/// Formats labels for lists, such as `a=b,c=`.
 pub(crate) fn joined_labels(labels: &Value) -> String {
     let pair = |(key, value): (&String, &Value)| format!("{key}={}", text(value));
     let mut pairs: Vec<String> = labels.as_object().into_iter().flatten().map(pair).collect();

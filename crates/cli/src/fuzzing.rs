@@ -1,8 +1,8 @@
-//! Entry points for fuzzers: templates of `--format`.
+//! Fuzzing entry points for `--format` templates.
 
 use crate::template::Format;
 
-/// Parses a template and fills it in.
+/// Parses a template and renders it with a sample object.
 pub fn format(text: &str) {
     let value = skep_json::json!({"Name": "web", "List": [1, "a", null], "Map": {"a": {"b": -1}}, "Null": null});
     if let Ok(format) = Format::parse(text) {

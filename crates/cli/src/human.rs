@@ -1,15 +1,15 @@
-//! Times, ids and long texts as docker shows them.
+//! Formats times, IDs and long strings the way Docker does.
 
 use chrono::{DateTime, Local, SecondsFormat, Utc};
 use skep_units::duration;
 use std::time::Duration;
 
-/// Words an age in seconds; a time in the future counts as now.
+/// Formats an age in seconds in words. A negative age counts as zero.
 fn age(seconds: i64) -> String {
     duration::human(Duration::from_secs(seconds.try_into().unwrap_or(0)))
 }
 
-/// `2 minutes ago` for an RFC 3339 time; empty for none.
+/// Formats an RFC 3339 time like `2 minutes ago`. Returns an empty string for an unset time.
 pub(crate) fn ago(text: &str, now: DateTime<Utc>) -> String {
     match DateTime::parse_from_rfc3339(text) {
         Ok(at) if at.timestamp() > 0 => format!("{} ago", age((now - at.with_timezone(&Utc)).num_seconds())),
@@ -17,7 +17,7 @@ pub(crate) fn ago(text: &str, now: DateTime<Utc>) -> String {
     }
 }
 
-/// `2026-11-24 04:05:32.043089871 +0000 utc` for an RFC 3339 time.
+/// Formats an RFC 3339 time like `2026-11-24 04:05:32.043089871 +0000 utc`.
 pub(crate) fn moment(text: &str) -> String {
     match DateTime::parse_from_rfc3339(text) {
         Ok(at) => at.with_timezone(&Utc).format("%Y-%m-%d %H:%M:%S%.f +0000 utc").to_string(),
@@ -25,29 +25,29 @@ pub(crate) fn moment(text: &str) -> String {
     }
 }
 
-/// `2026-11-24 04:05:32.5 +0000 UTC` for an RFC 3339 time, as lists show it.
+/// Formats an RFC 3339 time like `2026-11-24 04:05:32.5 +0000 UTC`, as lists show it.
 pub(crate) fn go_time(text: &str) -> String {
     DateTime::parse_from_rfc3339(text).map_or_else(|_| text.to_owned(), |at| skep_gotemplate::go_time(&at))
 }
 
-/// The same for seconds since the epoch, in this machine's zone.
+/// Formats Unix seconds in Go's default time format, in the local time zone.
 pub(crate) fn go_time_of_seconds(at: i64) -> String {
     let at = DateTime::from_timestamp(at, 0).unwrap_or_default().with_timezone(&Local);
     skep_gotemplate::go_time(&at.fixed_offset())
 }
 
-/// `2026-11-24T04:05:32Z` for seconds since the epoch, in this machine's zone.
+/// Formats Unix seconds like `2026-11-24T04:05:32Z`, in the local time zone.
 pub(crate) fn rfc3339_of_seconds(at: i64) -> String {
     let at = DateTime::from_timestamp(at, 0).unwrap_or_default().with_timezone(&Local);
     at.to_rfc3339_opts(SecondsFormat::Secs, true)
 }
 
-/// `2 minutes ago` for seconds since the epoch.
+/// Formats Unix seconds like `2 minutes ago`.
 pub(crate) fn ago_seconds(at: i64, now: DateTime<Utc>) -> String {
     if at <= 0 { "N/A".into() } else { format!("{} ago", age(now.timestamp() - at)) }
 }
 
-/// The first `width` characters, with an ellipsis when cut.
+/// Truncates text to `width` characters, ending with an ellipsis if it was cut.
 pub(crate) fn ellipsis(text: &str, width: usize) -> String {
     if text.chars().count() <= width {
         return text.to_owned();
@@ -57,7 +57,7 @@ pub(crate) fn ellipsis(text: &str, width: usize) -> String {
     cut
 }
 
-/// `sha256:` dropped and cut to twelve characters.
+/// Shortens an ID to twelve characters, without any `sha256:` prefix.
 pub(crate) fn short_id(id: &str) -> String {
     id.strip_prefix("sha256:").unwrap_or(id).chars().take(12).collect()
 }

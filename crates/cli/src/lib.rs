@@ -1,7 +1,7 @@
-//! The command line: a client of the Docker Engine API like any other, with docker's
-//! grammar and tables. Owns flags, tables and the terminal; talks only to the socket.
+//! The CLI: an ordinary client of the Docker Engine API, with Docker's commands and tables. It owns flags, output and
+//! the terminal, and talks to the daemon only through its socket.
 
-// First, for its macros.
+// Declared first, so that its macros apply to the other modules.
 #[macro_use]
 mod output;
 
@@ -34,10 +34,10 @@ pub use client::Client;
 pub use parse::{bytes as parse_bytes, ulimit as parse_ulimit};
 use std::ffi::OsString;
 
-/// A verb's failure: an exit code of its own, or a message.
+/// The failure of a subcommand: either a specific exit code or an error message.
 #[derive(Debug, thiserror::Error)]
 pub enum Failure {
-    /// A program's own exit code (`run`, `exec`, `wait`), already explained.
+    /// Exit with this code and print nothing more, as for a container's exit code in `run`, `exec` and `wait`.
     #[error("exit code {0}")]
     Code(i32),
     #[error("{0}")]
@@ -58,10 +58,10 @@ impl From<serde_json::Error> for Failure {
     }
 }
 
-/// Result of a verb.
+/// The result of a subcommand.
 pub type Outcome<T = ()> = Result<T, Failure>;
 
-/// Exit code for a usage error, as docker has it.
+/// Docker's exit code for a usage error.
 const USAGE_ERROR: i32 = 125;
 
 /// Runs one command line (`args[0]` is the program) and returns the exit code.
@@ -70,7 +70,7 @@ pub fn main(args: Vec<OsString>) -> i32 {
         Ok(parsed) => parsed,
         Err(error) => {
             let code = if error.use_stderr() { USAGE_ERROR } else { 0 };
-            // A closed pipe is the reader's business.
+            // Ignore a closed pipe.
             let _ = error.print();
             return code;
         }
@@ -88,7 +88,7 @@ pub fn main(args: Vec<OsString>) -> i32 {
     exit_code(result)
 }
 
-/// The exit code of an outcome, after its message.
+/// Prints an outcome's error message, if any, and returns its exit code.
 fn exit_code(outcome: Outcome) -> i32 {
     match outcome {
         Ok(()) => 0,
@@ -100,7 +100,7 @@ fn exit_code(outcome: Outcome) -> i32 {
     }
 }
 
-/// The whole grammar, for completion scripts, man pages and the reference.
+/// Returns the full command definition, for completion scripts, man pages and the reference documentation.
 pub fn grammar() -> clap::Command {
     flags::Skep::grammar()
 }

@@ -1,5 +1,5 @@
-//! Requests whose address is longer than the HTTP library can hold (64 kB), as long build arguments make
-//! them. The library writes a mark in the place of the query, and the connection the query itself.
+//! Sends URLs that exceed the HTTP library's 64 kB limit, as long build arguments do. The library writes a placeholder
+//! for the query string, and the connection wrapper substitutes the real one.
 
 use std::borrow::Cow;
 use std::io;
@@ -10,7 +10,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 const ADDRESS_BYTES: usize = 60_000;
 const MARK: &str = "put-in-later";
 
-/// The address for the library, and the query that it cannot hold.
+/// If a URL is too long, replaces its query string with a placeholder. Returns the URL and the removed query.
 pub(crate) fn take_out(address: &str) -> (Cow<'_, str>, Option<String>) {
     match address.split_once('?') {
         Some((path, query)) if address.len() > ADDRESS_BYTES => {
@@ -20,11 +20,12 @@ pub(crate) fn take_out(address: &str) -> (Cow<'_, str>, Option<String>) {
     }
 }
 
-/// A connection that puts the query into the first thing written, which begins with the request's line.
+/// A connection wrapper that substitutes the real query string into the first write, which starts with the request
+/// line.
 pub(crate) struct Lengthened<T> {
     inner: T,
     query: Option<String>,
-    /// The first thing written, how much of it went out, and how long it was without the query.
+    /// The rewritten first write, the number of bytes sent so far, and its original length.
     first: Option<(Vec<u8>, usize, usize)>,
 }
 
@@ -99,7 +100,7 @@ mod tests {
     async fn the_whole_query_goes_out() {
         let long = format!("/build?a={}", "x".repeat(100_000));
         let (address, query) = take_out(&long);
-        // Narrow, so that it takes many turns.
+        // A small buffer, to force many partial writes.
         let (ours, mut theirs) = tokio::io::duplex(1000);
         let mut connection = Lengthened::new(ours, query);
         let request = format!("POST {address} HTTP/1.1\r\n\r\n");

@@ -1,32 +1,32 @@
-//! Standard output and error of the command line. A reader that goes away (`skep ps | head -1`)
-//! ends the command without a word, as SIGPIPE ends other tools. The signal itself stays ignored:
-//! it would also end the command at a connection that the daemon closed with an answer.
+//! The CLI's stdout and stderr. If the reader closes the pipe (`skep ps | head -1`), the command exits silently, as if
+//! by SIGPIPE. The signal itself stays ignored, because it would also kill the command when the daemon responds and
+//! closes a connection.
 
 use crate::{Failure, Outcome};
 use std::fmt::Arguments;
 use std::io::{self, ErrorKind, Write};
 use std::sync::atomic::{AtomicU8, Ordering};
 
-/// Exit code that a shell reports for a program that SIGPIPE ended.
+/// The exit code that a shell reports for a process killed by SIGPIPE.
 const CLOSED_PIPE: i32 = 128 + 13;
 
-/// Prints to standard output, like the macro of the standard library, which panics at a closed pipe.
+/// Like the standard `print!`, but exits instead of panicking on a closed pipe.
 macro_rules! print {
     ($($part:tt)*) => { $crate::output::text(format_args!($($part)*)) };
 }
 
-/// The same with a line end.
+/// Like the standard `println!`, but exits instead of panicking on a closed pipe.
 macro_rules! println {
     () => { $crate::output::text(format_args!("\n")) };
     ($($part:tt)*) => { $crate::output::line(format_args!($($part)*)) };
 }
 
-/// Prints to standard error, where a failure can be told to nobody.
+/// Like the standard `eprint!`, but ignores write errors, which cannot be reported anywhere.
 macro_rules! eprint {
     ($($part:tt)*) => { $crate::output::complaint(format_args!($($part)*), "") };
 }
 
-/// The same with a line end.
+/// Like the standard `eprintln!`, but ignores write errors.
 macro_rules! eprintln {
     () => { $crate::output::complaint(format_args!("\n"), "") };
     ($($part:tt)*) => { $crate::output::complaint(format_args!($($part)*), "\n") };
@@ -39,8 +39,8 @@ const NOWHERE: u8 = 2;
 /// The destination of printed output.
 static DESTINATION: AtomicU8 = AtomicU8::new(STANDARD_OUTPUT);
 
-/// Keeps what a verb prints from standard output until dropped, for a command that runs the verb on its way to
-/// something else and whose own output others read.
+/// Guard that redirects printed output away from stdout until dropped. Used when a command runs another subcommand as a
+/// step and must keep its own stdout clean.
 pub(crate) struct Diverted;
 
 impl Diverted {
@@ -85,10 +85,10 @@ pub(crate) fn complaint(text: Arguments<'_>, end: &str) {
     let _ = out.write_fmt(text).and_then(|()| out.write_all(end.as_bytes()));
 }
 
-/// Writes bytes of a container's or the daemon's stream to standard output (1) or error.
+/// Writes stream data to stdout if `stream` is 1, and otherwise to stderr.
 ///
 /// # Errors
-/// Standard output is closed or full.
+/// The output is closed or full.
 pub(crate) fn emit(stream: u8, bytes: &[u8]) -> Outcome {
     if stream != 1 {
         return Ok(io::stderr().lock().write_all(bytes)?);
@@ -97,7 +97,7 @@ pub(crate) fn emit(stream: u8, bytes: &[u8]) -> Outcome {
     out.write_all(bytes).and_then(|()| out.flush()).map_err(|error| failure(&error))
 }
 
-/// Sends what is buffered. A process that ends drops a failure of this.
+/// Flushes stdout explicitly, because errors of the flush at process exit are ignored.
 ///
 /// # Errors
 /// Standard output is closed or full.

@@ -1,4 +1,5 @@
-//! A file that a download is written to. One that breaks off must not look complete, nor cost the previous content.
+//! Writes a download to a file atomically, so that an interrupted download neither looks complete nor destroys the
+//! previous content.
 
 use anyhow::{Context, Result, bail};
 use std::fs::Permissions;
@@ -9,18 +10,18 @@ use tempfile::TempPath;
 use tokio::fs::File;
 use tokio::io::AsyncWriteExt;
 
-/// Symbolic links that are followed, as many as the kernel does.
+/// Maximum number of symlinks followed, as in the kernel.
 const LINKS_MAX: usize = 40;
 
-/// Dropping it before [`OutputFile::finish`] leaves a regular file as it was.
+/// The destination of a download. Dropping it before [`OutputFile::finish`] leaves an existing regular file unchanged.
 pub(crate) struct OutputFile {
     pub(crate) file: File,
-    /// The temporary file, and the path that it gets in the end. A pipe or a device is written to directly.
+    /// The temporary file and its final path. `None` for a pipe or device, which is written directly.
     rename: Option<(TempPath, PathBuf)>,
 }
 
 impl OutputFile {
-    /// `mode` is that of a new regular file, before the umask.
+    /// Opens the destination. `mode` applies to a new regular file, before the umask.
     pub(crate) async fn create(path: impl AsRef<Path>, mode: u32) -> Result<Self> {
         let given = path.as_ref();
         let path = given.display();
@@ -35,7 +36,7 @@ impl OutputFile {
         }
         let target = link_target(given);
         let name = target.file_name().with_context(|| format!("{path} is not the name of a file"))?;
-        // Each command has its own, so that two at once cannot mix their bytes.
+        // Use a unique name, so that concurrent commands cannot mix their data.
         let temporary = tempfile::Builder::new()
             .prefix(&format!("{}.", name.to_string_lossy()))
             .suffix(".partial")
@@ -46,7 +47,7 @@ impl OutputFile {
         Ok(Self { file: File::from_std(file), rename: Some((temporary, target)) })
     }
 
-    /// Gives the complete file its name. With `is_durable` it also survives a power cut.
+    /// Renames the complete file into place. With `is_durable`, also syncs it to disk.
     pub(crate) async fn finish(mut self, is_durable: bool) -> Result<()> {
         self.file.flush().await?;
         let Some((temporary, target)) = self.rename else { return Ok(()) };
@@ -61,7 +62,7 @@ impl OutputFile {
     }
 }
 
-/// Follows symbolic links, also to a file that does not exist yet.
+/// Resolves symlinks, even if the final target does not exist yet.
 fn link_target(path: &Path) -> PathBuf {
     let mut path = path.to_owned();
     for _ in 0..LINKS_MAX {

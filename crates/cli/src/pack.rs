@@ -1,6 +1,7 @@
-//! Packs local files for the daemon: one walk and one archive for `build`, `cp` and plugins.
+//! Packs local files into a tar stream for the daemon. Shared by `build`, `cp` and plugins.
 //!
-//! Where a file cannot be read, the stream ends with an error, so that the daemon takes no part for the whole.
+//! If a file cannot be read, the stream ends with an error, so that the daemon never mistakes a partial archive for a
+//! complete one.
 
 use crate::{Failure, Outcome};
 use anyhow::anyhow;
@@ -22,27 +23,27 @@ use tokio_util::io::SyncIoBridge;
 const PIECE_BYTES: usize = 64 * 1024;
 /// Size of the buffer between the packing thread and the connection.
 const PIPE_BYTES: usize = 8 * PIECE_BYTES;
-/// The extended attribute that is part of a program: what it may do without being root.
+/// The extended attribute that holds an executable's file capabilities.
 const CAPABILITY_XATTR: &str = "security.capability";
-/// The kernel's limit for one attribute.
+/// The kernel's size limit for one extended attribute.
 const XATTR_BYTES_MAX: usize = 64 * 1024;
 
 /// A selection of files to send.
 #[derive(Debug, Default)]
 pub(crate) struct Pack {
     pub(crate) source: PathBuf,
-    /// The source's name in the archive; without one, what is in the source stands at the top.
+    /// The source's name in the archive. If `None`, the source's contents are placed at the top level.
     pub(crate) name: Option<PathBuf>,
     pub(crate) ignore: Ignore,
-    /// Names that travel whatever the rules say.
+    /// Paths that are included regardless of the ignore rules.
     pub(crate) always: Vec<String>,
-    /// Texts that are no files here, by their names in the archive.
+    /// In-memory files to add, as archive names and contents.
     pub(crate) texts: Vec<(String, Vec<u8>)>,
-    /// Further sources, each with rules of its own.
+    /// Additional sources, each with its own ignore rules.
     pub(crate) also: Vec<Self>,
 }
 
-/// How the work of the thread that packs goes on.
+/// A handle to the progress and error of the packing thread.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Packing(Arc<Progress>);
 
@@ -53,7 +54,7 @@ struct Progress {
 }
 
 impl Pack {
-    /// Starts to pack on a thread of its own; what it writes can be read from the stream.
+    /// Starts packing on a dedicated thread. Returns the archive stream and a progress handle.
     pub(crate) fn start(self) -> (Packed, Packing) {
         let (writer, reader) = tokio::io::duplex(PIPE_BYTES);
         let mut writer = SyncIoBridge::new(writer);
@@ -65,12 +66,12 @@ impl Pack {
             let written = written.and_then(|()| buffered.flush());
             drop(buffered);
             match written {
-                // The daemon stopped reading: it has told why, or will.
+                // The daemon stopped reading, and its response will explain why.
                 Err(error) if error.kind() == ErrorKind::BrokenPipe => {}
                 Err(error) => progress.fail(&error),
                 Ok(()) => {}
             }
-            // The reader sees the end only now, when it can know how it came.
+            // Close the pipe only now, so that the reader can see any error at EOF.
             drop(writer);
         });
         (Packed { pipe: reader, packing: packing.clone() }, packing)
@@ -91,13 +92,13 @@ impl Packing {
         self.0.failure.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// A request's outcome; when packing failed, that is why, whatever the daemon made of it.
+    /// Replaces a request's error with the packing error, if there is one, since that is the root cause.
     pub(crate) fn explain<T>(&self, outcome: Outcome<T>) -> Outcome<T> {
         outcome.map_err(|failure| self.failure().map_or(failure, |text| Failure::Other(anyhow!(text))))
     }
 }
 
-/// The archive as a stream.
+/// The tar archive as an async stream.
 pub(crate) struct Packed {
     pipe: DuplexStream,
     packing: Packing,
@@ -149,18 +150,18 @@ fn add<W: Write>(pack: &Pack, archive: tar::Builder<W>) -> io::Result<tar::Build
 struct Walk<'a, W: Write> {
     archive: tar::Builder<W>,
     pack: &'a Pack,
-    /// Device and inode of files with several names, to the first of them.
+    /// Maps the device and inode of each hard-linked file to its first path in the archive.
     links: HashMap<(u64, u64), PathBuf>,
 }
 
 impl<W: Write> Walk<'_, W> {
-    /// `relative` is the path below the source, as the rules see it.
+    /// Adds a directory's entries. `relative` is its path within the source, which the ignore rules match against.
     fn children(&mut self, directory: &Path, name: &Path, relative: &str) -> io::Result<()> {
         let listed = std::fs::read_dir(directory).and_then(Iterator::collect::<io::Result<Vec<_>>>);
         let mut entries = match listed {
-            // It went away while we were walking.
+            // The directory was removed during the walk.
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
-            // Only an exception led here, and nobody can tell whether there is something for it.
+            // This excluded directory was only entered to look for `!` exceptions, so skip it if it is unreadable.
             Err(error) if error.kind() == ErrorKind::PermissionDenied && self.is_excluded(relative) => return Ok(()),
             other => other.map_err(|error| self.failed(directory, &error))?,
         };
@@ -222,7 +223,7 @@ impl<W: Write> Walk<'_, W> {
             self.archive.append_pax_extensions([(key.as_str(), &capability[..length])])?;
         }
         header.set_size(seen.len());
-        // A growing file is cut at the size it was announced with, a shrinking one filled up.
+        // Truncate a file that grows, and zero-pad one that shrinks, to match the size in the header.
         let data = file.take(seen.len()).chain(io::repeat(0)).take(seen.len());
         self.archive.append_data(&mut header, name, data)
     }
@@ -247,7 +248,7 @@ fn header(seen: &Metadata) -> io::Result<tar::Header> {
     let mut header = tar::Header::new_gnu();
     header.set_metadata_in_mode(seen, tar::HeaderMode::Complete);
     header.set_size(0);
-    // The header's number has no sign.
+    // The tar header's mtime is unsigned.
     header.set_mtime(u64::try_from(seen.mtime()).unwrap_or(0));
     if matches!(FileType::from_raw_mode(seen.mode()), FileType::CharacterDevice | FileType::BlockDevice) {
         let device = seen.rdev();

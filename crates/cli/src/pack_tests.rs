@@ -3,7 +3,7 @@ use std::fs;
 use std::os::unix::fs::{PermissionsExt, symlink};
 use tokio::io::AsyncReadExt;
 
-/// Names and kinds in the archive of a folder.
+/// Returns the entry types and names in the packed archive.
 fn packed(pack: Pack) -> Vec<String> {
     let mut bytes = Vec::new();
     write(&pack, &mut bytes).unwrap();
@@ -45,7 +45,7 @@ fn ignored_folders_are_not_opened() {
     let folder = folder(&["app/main", "data/secret", "logs/a.log", "logs/keep/b", "z"]);
     let path = folder.path();
     let ignore = Ignore::parse("data\nlogs\n!logs/keep").unwrap();
-    // Root may read all: what is not there any more would be an error for root, too.
+    // Root can read everything, so the permission error only occurs for other users.
     let data = path.join("data");
     fs::set_permissions(&data, fs::Permissions::from_mode(0o000)).unwrap();
     let pack = Pack { source: path.to_owned(), ignore, always: vec!["data/secret".into()], ..Pack::default() };
@@ -69,7 +69,7 @@ async fn an_archive_that_is_not_whole_ends_with_an_error() {
 
 #[test]
 fn a_file_has_the_length_that_was_announced() {
-    // Its size is told as zero, and reading it gives more.
+    // This file reports size zero but has content.
     let found = packed(Pack { source: "/proc/self/status".into(), name: Some("x".into()), ..Pack::default() });
     assert_eq!(found, ["0 x"]);
 }

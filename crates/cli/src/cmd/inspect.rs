@@ -1,4 +1,4 @@
-//! `inspect`, of one kind or of whatever has the name.
+//! `inspect`, for objects of a given type or of any type.
 
 use crate::client::segment;
 use crate::flags::InspectFlags;
@@ -7,7 +7,7 @@ use crate::{Client, Failure, Outcome, format};
 use anyhow::anyhow;
 use bytes::Bytes;
 
-/// A kind of object: what `--type` calls it, where it is looked up, and its type in templates.
+/// An inspectable object type: its `--type` name, its API path and its Go type name for templates.
 pub(crate) struct Kind {
     name: &'static str,
     path: &'static str,
@@ -25,19 +25,19 @@ pub(crate) const SECRET: Kind = kind("secret", "/secrets/{}", "swarm.Secret");
 pub(crate) const CONFIG: Kind = kind("config", "/configs/{}", "swarm.Config");
 pub(crate) const PLUGIN: Kind = kind("plugin", "/plugins/{}/json", "types.Plugin");
 
-/// In the order in which docker looks for a name.
+/// All object types, in the order in which Docker looks up a name.
 const KINDS: [Kind; 10] = [CONTAINER, IMAGE, NETWORK, VOLUME, SERVICE, TASK, NODE, SECRET, CONFIG, PLUGIN];
 
 const fn kind(name: &'static str, path: &'static str, shape: &'static str) -> Kind {
     Kind { name, path, shape }
 }
 
-/// `inspect` of one kind: prints what was found, then fails if any was missing.
+/// Inspects objects of one type. Prints those that were found, then fails if any was missing.
 pub(crate) async fn inspect_kind(client: &Client, names: &[String], format: &str, kind: &Kind) -> Outcome {
     inspect_at(client, names, format, kind, "").await
 }
 
-/// The same with a parameter for the daemon, such as `size=1`.
+/// Like [`inspect_kind`], with an extra query parameter such as `size=1`.
 pub(crate) async fn inspect_with(client: &Client, flags: &InspectFlags, kind: &Kind, parameter: &str) -> Outcome {
     inspect_at(client, &flags.names, &flags.format, kind, parameter).await
 }
@@ -87,7 +87,7 @@ async fn find(client: &Client, name: &str, size: bool) -> Outcome<Option<(&'stat
         let size = if size && kind.name == CONTAINER.name { "?size=1" } else { "" };
         match client.get_raw(&format!("{}{size}", kind.path.replace("{}", &segment(name)))).await {
             Ok(bytes) => return Ok(Some((kind.shape, bytes))),
-            // Not there, or not a manager: the next kind may have it.
+            // Not found, or this node is not a manager. Try the next type.
             Err(Failure::Api(error)) if matches!(error.status, 404 | 503 | 400) => {}
             Err(failure) => return Err(failure),
         }

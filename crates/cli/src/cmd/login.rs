@@ -1,4 +1,4 @@
-//! `login` and `logout`: credentials for registries, kept where docker keeps them.
+//! `login` and `logout`: manage registry credentials in Docker's config.
 
 use super::secret_text::without_line_end;
 use crate::cell::text;
@@ -22,7 +22,7 @@ pub(crate) async fn login(client: &Client, flags: &Login) -> Outcome {
         return Err(anyhow!("a username and a password are needed: give --username and --password-stdin").into());
     }
     let server = registry_key(&flags.server);
-    // Before anybody is asked: a file that cannot be read could not take the login.
+    // Read the config first, since the login could not be stored if it is unreadable.
     let mut config = DockerConfig::read()?;
     let body = json!({"username": username, "password": password, "serveraddress": server});
     let answer = client.post("/auth", body).await?;

@@ -1,4 +1,4 @@
-//! Verbs on manifests in registries. None asks a daemon.
+//! The `manifest` subcommands. They talk to registries directly, without a daemon.
 
 use super::for_each;
 use crate::Outcome;
@@ -8,7 +8,7 @@ use crate::manifest::{Annotations, Registry, Store, list, reference};
 use anyhow::{Result, anyhow, bail};
 use sha2::{Digest, Sha256};
 
-/// How docker indents an image, and a list.
+/// Docker's JSON indentation for image manifests. `LIST_INDENT` is for manifest lists.
 const IMAGE_INDENT: &[u8] = b"\t";
 const LIST_INDENT: &[u8] = b"   ";
 
@@ -36,7 +36,7 @@ async fn create(flags: &Create) -> Result<()> {
         bail!("refusing to amend an existing manifest list with no --amend flag");
     }
     let mut found = Vec::new();
-    // All are there before the list is.
+    // Fetch all entries before storing the list.
     for name in &flags.images {
         let image = reference(name)?;
         let entry = Registry::of(&image, flags.insecure).await?.entry(&image).await?;

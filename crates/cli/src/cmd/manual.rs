@@ -1,4 +1,4 @@
-//! Completion scripts and man pages, from the one definition of the grammar.
+//! Generates shell completions and man pages from the clap definition.
 
 use crate::Outcome;
 use anyhow::Context;
@@ -10,7 +10,7 @@ pub(crate) fn completion(shell: clap_complete::Shell) -> Outcome {
     crate::output::emit(1, &script)
 }
 
-/// Writes `skep.1` and one page for each verb (`skep-stack-deploy.1`) into a folder.
+/// Writes `skep.1` and one page per subcommand, such as `skep-stack-deploy.1`, into a directory.
 pub(crate) fn man(folder: &str) -> Outcome {
     std::fs::create_dir_all(folder).with_context(|| folder.to_owned())?;
     clap_mangen::generate_to(crate::grammar(), Path::new(folder)).with_context(|| folder.to_owned())?;

@@ -1,4 +1,5 @@
-//! The verbs' implementations: one file a noun. Each builds a request, shows the answer, decides nothing.
+//! The subcommand implementations, one module per object type. Each builds a request and prints the response, and
+//! contains no business logic.
 
 mod build;
 mod build_check;
@@ -68,7 +69,7 @@ use anyhow::anyhow;
 use std::ffi::OsString;
 use std::os::unix::process::CommandExt as _;
 
-/// Sends a parsed command line to its verb.
+/// Runs the subcommand of a parsed command line.
 pub(crate) async fn dispatch(parsed: Skep) -> Outcome {
     if let Some(folder) = parsed.config.clone() {
         docker_config::use_folder(folder);
@@ -125,7 +126,7 @@ pub(crate) async fn dispatch(parsed: Skep) -> Outcome {
         Verb::Wait(names) => container::wait(client, &names.names).await,
         Verb::Compose(flags) => compose::dispatch(client, *flags).await,
         Verb::Container(verb) => container::dispatch(client, verb).await,
-        // Done already: they ask no daemon.
+        // Handled above, because they need no daemon.
         Verb::Context(_)
         | Verb::Manifest(_)
         | Verb::Trust(_)
@@ -171,13 +172,13 @@ pub(crate) async fn dispatch(parsed: Skep) -> Outcome {
     }
 }
 
-/// Becomes another part of this program, which looks for its name in the first place alone.
+/// Re-executes this binary in another role, which is only recognized as the first argument.
 fn pass_on(verb: &str, words: &[OsString]) -> Outcome {
     let program = std::env::current_exe()?;
     Err(std::process::Command::new(program).arg(verb).args(words).exec().into())
 }
 
-/// Does one thing per name, goes on after a failure, and fails at the end if any did.
+/// Runs `action` for each name and prints its output. Continues after errors, and fails at the end if any occurred.
 pub(crate) async fn for_each<'a, F, Fut>(names: &'a [String], mut action: F) -> Outcome
 where
     F: FnMut(&'a str) -> Fut,
@@ -197,7 +198,7 @@ where
     if failed { Err(Failure::Code(1)) } else { Ok(()) }
 }
 
-/// Asks before something is destroyed; `force` answers yes.
+/// Asks the user to confirm a destructive action. `force` skips the prompt and returns `true`.
 pub(crate) fn confirm(force: bool, warning: &str) -> bool {
     if force {
         return true;

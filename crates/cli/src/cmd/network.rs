@@ -1,4 +1,4 @@
-//! Verbs on networks and volumes.
+//! The `network` and `volume` subcommands.
 
 use super::for_each;
 use super::inspect::{NETWORK, VOLUME, inspect_kind, inspect_with};
@@ -42,7 +42,7 @@ pub(crate) async fn networks(client: &Client, verb: Network) -> Outcome {
     }
 }
 
-/// Every difference on a line; none is success.
+/// `network verify`: prints each difference on its own line, and succeeds if there are none.
 async fn verify(client: &Client, flags: &VerifyFlags) -> Outcome {
     let options = query(&[("all", if flags.all_nodes { "1" } else { "" })]);
     let answer = client.get(&format!("/skep/networks/verify{options}")).await?;
@@ -59,7 +59,7 @@ async fn verify(client: &Client, flags: &VerifyFlags) -> Outcome {
     }
 }
 
-/// Returns the lines to print for one node or all, each with whether it is good news.
+/// Returns the lines to print for one node or all nodes, each with a flag that is `false` if it reports a problem.
 fn verified(answer: &Value) -> Vec<(String, bool)> {
     let Some(nodes) = answer["Nodes"].as_array() else { return verified_node(answer, "") };
     nodes.iter().flat_map(|node| verified_node(node, &format!("{}: ", text(&node["Hostname"])))).collect()
@@ -227,10 +227,10 @@ async fn list_volumes(client: &Client, flags: &ListFlags) -> Outcome {
     show_volumes(answer["Volumes"].as_array().into_iter().flatten(), &flags.format, flags.quiet)
 }
 
-/// A list of volumes as the daemon has them.
+/// Prints a list of volumes from the API.
 ///
 /// # Errors
-/// A malformed template.
+/// The format template is malformed.
 pub(crate) fn show_volumes<'a>(volumes: impl Iterator<Item = &'a Value>, format: &str, quiet: bool) -> Outcome {
     let mut rows: Vec<Value> = volumes.map(|volume| {
         let used = &volume["UsageData"];

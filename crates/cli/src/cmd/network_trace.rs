@@ -1,4 +1,4 @@
-//! `skep network trace`: the path of a service's packets, for people who look for one.
+//! `skep network trace`: shows the path of a service's packets, for troubleshooting.
 
 use crate::cell::text;
 use crate::client::query;
@@ -20,7 +20,7 @@ pub(crate) async fn trace(client: &Client, flags: &TraceFlags) -> Outcome {
     Ok(())
 }
 
-/// A block a node, a line a hop.
+/// Formats a trace with one block per node and one line per hop.
 fn shown(answer: &Value) -> String {
     let mut out = format!("service {} ({})\n", text(&answer["Name"]), text(&answer["ID"]));
     match answer["Nodes"].as_array() {
@@ -30,7 +30,7 @@ fn shown(answer: &Value) -> String {
     out
 }
 
-/// Writing to a string cannot fail.
+/// `writeln!` that ignores the result, since writing to a `String` cannot fail.
 macro_rules! line {
     ($out:expr, $($part:tt)*) => { let _ = writeln!($out, $($part)*); };
 }

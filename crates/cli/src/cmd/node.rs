@@ -1,4 +1,4 @@
-//! Verbs on nodes.
+//! The `node` subcommands.
 
 use super::inspect::{NODE, inspect_kind};
 use super::sequence::in_sequence;
@@ -13,7 +13,7 @@ use anyhow::{Result, anyhow};
 use serde_json::Value;
 use skep_json::json;
 
-/// The list, which marks the node that was asked.
+/// The default format of `node ls`, which marks the current node with `*`.
 const TABLE: &str = "table {{.ID}} {{if .Self}}*{{else}} {{end}}\t{{.Hostname}}\t{{.Status}}\t{{.Availability}}\t\
                      {{.ManagerStatus}}\t{{.EngineVersion}}";
 
@@ -87,7 +87,7 @@ fn row(node: &Value, me: &str, trust: &Value) -> Value {
     })
 }
 
-/// Whether a node's certificate and trust are what the swarm's are to be.
+/// Returns a node's TLS status by comparing its `TLSInfo` with the swarm's.
 fn tls_status(told: &Value, wanted: &Value) -> &'static str {
     let is_known = |info: &Value| info.as_object().is_some_and(|fields| !fields.is_empty());
     match (is_known(told) && is_known(wanted), told == wanted) {
@@ -97,7 +97,7 @@ fn tls_status(told: &Value, wanted: &Value) -> &'static str {
     }
 }
 
-/// Names of nodes, with this node's id for `self`.
+/// Replaces `self` in a list of node names with the current node's ID.
 async fn with_self(client: &Client, mut names: Vec<String>) -> Outcome<Vec<String>> {
     for name in names.iter_mut().filter(|name| *name == "self") {
         *name = text(&client.get("/info").await?["Swarm"]["NodeID"]);
@@ -110,8 +110,7 @@ async fn tasks(client: &Client, flags: NodePs) -> Outcome {
     task::print_of(client, &with_self(client, names).await?, "node", &flags.list, !flags.no_resolve).await
 }
 
-/// Reads a node, changes its spec and writes it back at the version that was read. Nothing is
-/// written if the edit fails.
+/// Updates a node's spec with a read-modify-write. Nothing is written if `edit` fails.
 async fn change(client: &Client, name: &str, edit: impl Fn(&mut Value) -> Result<()>) -> Outcome {
     let edit = &edit;
     in_sequence(|| async move {

@@ -9,7 +9,7 @@ use skep_units::size;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 
-/// A node for people, laid out as docker does.
+/// Formats a node in Docker's `--pretty` layout.
 pub(crate) fn pretty(node: &Value) -> String {
     let (description, status) = (&node["Description"], &node["Status"]);
     let mut out = format!("ID:\t\t\t{}\n", text(&node["ID"]));
@@ -49,7 +49,7 @@ fn labels(out: &mut String, title: &str, map: &Value) {
     }
 }
 
-/// A line for each type of plugin.
+/// Writes one line per plugin type.
 fn plugins(out: &mut String, plugins: &Value) {
     let mut by_type: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
     for plugin in plugins.as_array().into_iter().flatten() {

@@ -1,4 +1,4 @@
-//! `service rebalance` and `service why`: what stock clients do not have.
+//! `service rebalance` and `service why`, which Docker does not have.
 
 use crate::cell::text;
 use crate::client::{query, segment};
@@ -25,7 +25,7 @@ pub(crate) async fn rebalance(client: &Client, flags: &Rebalance) -> Outcome {
     Ok(())
 }
 
-/// A line for each move, then how many.
+/// Formats a rebalance response: one line per move, then the total.
 fn moves(answer: &Value) -> Vec<String> {
     let list = |field: &str| answer[field].as_array().into_iter().flatten();
     let mut lines: Vec<String> = list("Moves")
@@ -64,11 +64,11 @@ pub(crate) async fn why(client: &Client, flags: &WhyFlags) -> Outcome {
     Ok(())
 }
 
-/// The answer for people: how much runs, what is waited for, what each task says.
+/// Formats a `why` response: the summary, what the service is waiting for, and each task's reason.
 fn reasons(answer: &Value) -> Vec<String> {
     let list = |field: &str| answer[field].as_array().into_iter().flatten();
     let mut lines = vec![format!("{}: {}", text(&answer["Service"]), text(&answer["Summary"]))];
-    // A line about a task that speaks for itself below says nothing more.
+    // Skip lines about tasks that are listed individually below.
     let ids: Vec<String> = list("Tasks").map(|task| text(&task["ID"])).collect();
     let general = |line: &&Value| !ids.iter().any(|id| text(line).starts_with(&format!("task {id}")));
     lines.extend(list("Causes").map(|line| format!("  {}", text(line))));

@@ -1,10 +1,10 @@
-//! The `--platform` flag of the image verbs.
+//! The `--platform` flag of the image subcommands.
 
 use crate::client::{query, segment};
 use crate::{Client, Outcome};
 use serde_json::Value;
 
-/// `linux/arm64/v8` as the API has it.
+/// Converts a platform such as `linux/arm64/v8` to the API's JSON format.
 pub(crate) fn platform(typed: &str) -> String {
     if typed.is_empty() {
         return String::new();
@@ -14,10 +14,10 @@ pub(crate) fn platform(typed: &str) -> String {
     Value::Object(parts.collect()).to_string()
 }
 
-/// Whether images are for the platform that was asked for: here each is for one.
+/// Checks that the images match the requested platform. In skep, each image has a single platform.
 ///
 /// # Errors
-/// One is not, or is not there.
+/// An image has another platform or does not exist.
 pub(crate) async fn check_platform(client: &Client, images: &[String], typed: &str) -> Outcome {
     if typed.is_empty() {
         return Ok(());

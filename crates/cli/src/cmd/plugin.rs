@@ -1,4 +1,4 @@
-//! Verbs on managed plugins.
+//! The `plugin` subcommands.
 
 use super::for_each;
 use super::inspect::{PLUGIN, inspect_kind};
@@ -47,7 +47,7 @@ pub(crate) async fn dispatch(client: &Client, verb: Plugin) -> Outcome {
     }
 }
 
-/// Names of plugins have slashes.
+/// Returns a plugin's API path, keeping the slashes in its name unescaped.
 fn path(name: &str) -> String {
     format!("/plugins/{}", name.split('/').map(segment).collect::<Vec<_>>().join("/"))
 }
@@ -90,12 +90,12 @@ async fn upgrade(client: &Client, flags: &Upgrade) -> Outcome {
     Ok(())
 }
 
-/// A name without its tag.
+/// Strips the tag from a plugin name.
 fn repository(name: &str) -> &str {
     name.rsplit_once(':').map_or(name, |(repository, _)| repository)
 }
 
-/// Brings a plugin here by a verb that needs to hear what was granted.
+/// Asks the user to grant a plugin's privileges, then pulls or upgrades it through the API path `verb`.
 async fn fetch(client: &Client, remote: &str, verb: &str, grant_all: bool, doing: &str) -> Outcome {
     let auth = auth_header(remote);
     let privileges = format!("/plugins/privileges{}", query(&[("remote", remote)]));
@@ -108,7 +108,7 @@ async fn fetch(client: &Client, remote: &str, verb: &str, grant_all: bool, doing
     stream::json_lines(answer, |line| progress.show(&line)).await
 }
 
-/// Asks whoever installs a plugin, unless it wants nothing.
+/// Asks the user to grant a plugin's privileges. Returns `true` without asking if it requests none.
 fn is_granted(name: &str, wanted: &Value) -> anyhow::Result<bool> {
     let lines: Vec<String> = wanted.as_array().into_iter().flatten().map(privilege_line).collect();
     if lines.is_empty() {

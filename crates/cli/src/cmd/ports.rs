@@ -1,9 +1,9 @@
-//! Ports of a container as lists show them.
+//! Formats a container's ports for `ps`.
 
 use crate::cell::text;
 use serde_json::Value;
 
-/// A row of ports that lead to the ports of the same numbers inside, or to none.
+/// A range of consecutive ports that are either unpublished or published under the same numbers.
 struct Run {
     address: String,
     protocol: String,
@@ -12,7 +12,7 @@ struct Run {
 }
 
 impl Run {
-    /// `80/tcp`, `0.0.0.0:9000-9002->9000-9002/udp`
+    /// Formats the range, such as `80/tcp` or `0.0.0.0:9000-9002->9000-9002/udp`.
     fn shown(&self) -> String {
         let ports =
             if self.first == self.last { self.first.to_string() } else { format!("{}-{}", self.first, self.last) };
@@ -23,7 +23,8 @@ impl Run {
     }
 }
 
-/// `81/tcp, 0.0.0.0:8080->80/tcp`: ports in a row as one, and behind them those that lead to another number.
+/// Formats ports like `81/tcp, 0.0.0.0:8080->80/tcp`. Consecutive ports are merged into ranges, and ports published
+/// under a different number come last.
 pub(crate) fn ports(list: &Value) -> String {
     let number = |port: &Value, field: &str| port[field].as_u64().unwrap_or(0);
     let mut ports: Vec<&Value> = list.as_array().into_iter().flatten().collect();

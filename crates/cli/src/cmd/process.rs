@@ -1,4 +1,4 @@
-//! `run`, `create`, `start`, `exec`, `attach`: verbs that connect a terminal to a process.
+//! `run`, `create`, `start`, `exec` and `attach`: the subcommands that connect a terminal to a process.
 
 use super::cidfile::IdFile;
 use super::{create as create_body, registry};
@@ -14,7 +14,7 @@ use hyper_util::rt::TokioIo;
 use serde_json::Value;
 use skep_json::json;
 
-/// Exit codes of a container that could not be started, as in docker.
+/// Docker's exit codes for a container that could not be started.
 const CANNOT_RUN: i32 = 125;
 const CANNOT_INVOKE: i32 = 126;
 const NOT_FOUND: i32 = 127;
@@ -66,7 +66,7 @@ fn start_error_code(error: &ApiError) -> i32 {
     }
 }
 
-/// Starts a created container with its streams connected, and ends as it ends.
+/// Starts a created container with its streams attached, and exits with the container's exit code.
 pub(crate) async fn run_attached(client: &Client, flags: &Run, id: &str) -> Outcome {
     let create = &flags.create;
     let wants = |name: &str| {
@@ -97,14 +97,14 @@ pub(crate) async fn run_attached(client: &Client, flags: &Run, id: &str) -> Outc
     }
 }
 
-/// A terminal, or streams, connected with a process.
+/// An attach session that connects the terminal or standard streams to a process.
 struct Session {
-    /// The process in the API, for the size of its terminal.
+    /// The API path of the container or exec, used to resize its TTY.
     path: String,
     tty: bool,
     with_input: bool,
     keys: DetachKeys,
-    /// The container that gets the signals that we get.
+    /// The container to forward this process's signals to.
     signals_to: Option<String>,
 }
 
@@ -130,7 +130,8 @@ impl Session {
     }
 }
 
-/// The end of a container, asked for before it can come: afterwards the container may be gone.
+/// A pending `wait` request. It is sent before the container can exit, since the container may be removed right
+/// afterwards.
 struct Ending(hyper::Response<hyper::body::Incoming>);
 
 impl Ending {
@@ -139,7 +140,7 @@ impl Ending {
         client.send(http::Method::POST, &path, &[], crate::client::Payload::Empty).await.map(Self)
     }
 
-    /// Waits for it, and ends as the container did.
+    /// Waits for the container to exit, and returns its exit code as the command's outcome.
     async fn exit(self) -> Outcome {
         let bytes = self.0.into_body().collect().await.map_err(anyhow::Error::from)?.to_bytes();
         exit_with(&serde_json::from_slice(&bytes).context("the answer to wait")?)
@@ -256,7 +257,7 @@ pub(crate) async fn attach(client: &Client, flags: &Attach) -> Outcome {
     }
 }
 
-/// Docker's words for a process that somebody left running.
+/// Returns Docker's error for detaching from a running process.
 fn detached() -> Failure {
     anyhow!("read escape sequence").into()
 }

@@ -28,7 +28,7 @@ pub(crate) async fn pull(client: &Client, flags: &Pull) -> Outcome {
     Ok(())
 }
 
-/// Pulls for `run`, which keeps standard output for the container.
+/// Pulls an image for `run`. Progress goes to stderr, because stdout belongs to the container.
 pub(crate) async fn pull_to_stderr(client: &Client, image: &str, platform: &str, quiet: bool) -> Outcome {
     fetch(client, &with_tag(image), platform, quiet, true).await
 }
@@ -57,19 +57,20 @@ pub(crate) async fn push(client: &Client, flags: &Push) -> Outcome {
     Ok(())
 }
 
-/// Pushes a tag, which stands for `images` there if there are any; or without a tag all of them.
+/// Pushes `image`, or all tags of the repository if it has no tag. If `images` is not empty, the tag is pushed as a
+/// multi-platform image of them.
 pub(super) async fn push_images(client: &Client, image: &str, images: &[String], quiet: bool) -> Outcome {
     let (name, tag) = split_tag(image);
     let name = name.split('/').map(segment).collect::<Vec<_>>().join("/");
     let path = format!("/images/{name}/push{}", query(&[("tag", tag), ("images", &images.join(","))]));
-    // The reference insists on the header, even for anonymous pushes.
+    // Docker requires the header even for anonymous pushes.
     let auth = credentials(image).unwrap_or_else(|| URL_SAFE.encode("{}"));
     let answer = client.send(Method::POST, &path, &[("X-Registry-Auth", auth)], Payload::Empty).await?;
     let mut progress = Progress::new(quiet, false);
     stream::json_lines(answer, |line| progress.show(&line)).await
 }
 
-/// Registries have no common way to be searched; the daemon says so.
+/// `search`: searches a registry. skep's daemon rejects this, because registries have no common search API.
 pub(crate) async fn search(client: &Client, flags: &Search) -> Outcome {
     let limit = flags.limit.to_string();
     let options = query(&[("term", &flags.term), ("limit", &limit), ("filters", &filters(&flags.filter)?)]);
@@ -89,7 +90,7 @@ pub(crate) async fn search(client: &Client, flags: &Search) -> Outcome {
     Listing { columns: &columns, rows, id: "Name", formats: raw::NONE }.print(&flags.format, false)
 }
 
-/// `busybox` becomes `busybox:latest`; a tag or digest stays.
+/// Adds `:latest` to an image name that has neither a tag nor a digest.
 pub(crate) fn with_tag(image: &str) -> String {
     let last = image.rsplit('/').next().unwrap_or(image);
     if image.contains('@') || last.contains(':') { image.to_owned() } else { format!("{image}:latest") }
@@ -105,7 +106,7 @@ fn split_tag(image: &str) -> (&str, &str) {
     }
 }
 
-/// The name with its registry: `docker.io/library/busybox:latest`.
+/// Returns the fully qualified image name, such as `docker.io/library/busybox:latest`.
 fn canonical(image: &str) -> String {
     match skep_model::image::Reference::parse(image) {
         Ok(reference) if reference.registry == "docker.io" => format!("docker.io/{}", image_path(&reference)),
@@ -119,7 +120,7 @@ fn image_path(reference: &skep_model::image::Reference) -> String {
     format!("{}{tag}{digest}", reference.repository)
 }
 
-/// The header with which a request about an image brings what `login` stored.
+/// Returns the `X-Registry-Auth` header for an image, if credentials for its registry are stored.
 pub(crate) fn auth_header(image: &str) -> Vec<(&'static str, String)> {
     credentials(image).into_iter().map(|auth| ("X-Registry-Auth", auth)).collect()
 }
@@ -132,7 +133,7 @@ pub(crate) fn credentials(image: &str) -> Option<String> {
     Some(URL_SAFE.encode(auth.to_string()))
 }
 
-/// Shows progress lines: bars on a terminal, one line per change of status elsewhere.
+/// Displays pull and push progress: bars on a terminal, otherwise one line per status change.
 pub(crate) struct Progress {
     quiet: bool,
     to_stderr: bool,
@@ -147,8 +148,10 @@ impl Progress {
         Self { quiet, to_stderr, bars: live.then(|| MultiProgress::with_draw_target(target)), by_id: HashMap::new() }
     }
 
+    /// Displays one progress message.
+    ///
     /// # Errors
-    /// The line tells of one.
+    /// The message reports an error.
     pub(crate) fn show(&mut self, line: &Value) -> Outcome {
         stream::progress_error(line)?;
         if self.quiet {

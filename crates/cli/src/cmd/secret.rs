@@ -1,4 +1,4 @@
-//! Verbs on secrets and configs, which differ in little but their path.
+//! The `secret` and `config` subcommands, which differ mainly in their API path.
 
 use super::for_each;
 use super::inspect::{CONFIG, SECRET, inspect_kind};
@@ -16,7 +16,7 @@ use serde_json::Value;
 use skep_json::json;
 use std::io::Read;
 
-/// More than the largest config may have.
+/// Maximum number of bytes read. It exceeds the size limit of configs.
 const CONTENT_BYTES_MAX: u64 = 1 << 20;
 
 pub(crate) async fn secrets(client: &Client, verb: Secret) -> Outcome {
@@ -56,7 +56,8 @@ async fn create(client: &Client, flags: &CreateFile, kind: &str) -> Outcome {
     Ok(())
 }
 
-/// A file's bytes, or standard input's; no more than lets the daemon see that it is too large.
+/// Reads a file, or stdin for `-`. Stops at `CONTENT_BYTES_MAX`, which is enough for the daemon to reject oversized
+/// data.
 fn content(file: &str) -> anyhow::Result<Vec<u8>> {
     let mut data = Vec::new();
     if file == "-" {
@@ -69,7 +70,7 @@ fn content(file: &str) -> anyhow::Result<Vec<u8>> {
     Ok(data)
 }
 
-/// Reads the object, changes what is asked for and writes it back at the version that was read.
+/// Updates a secret or config with a read-modify-write at the version that was read.
 async fn update(client: &Client, flags: &UpdateFile, kind: &str) -> Outcome {
     let object = client.get(&format!("/{kind}/{}", segment(&flags.name))).await?;
     let mut labels = object["Spec"]["Labels"].as_object().cloned().unwrap_or_default();
@@ -130,7 +131,7 @@ async fn inspect(client: &Client, flags: &PrettyInspect, kind: &str) -> Outcome 
     Ok(())
 }
 
-/// The two kinds are laid out as differently as docker lays them out.
+/// Formats a secret or config in Docker's `--pretty` layout, which differs between the two.
 fn pretty(object: &Value, kind: &str) -> anyhow::Result<String> {
     let spec = &object["Spec"];
     let (id, name) = (text(&object["ID"]), text(&spec["Name"]));

@@ -1,4 +1,4 @@
-//! Secrets as people keep them in text files, whichever editor wrote those.
+//! Reads passwords and passphrases from text files, tolerating byte order marks and line endings.
 
 use anyhow::{Context, anyhow};
 use std::fs::File;
@@ -8,25 +8,25 @@ use std::path::Path;
 const SECRET_BYTES_MAX: u64 = 4096;
 const BYTE_ORDER_MARK: char = '\u{feff}';
 
-/// A text without the mark at its beginning and the line end at its end, which no keyboard types.
+/// Strips a leading byte order mark and trailing line endings.
 pub(crate) fn without_line_end(text: &str) -> &str {
     text.strip_prefix(BYTE_ORDER_MARK).unwrap_or(text).trim_end_matches(['\n', '\r'])
 }
 
-/// The first line of a file.
+/// Reads a passphrase from the first line of a file.
 ///
 /// # Errors
-/// It is empty, no text in UTF-8, or begins or ends with a blank: who types it later from memory
-/// would leave that out.
+/// The line is empty, is not UTF-8, or has leading or trailing whitespace, which a user would omit when typing it
+/// later.
 pub(crate) fn read_passphrase(path: &Path) -> anyhow::Result<String> {
     passphrase_in(&read(path)?).with_context(|| path.display().to_string())
 }
 
-/// Returns the passphrases that this file may have given a backup: its passphrase, or, by version 0.1.0, all of the
-/// first line, marks and blanks included.
+/// Returns the candidate passphrases in a file for restoring a backup: the normal one, and the raw first line including
+/// byte order mark and whitespace, which version 0.1.0 used.
 ///
 /// # Errors
-/// When it cannot be read or holds nothing.
+/// The file cannot be read or holds no passphrase.
 pub(crate) fn read_old_passphrases(path: &Path) -> anyhow::Result<Vec<String>> {
     let bytes = read(path)?;
     let passphrase = passphrase_in(&bytes);

@@ -1,16 +1,16 @@
-//! Changes of single fields, which lose nothing when another writes in between.
+//! Retries read-modify-write updates on version conflicts, so that concurrent changes are not lost.
 
 use crate::{Failure, Outcome};
 use std::time::{Duration, Instant};
 
 /// The daemon's error for an update with a stale version.
 pub(crate) const OUT_OF_SEQUENCE: &str = "update out of sequence";
-/// Limit on retries: a conflict that lasts longer is with a program, not with a person or a manager.
+/// How long to keep retrying. A longer conflict is caused by a program, not by a user or a manager.
 const COMPETING_MAX: Duration = Duration::from_secs(10);
-/// Until this manager has what another has written.
+/// Delay between retries, which lets this manager catch up with writes made through another.
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// Reads, changes and writes again until nobody wrote in between.
+/// Runs a read-modify-write `attempt`, retrying it on version conflicts.
 ///
 /// # Errors
 /// The errors of `attempt`.

@@ -1,4 +1,4 @@
-//! Verbs on services.
+//! The `service` subcommands.
 
 use super::inspect::{SERVICE, inspect_kind};
 use super::sequence::in_sequence;
@@ -32,7 +32,7 @@ pub(crate) async fn dispatch(client: &Client, verb: Service) -> Outcome {
         Service::Logs(flags) => super::service_logs::logs(client, &flags).await,
         Service::Ls(flags) => list(client, &flags).await,
         Service::Ps(mut flags) => {
-            // Only here: `node ps` and `stack ps` shorten them.
+            // Only `service ps -q` prints full IDs. `node ps` and `stack ps` truncate them.
             flags.list.no_trunc |= flags.list.quiet;
             task::print_of(client, &flags.services, "service", &flags.list, !flags.no_resolve).await
         }
@@ -80,12 +80,12 @@ fn image_of(spec: &Value) -> String {
     text(&spec["TaskTemplate"]["ContainerSpec"]["Image"])
 }
 
-/// Credentials that the nodes are to pull with, if they are to get any.
+/// Returns the header with the credentials that nodes use to pull the image. Empty unless `wanted` is set.
 fn registry_auth(spec: &Value, wanted: bool) -> Vec<(&'static str, String)> {
     if wanted { super::registry::auth_header(&image_of(spec)) } else { Vec::new() }
 }
 
-/// Replaces the image's tag by the digest its registry knows, so that all nodes run the same.
+/// Pins the spec's image to its registry digest, so that all nodes run the same image.
 pub(crate) async fn pin(client: &Client, spec: &mut Value) -> Outcome {
     let image = super::registry::with_tag(&image_of(spec));
     if image.contains('@') {
@@ -102,7 +102,7 @@ pub(crate) async fn pin(client: &Client, spec: &mut Value) -> Outcome {
                 spec["TaskTemplate"]["Placement"]["Platforms"] = platforms.into();
             }
         }
-        // The managers pin it by its content.
+        // The image was built on a node, so the managers pin it by its content.
         Err(Failure::Api(_)) if built_image(client, &image, "").await["ImageID"].is_string() => {}
         Err(Failure::Api(_)) => eprintln!(
             "image {image} could not be accessed on a registry to record\nits digest. Each node will access {image} independently,\npossibly leading to different nodes running different\nversions of the image.\n"
@@ -112,15 +112,15 @@ pub(crate) async fn pin(client: &Client, spec: &mut Value) -> Outcome {
     Ok(())
 }
 
-/// Returns the `ImageID` of the nodes' own image that a tag means, for the service of that name if there is one, and
-/// the `Worker` that built it. Other daemons than skep have neither.
+/// Asks which node-built image a tag resolves to, as an update of `service` if that exists. The result has its
+/// `ImageID` and the `Worker` that built it. Docker daemons return neither.
 pub(crate) async fn built_image(client: &Client, image: &str, service: &str) -> Value {
     let answer = client.get(&format!("/skep/images/pin{}", query(&[("image", image), ("service", service)]))).await;
     answer.unwrap_or_default()
 }
 
-/// Returns an image's platforms, for the scheduler. Nodes name the many kinds of arm differently,
-/// so arm means any, as in the reference.
+/// Returns an image's platforms for the scheduler. As in Docker, `arm` matches any architecture, because nodes name ARM
+/// variants inconsistently.
 fn platforms(answer: &Value) -> Vec<Value> {
     let wire = |platform: &Value| {
         let architecture = text(&platform["architecture"]);
@@ -167,10 +167,10 @@ async fn list(client: &Client, flags: &ListFlags) -> Outcome {
     print(answer.as_array().cloned().unwrap_or_default(), flags)
 }
 
-/// Prints services by name, for `service ls` and `stack services`.
+/// Prints services sorted by name, for `service ls` and `stack services`.
 ///
 /// # Errors
-/// A malformed template.
+/// The format template is malformed.
 pub(crate) fn print(mut services: Vec<Value>, flags: &ListFlags) -> Outcome {
     services.sort_by(|a, b| task::natural(&text(&a["Spec"]["Name"]), &text(&b["Spec"]["Name"])));
     let rows = services.iter().map(|service| row(service, flags.no_trunc)).collect();
@@ -211,7 +211,8 @@ fn row(service: &Value, whole: bool) -> Value {
     })
 }
 
-/// `*:8080-8082->80-82/tcp`: what the routing mesh publishes, with ports in a row as one range.
+/// Formats the ports published by the routing mesh, merging consecutive ones into ranges such as
+/// `*:8080-8082->80-82/tcp`.
 fn ports(list: &Value) -> String {
     struct Run {
         protocol: String,
@@ -219,7 +220,8 @@ fn ports(list: &Value) -> String {
         target: (u64, u64),
     }
     impl Run {
-        /// Whether a port continues it: the target moves on with the published port, or never does.
+        /// Whether a port extends this range. The target port must either increase with the published port or stay
+        /// constant.
         fn leads_to(&self, protocol: &str, published: u64, target: u64) -> bool {
             let moves_along = target == self.target.1 + 1 && target - self.target.0 == published - self.published.0;
             let stays = self.target == (target, target);

@@ -1,4 +1,4 @@
-//! Reads the daemon's answers about a service.
+//! Helpers for the daemon's responses about services.
 
 use crate::cell::text;
 use crate::client::segment;
@@ -11,7 +11,7 @@ pub(crate) fn warn(answer: &Value) {
     }
 }
 
-/// A service's id, version and spec.
+/// Fetches a service's ID, version and spec.
 pub(super) async fn read(client: &Client, name: &str) -> Outcome<(String, String, Value)> {
     let service = client.get(&format!("/services/{}", segment(name))).await?;
     Ok((text(&service["ID"]), service["Version"]["Index"].to_string(), service["Spec"].clone()))

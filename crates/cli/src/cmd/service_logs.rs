@@ -1,4 +1,4 @@
-//! `service logs`: each line behind the name of the task that wrote it.
+//! `service logs`: prints each line prefixed with the name of its task.
 
 use crate::cell::text;
 use crate::client::{query, segment};
@@ -9,9 +9,9 @@ use serde_json::Value;
 use skep_model::task::SERVICE_ID_LABEL;
 use std::collections::BTreeMap;
 
-/// Characters of an id that are shown.
+/// Length of a truncated task ID.
 const SHORT_ID: usize = 12;
-/// Number of the stream on which the daemon tells of its own trouble.
+/// The stream number on which the daemon reports its own errors.
 const TROUBLE: u8 = 3;
 const TASK: &str = "com.docker.swarm.task.id";
 const NODE: &str = "com.docker.swarm.node.id";
@@ -45,7 +45,7 @@ pub(crate) async fn logs(client: &Client, flags: &Logs) -> Outcome {
     let mut frames = stream::Frames::new(reader);
     while let Some((number, line)) = frames.next().await? {
         if number == TROUBLE {
-            // What could be read was printed; why the rest could not is told beside it.
+            // The available logs were printed. This message explains why the rest is missing.
             output::emit(number, &[&line[..], b"\n"].concat())?;
             continue;
         }
@@ -59,7 +59,7 @@ fn tty(task: &Value) -> bool {
     task["ContainerSpec"]["TTY"].as_bool().unwrap_or_default()
 }
 
-/// Resolves ids to names, asking once for each.
+/// Resolves IDs to names, caching each result.
 struct Names<'a> {
     client: &'a Client,
     flags: &'a Logs,
@@ -69,7 +69,7 @@ struct Names<'a> {
 }
 
 impl Names<'_> {
-    /// `[time ]details text` becomes `[time ]web.1.id@node    | text`.
+    /// Rewrites a log line from `[time ]details text` to `[time ]web.1.id@node    | text`.
     async fn line(&mut self, line: &[u8]) -> Outcome<Vec<u8>> {
         let mut rest = line;
         let mut out = Vec::with_capacity(line.len() + 64);
@@ -131,7 +131,7 @@ async fn ask(
     if let Some(name) = known.get(id) {
         return Ok(name.clone());
     }
-    // What is gone by now keeps its id for a name.
+    // Use the ID as the name of an object that no longer exists.
     let name = match client.get(&format!("/{kind}/{}", segment(id))).await {
         Ok(object) => name(&object),
         Err(Failure::Api(error)) if error.status == 404 => id.to_owned(),
@@ -141,7 +141,7 @@ async fn ask(
     Ok(name)
 }
 
-/// The bytes before the first space, and those behind it.
+/// Splits a line at its first space.
 fn word(line: &[u8]) -> (&[u8], &[u8]) {
     match line.iter().position(|byte| *byte == b' ') {
         Some(space) => (&line[..space], &line[space + 1..]),
@@ -153,7 +153,7 @@ fn details_of(text: &str) -> BTreeMap<&str, String> {
     text.split(',').filter_map(|pair| pair.split_once('=')).map(|(key, value)| (key, value.to_owned())).collect()
 }
 
-/// The details of a line but for those that already say which task wrote it.
+/// Formats a line's log details, except for the task, node and service IDs.
 fn others(details: &BTreeMap<&str, String>) -> String {
     let others = details.iter().filter(|(key, _)| ![TASK, NODE, SERVICE_ID_LABEL].contains(key));
     others.map(|(key, value)| format!("{key}={value}")).collect::<Vec<_>>().join(",")

@@ -1,4 +1,4 @@
-//! The settings of services that are `skep.*` labels, from flags to the spec.
+//! Applies the flags for skep-specific service settings, which are stored as `skep.*` labels.
 
 use crate::cell::text;
 use crate::flags::service_own::OwnSettings;
@@ -6,7 +6,7 @@ use anyhow::Result;
 use serde_json::Value;
 use skep_model::https::{ROUTES_LABEL, Route};
 
-/// Ending of a published port that is an HTTPS route.
+/// The suffix that marks a `--publish` value as an HTTPS route.
 const HTTPS: &str = "/https";
 
 pub(super) fn is_route(published: &str) -> bool {
@@ -25,7 +25,7 @@ fn set(spec: &mut Value, label: &str, value: String) {
     }
 }
 
-/// Applies those published ports that are routes. A route is known by its host and path.
+/// Adds and removes the HTTPS routes among the given `--publish` values. A route is identified by its host and path.
 pub(super) fn change_routes(spec: &mut Value, add: &[String], remove: &[String]) -> Result<()> {
     let routes = |given: &[String]| {
         given.iter().filter_map(|text| text.strip_suffix(HTTPS)).map(Route::parse).collect::<Result<Vec<_>, _>>()
@@ -44,7 +44,7 @@ pub(super) fn change_routes(spec: &mut Value, add: &[String], remove: &[String])
     Ok(())
 }
 
-/// Lists a service's routes as `service ls` shows ports.
+/// Formats a service's HTTPS routes for the ports column of `service ls`.
 pub(super) fn shown_routes(spec: &Value) -> Vec<String> {
     let routes = Route::of_labels(&[(ROUTES_LABEL.to_owned(), text(&spec["Labels"][ROUTES_LABEL]))].into());
     routes.unwrap_or_default().iter().map(|Route { host, path, port }| format!("{host}{path}->{port}{HTTPS}")).collect()

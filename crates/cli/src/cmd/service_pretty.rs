@@ -11,10 +11,10 @@ use serde_json::Value;
 use skep_units::{duration, size};
 use std::fmt::Write as _;
 
-/// Prints a service for people.
+/// Prints a service in human-readable form.
 ///
 /// # Errors
-/// The daemon's, when networks are looked up.
+/// The service's networks cannot be looked up.
 pub(crate) async fn print(client: &Client, service: &Value) -> Outcome {
     let mut networks = Vec::new();
     for network in list(&service["Spec"]["TaskTemplate"]["Networks"]) {
@@ -25,7 +25,7 @@ pub(crate) async fn print(client: &Client, service: &Value) -> Outcome {
     Ok(())
 }
 
-/// A service for people, laid out as docker does.
+/// Formats a service in Docker's `--pretty` layout.
 fn pretty(service: &Value, networks: &[String]) -> String {
     let (spec, task) = (&service["Spec"], &service["Spec"]["TaskTemplate"]);
     let mut out = format!("\nID:\t\t{}\nName:\t\t{}\n", text(&service["ID"]), text(&spec["Name"]));
@@ -65,7 +65,7 @@ fn texts(value: &Value) -> Vec<String> {
     list(value).map(text).collect()
 }
 
-/// A title, and each entry on a line of its own; nothing if there is none.
+/// Writes a title and one line per entry. Writes nothing if there are no entries.
 fn lines(out: &mut String, title: &str, entries: &[String]) {
     if !entries.is_empty() {
         out.push_str(title);
@@ -75,7 +75,7 @@ fn lines(out: &mut String, title: &str, entries: &[String]) {
     }
 }
 
-/// A title and words on one line; nothing if there is none.
+/// Writes a title and words on one line. Writes nothing if there are no words.
 fn line(out: &mut String, title: &str, words: &[String]) {
     if !words.is_empty() {
         let _ = writeln!(out, "{title}{}", words.join(" "));
@@ -122,7 +122,7 @@ fn placement(out: &mut String, placement: &Value) {
     }
 }
 
-/// `kind` is Update or Rollback.
+/// Writes the update or rollback config. `kind` is `Update` or `Rollback`.
 fn update_config(out: &mut String, kind: &str, config: &Value) {
     if config.is_null() {
         return;

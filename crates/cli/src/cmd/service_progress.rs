@@ -1,4 +1,4 @@
-//! The convergence display: one bar a task, until all run and stayed up for a while.
+//! Shows a service's convergence, with one bar per task, until all tasks are running and stable.
 
 use crate::cell::text;
 use crate::client::{filters, query, segment};
@@ -10,42 +10,42 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-/// More bars than this say nothing more than the overall line.
+/// Maximum number of task bars. Larger services only show the overall progress.
 const BARS_MAX: usize = 20;
 const POLL: Duration = Duration::from_millis(100);
 const MONITOR_DEFAULT: Duration = Duration::from_secs(5);
-/// Filter for tasks that are as their service's spec asks.
+/// The task filter for tasks that match their service's current spec.
 pub(crate) const UP_TO_DATE: &str = "_up-to-date=true";
 
 /// A service's progress at one poll.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Look {
-    /// Slots that are to have a task: replicas, completions, or nodes that have one.
+    /// The desired number of slots: replicas, job completions, or nodes that have a task.
     pub(crate) wanted: usize,
     pub(crate) running: usize,
-    /// Slots whose task ended well, with none to follow.
+    /// The number of slots whose task completed successfully and will not be restarted.
     pub(crate) over: usize,
-    /// Slots in which a task ended well, whatever follows.
+    /// The number of slots in which a task completed successfully, even if it is restarted.
     pub(crate) completed: usize,
-    /// Slot to (bar position, state or error).
+    /// The bar position and the state or error text of each slot.
     slots: BTreeMap<String, (u64, String)>,
     pub(crate) is_job: bool,
-    /// An update or rollback is under way.
+    /// Whether an update or rollback is in progress.
     pub(crate) updating: bool,
-    /// It shows only later which nodes are to have a task.
+    /// Whether the desired count is still incomplete, because it is not yet known which nodes get a task.
     pub(crate) partial: bool,
     /// The newest error of any task.
     pub(crate) error: Option<String>,
     /// Why the service waits for a volume.
     pub(crate) wait: Option<String>,
-    /// Why there is nothing more to wait for.
+    /// The reason why the service will not converge, if any.
     pub(crate) ended: Option<String>,
 }
 
-/// Waits until the service has converged, and shows how far it is.
+/// Waits until the service has converged, showing its progress.
 ///
 /// # Errors
-/// The update paused or was rolled back, a task failed for good, or the daemon's error.
+/// The update was paused or rolled back, a task failed permanently, or the daemon returns an error.
 pub(crate) async fn converge(client: &Client, id: &str, quiet: bool) -> Outcome {
     let live = !quiet && terminal::output_is_terminal();
     let display = live.then(Display::new);
@@ -64,7 +64,7 @@ pub(crate) async fn converge(client: &Client, id: &str, quiet: bool) -> Outcome 
             return Err(anyhow!("service {}: {message}", text(&service["Spec"]["Name"])).into());
         }
         let line = look.line();
-        // Without a terminal there are no bars that would show it.
+        // Print the reason explicitly, since there are no bars to show it without a terminal.
         let wait = look.wait.clone().filter(|_| !quiet && last_wait != look.wait);
         match (&display, wait) {
             (Some(display), Some(wait)) => display.verify(&wait),
@@ -78,7 +78,7 @@ pub(crate) async fn converge(client: &Client, id: &str, quiet: bool) -> Outcome 
             None => {}
         }
         told = line;
-        // What is done stays done: a job needs no time to prove itself.
+        // A completed job needs no monitoring period.
         if look.is_job && look.wanted > 0 && look.reached() {
             match &display {
                 Some(display) => display.verify("job complete"),
@@ -109,10 +109,10 @@ pub(crate) async fn converge(client: &Client, id: &str, quiet: bool) -> Outcome 
     }
 }
 
-/// A service by its name or id, and how far it is.
+/// Fetches a service by name or ID, together with its progress.
 ///
 /// # Errors
-/// The daemon's.
+/// The daemon returns an error.
 pub(crate) async fn read(client: &Client, name: &str) -> Outcome<(Value, Look)> {
     let service = client.get(&format!("/services/{}", segment(name))).await?;
     let given = [format!("service={}", text(&service["ID"])), UP_TO_DATE.to_owned()];
@@ -121,7 +121,7 @@ pub(crate) async fn read(client: &Client, name: &str) -> Outcome<(Value, Look)> 
     Ok((service, look))
 }
 
-/// How long tasks must stay up.
+/// Returns how long tasks must stay up before the service counts as converged.
 pub(crate) fn monitor(service: &Value) -> Duration {
     let given = service["Spec"]["UpdateConfig"]["Monitor"].as_u64().filter(|ns| *ns > 0);
     given.map_or(MONITOR_DEFAULT, Duration::from_nanos)
@@ -148,13 +148,13 @@ impl Look {
     }
 }
 
-/// Pure. `tasks` are the service's own that are as its spec asks (`UP_TO_DATE`).
+/// Computes a service's progress. `tasks` must be its up-to-date tasks (see `UP_TO_DATE`).
 pub(crate) fn look<'a>(service: &Value, tasks: impl Iterator<Item = &'a Value>) -> Look {
     let mode = &service["Spec"]["Mode"];
     let per_node = mode["Global"].is_object() || mode["GlobalJob"].is_object();
     let run = |of: &Value| of["JobIteration"]["Index"].as_u64().unwrap_or(0);
     let is_job = service["JobStatus"].is_object();
-    // Of each slot the task that counts: a job's result, else what is to run, else what ended last.
+    // Pick one task per slot: a job's completed task, else the one meant to run, else the newest.
     let weight = |task: &Value| (is_job && state(task) == "complete", is_wanted(task), text(&task["CreatedAt"]));
     let mut slots: BTreeMap<String, &Value> = BTreeMap::new();
     let mut completed = BTreeSet::new();
@@ -171,7 +171,7 @@ pub(crate) fn look<'a>(service: &Value, tasks: impl Iterator<Item = &'a Value>) 
             }
         }
         let newer = newest_error.is_none_or(|known| text(&task["CreatedAt"]) > text(&known["CreatedAt"]));
-        // One that is ready says when it starts, not what went wrong.
+        // The message of a task in desired state `ready` is its start time, not an error.
         if newer && task["DesiredState"] != "ready" && !text(&task["Status"]["Err"]).is_empty() {
             newest_error = Some(task);
         }
@@ -182,7 +182,7 @@ pub(crate) fn look<'a>(service: &Value, tasks: impl Iterator<Item = &'a Value>) 
     let number = mode["Replicated"]["Replicas"].as_u64().or_else(|| mode["ReplicatedJob"]["TotalCompletions"].as_u64());
     let updating = matches!(service["UpdateStatus"]["State"].as_str(), Some("updating" | "rollback_started"));
     let error = newest_error.map(|task| text(&task["Status"]["Err"]));
-    // While an update is under way it is the swarm that judges failures.
+    // During an update, the swarm's failure policy decides what a failed task means.
     let given_up = (failed && !updating).then(|| error.clone().unwrap_or_else(|| "its task failed".into()));
     let shown = |task: &Value| {
         let error = text(&task["Status"]["Err"]);
@@ -210,12 +210,12 @@ fn volume_wait<'a>(service: &Value, tasks: impl Iterator<Item = &'a Value>) -> O
     of_update.or_else(|| errors.find(|error| error.contains("volume ")))
 }
 
-/// Why the last update did not get to its end: it paused, or the swarm took it back.
+/// Returns the status message if the last update was paused or automatically rolled back.
 pub(crate) fn stopped_update(service: &Value) -> Option<String> {
     let update = &service["UpdateStatus"];
     let stopped = match update["State"].as_str() {
         Some("paused" | "rollback_paused") => true,
-        // Only after a rollback that a user asked for there is a spec to go back to.
+        // Only a user-requested rollback leaves a previous spec.
         Some("rollback_started" | "rollback_completed") => service["PreviousSpec"].is_null(),
         _ => false,
     };
@@ -226,16 +226,16 @@ fn state(task: &Value) -> &str {
     task["Status"]["State"].as_str().unwrap_or_default()
 }
 
-/// Nobody told it to stop, and nothing took its place.
+/// Whether a task's desired state is still active, meaning that it has not been stopped or replaced.
 fn is_wanted(task: &Value) -> bool {
     matches!(task["DesiredState"].as_str(), Some("running" | "ready" | "accepted" | "complete"))
 }
 
-/// It ended by itself, and if it is the last of its slot no other follows.
+/// Whether a task exited on its own and, if it is the last in its slot, will not be restarted.
 fn is_final(service: &Value, task: &Value) -> bool {
     let policy = &service["Spec"]["TaskTemplate"]["RestartPolicy"];
     let some = |field: &str| policy[field].as_u64().is_some_and(|number| number > 0);
-    // Attempts within a window are forgotten, and then there is another one.
+    // With a restart window, old attempts expire, so there is always another attempt.
     let limited = policy["Condition"] == "none" || (some("MaxAttempts") && !some("Window"));
     match state(task) {
         "complete" => task["DesiredState"] != "remove",
@@ -244,7 +244,7 @@ fn is_final(service: &Value, task: &Value) -> bool {
     }
 }
 
-/// Nine steps from new to running, and one more for a job's task.
+/// Maps a task state to a bar position: 1 for `new` up to 9 for `running`, and 10 for a job's `complete`.
 fn position(state: &str) -> u64 {
     let order = [
         "new",
@@ -268,7 +268,7 @@ struct Display {
     slots: RefCell<BTreeMap<String, ProgressBar>>,
 }
 
-/// Sets what a bar says, which draws it, only where that is news.
+/// Sets a bar's message only if it changed, to avoid a redraw.
 fn say(bar: &ProgressBar, text: &str) {
     if bar.message() != text {
         bar.set_message(text.to_owned());

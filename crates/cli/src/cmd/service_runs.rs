@@ -1,4 +1,4 @@
-//! `service run` and `service runs`: a job's runs.
+//! `service run` and `service runs`: start a job and list its runs.
 
 use super::service_progress::converge;
 use crate::cell::text;
@@ -19,7 +19,7 @@ const POLL: Duration = Duration::from_millis(200);
 const ERROR_STREAM: u8 = 3;
 /// The start of the daemon's message about missing logs.
 const INCOMPLETE: &[u8] = b"warning: incomplete log stream";
-/// A longer line of a terminal's output is printed in pieces.
+/// Longer lines of TTY output are printed in chunks.
 const LINE_BYTES_MAX: u64 = 4 << 20;
 
 async fn read(client: &Client, name: &str) -> Outcome<Value> {
@@ -30,7 +30,7 @@ fn runs(service: &Value) -> &[Value] {
     service["Skep"]["Schedule"]["Runs"].as_array().map_or(&[], Vec::as_slice)
 }
 
-/// Runs a job now, and ends with its exit code.
+/// Runs a job now, and exits with its exit code.
 pub(super) async fn run(client: &Client, flags: &Rollback) -> Outcome {
     let (name, before) = (&flags.service, read(client, &flags.service).await?);
     client.post(&format!("/services/{}/run", segment(name)), Value::Null).await?;
@@ -153,7 +153,7 @@ async fn print_output(client: &Client, task: &Value) -> Outcome<Option<String>> 
     Ok(None)
 }
 
-/// Splits off the daemon's error, which is a frame also at the end of a terminal's unframed output.
+/// Splits the daemon's error frame off the end of a line. The error is framed even in otherwise unframed TTY output.
 fn split_error_frame(line: &[u8]) -> (&[u8], Option<&[u8]>) {
     let is_frame = |at: &usize| {
         let rest = &line[*at..];

@@ -1,4 +1,4 @@
-//! Verbs that change how many tasks run, or run them anew: `service scale`, `stop`, `start`, `restart`.
+//! `service scale`, `stop`, `start` and `restart`: change the number of tasks or replace them.
 
 use super::for_each;
 use super::sequence::in_sequence;
@@ -14,7 +14,7 @@ use serde_json::Value;
 use skep_json::json;
 use std::cell::RefCell;
 
-/// Label of a stopped service: the replicas that `start` gives it back.
+/// The label that stores a stopped service's replica count, which `start` restores.
 const STOPPED_REPLICAS: &str = "skep.stopped-replicas";
 
 pub(crate) async fn scale(client: &Client, flags: &Scale) -> Outcome {
@@ -58,9 +58,9 @@ pub(crate) async fn start(client: &Client, flags: &Services) -> Outcome {
     .await
 }
 
-/// Edits the spec of each service, then waits for all that were changed. Goes on after a failure,
-/// and fails at the end if any did. `edit` gets what was given, which names the service before any
-/// `=`, and returns the line to print.
+/// Edits the spec of each service, then waits for the changed ones to converge. Continues after errors, and fails at
+/// the end if any occurred. `edit` receives the argument (`NAME` or `NAME=VALUE`) and the spec, and returns the line to
+/// print.
 async fn change_each(
     client: &Client,
     given: &[String],
@@ -99,7 +99,8 @@ fn replicas(name: &str, spec: &Value) -> Result<u64> {
     Ok(spec["Mode"]["Replicated"]["Replicas"].as_u64().unwrap_or(1))
 }
 
-/// No replicas, and a label that says how many there were. A stopped service stays as it is.
+/// Scales a spec to zero and stores the previous replica count in a label. An already stopped service is left
+/// unchanged.
 fn stopped(name: &str, spec: &mut Value) -> Result<()> {
     let count = replicas(name, spec)?;
     if count > 0 {
@@ -112,7 +113,7 @@ fn stopped(name: &str, spec: &mut Value) -> Result<()> {
     Ok(())
 }
 
-/// The replicas that the label remembers, unless somebody has scaled the service since.
+/// Restores the replica count stored by `stop`, unless the service has been scaled up since.
 fn started(name: &str, spec: &mut Value) -> Result<()> {
     let count = replicas(name, spec)?;
     let remembered = spec["Labels"].as_object_mut().and_then(|labels| labels.remove(STOPPED_REPLICAS));

@@ -1,4 +1,4 @@
-//! Flags of `service create` as a ServiceSpec; the flags that `update` shares.
+//! Converts the flags of `service create` to a `ServiceSpec`, including the flags shared with `service update`.
 
 use super::create::health;
 use crate::Client;
@@ -11,7 +11,7 @@ use anyhow::{Result, anyhow, bail};
 use serde_json::Value;
 use skep_json::json;
 
-/// The body of `POST /services/create`, without secrets and configs.
+/// Builds the body of `POST /services/create`, without secrets and configs.
 pub(crate) fn spec(flags: &Create) -> Result<Value> {
     flags.constraint.iter().try_for_each(|text| parse::constraint(text))?;
     let mut spec = json!({
@@ -47,7 +47,7 @@ pub(crate) fn spec(flags: &Create) -> Result<Value> {
     }
     apply(&mut spec, &flags.common)?;
     super::service_own::change_routes(&mut spec, &flags.publish, &[])?;
-    // Only jobs have a schedule, so it need not be said twice.
+    // A schedule implies job mode.
     if let (true, Some(replicas)) =
         (spec["Labels"]["skep.schedule"].is_string(), spec["Mode"]["Replicated"].get("Replicas"))
     {
@@ -59,7 +59,7 @@ pub(crate) fn spec(flags: &Create) -> Result<Value> {
     Ok(spec)
 }
 
-/// `gpu=2`, each kind once.
+/// Parses generic resource reservations such as `gpu=2`.
 pub(crate) fn generic_resources(given: &[String]) -> Result<Vec<Value>> {
     let one = |text: &String| {
         let (kind, count) = text
@@ -101,7 +101,7 @@ fn mode(flags: &Create) -> Result<Value> {
     })
 }
 
-/// `name:ip` as a line of /etc/hosts.
+/// Converts `name:ip` to the /etc/hosts format `ip name`.
 pub(crate) fn host(text: &str) -> Result<String> {
     parse::extra_host(text).map(|(name, ip)| format!("{ip} {name}"))
 }
@@ -118,7 +118,7 @@ pub(crate) fn preferences(given: &[String]) -> Result<Vec<Value>> {
         .collect()
 }
 
-/// `name`, or `name=x,alias=y,driver-opt=k=v`.
+/// Parses a `--network` value: `name`, or `name=x,alias=y,driver-opt=k=v`.
 pub(crate) fn network(text: &str) -> Result<Value> {
     if !text.contains('=') {
         return Ok(json!({"Target": text}));
@@ -214,7 +214,8 @@ pub(crate) fn apply(spec: &mut Value, flags: &Common) -> Result<()> {
     Ok(())
 }
 
-/// Another driver starts with the options that are given; without one, they join those that are there.
+/// Applies `--log-driver` and `--log-opt`. Setting a driver resets the options. Otherwise the options are merged into
+/// the existing ones.
 fn log_driver(task: &mut Value, flags: &Common) {
     match &flags.log_driver {
         Some(driver) => task["LogDriver"] = json!({"Name": driver, "Options": {}}),
@@ -270,7 +271,7 @@ fn container(container: &mut Value, flags: &Common) -> Result<()> {
     Ok(())
 }
 
-/// Words as a shell would split them, with quotes but without expansion.
+/// Splits text into words like a shell, honouring quotes but without expansion.
 pub(crate) fn split_words(text: &str) -> Vec<String> {
     let (mut words, mut word, mut quote, mut inside) = (Vec::new(), String::new(), None, false);
     for c in text.chars() {
@@ -295,7 +296,8 @@ pub(crate) fn split_words(text: &str) -> Vec<String> {
     words
 }
 
-/// `name`, or `source=x,target=y,uid=..,gid=..,mode=..`, with the object's id looked up.
+/// Parses a secret or config reference (`name`, or `source=x,target=y,uid=..,gid=..,mode=..`) and looks up the object's
+/// ID.
 pub(crate) async fn file_reference(client: &Client, given: &str, kind: &str) -> Outcome<Value> {
     let (mut source, mut target, mut uid, mut gid, mut mode) =
         (given.to_owned(), String::new(), "0".to_owned(), "0".to_owned(), 0o444);
@@ -324,7 +326,7 @@ pub(crate) async fn file_reference(client: &Client, given: &str, kind: &str) -> 
     }))
 }
 
-/// Drops keys, then sets those of `KEY=value`.
+/// Removes the `remove` keys from a JSON map, then inserts the `KEY=value` pairs in `add`.
 pub(super) fn change_map(map: &mut Value, add: &[String], remove: &[String]) {
     if add.is_empty() && remove.is_empty() {
         return;
@@ -364,7 +366,7 @@ mod tests {
         assert!(spec["RollbackConfig"].is_null());
     }
 
-    /// Checks what flags of `service update` make of the template that is there.
+    /// Checks how flags of `service update` change an existing task template.
     fn check(flags: &[&str], task: &Value, expect: &Value) {
         let words = ["skep", "service", "update"].iter().chain(flags).chain(&["web"]);
         let Verb::Service(Service::Update(flags)) = Skep::read(words).unwrap().verb else { panic!("{flags:?}") };

@@ -1,4 +1,4 @@
-//! `service update`: list edits on a spec that was read before. Pure but for look-ups by name.
+//! `service update`: applies the add and remove flags to an existing spec. Its only I/O is looking up objects by name.
 
 use super::service_spec::{
     apply, change_map, file_reference, generic_resources, host, network, ports, preferences, split_words,
@@ -13,7 +13,7 @@ use serde_json::Value;
 /// Applies all flags to `spec`.
 ///
 /// # Errors
-/// A malformed value, or a name that is not there.
+/// A value is malformed, or a named object does not exist.
 pub(crate) async fn edit(client: &Client, spec: &mut Value, flags: &Update) -> Outcome {
     apply(spec, &flags.common)?;
     if let Some(replicas) = flags.replicas {
@@ -69,7 +69,8 @@ pub(crate) async fn edit(client: &Client, spec: &mut Value, flags: &Update) -> O
     Ok(())
 }
 
-/// A target port can be published more than once, and stops being published as a whole.
+/// Applies `--publish-add` and `--publish-rm`. A target port can be published more than once, and removing it removes
+/// all its entries.
 fn published(list: &mut Value, flags: &Update) -> anyhow::Result<()> {
     let target = |port: &Value| format!("{}/{}", port["TargetPort"], text(&port["Protocol"]));
     let removed: Vec<String> = ports(&flags.publish_rm)?.iter().map(target).collect();
@@ -79,7 +80,7 @@ fn published(list: &mut Value, flags: &Update) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Lists and maps of the containers themselves.
+/// Applies the add and remove flags for the container spec's lists and maps.
 fn container(spec: &mut Value, flags: &Update) -> anyhow::Result<()> {
     change_map(&mut spec["Labels"], &flags.container_label_add, &flags.container_label_rm);
     change_map(&mut spec["Sysctls"], &flags.sysctl_add, &flags.sysctl_rm);
@@ -104,7 +105,7 @@ fn container(spec: &mut Value, flags: &Update) -> anyhow::Result<()> {
     hosts(&mut spec["Hosts"], flags)
 }
 
-/// Applies `--cap-add` and `--cap-drop`: each takes a capability off the other list; adding wins.
+/// Applies `--cap-add` and `--cap-drop`. Each removes the capability from the other list, and adding takes precedence.
 fn capabilities(spec: &mut Value, flags: &Update) {
     let name = |given: &str| {
         let name = given.to_ascii_uppercase();
@@ -119,7 +120,7 @@ fn capabilities(spec: &mut Value, flags: &Update) {
     }
 }
 
-/// Stored as `IP name`, asked for as `name:IP` or by the name alone.
+/// Applies `--host-add` and `--host-rm`. Entries are stored as `IP name`, and removed by `name:IP` or by name alone.
 fn hosts(list: &mut Value, flags: &Update) -> anyhow::Result<()> {
     let is_removed = |entry: &String| {
         let (ip, name) = entry.split_once(' ').unwrap_or((entry, ""));
@@ -131,13 +132,13 @@ fn hosts(list: &mut Value, flags: &Update) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Has every task replaced, whatever else changes.
+/// Forces all tasks to be replaced, by incrementing `ForceUpdate`.
 pub(super) fn replace_tasks(spec: &mut Value) {
     let forced = &mut spec["TaskTemplate"]["ForceUpdate"];
     *forced = (forced.as_u64().unwrap_or(0) + 1).into();
 }
 
-/// Sets the number of replicas, or of completions of a job; `None` in other modes.
+/// Sets the number of replicas, or a job's total completions. Returns `None` for global modes.
 pub(crate) fn set_count(spec: &mut Value, count: u64) -> Option<()> {
     for (mode, field) in [("Replicated", "Replicas"), ("ReplicatedJob", "TotalCompletions")] {
         if !spec["Mode"][mode].is_null() {
@@ -148,12 +149,12 @@ pub(crate) fn set_count(spec: &mut Value, count: u64) -> Option<()> {
     None
 }
 
-/// A list whose entries are their own keys.
+/// Adds and removes entries in a JSON list of strings.
 fn change_texts(list: &mut Value, add: &[String], remove: &[String]) {
     change_list(list, add.iter().cloned().map(Value::from).collect(), remove, text);
 }
 
-/// Drops entries whose key is removed or replaced, then appends.
+/// Edits a JSON list: drops the entries whose key is removed or re-added, then appends `add`.
 fn change_list(list: &mut Value, add: Vec<Value>, remove: &[String], key: impl Fn(&Value) -> String) {
     if add.is_empty() && remove.is_empty() {
         return;
@@ -194,7 +195,7 @@ mod tests {
         assert_eq!(list, json!(["A=3"]));
     }
 
-    /// Checks what flags make of a container's spec.
+    /// Checks how flags change a container spec.
     fn check(flags: &[&str], mut spec: Value, expect: &Value) {
         let words = ["skep", "service", "update"].iter().chain(flags).chain(&["web"]);
         let Verb::Service(Service::Update(parsed)) = Skep::read(words).unwrap().verb else { panic!("{flags:?}") };

@@ -1,4 +1,4 @@
-//! Verbs on the swarm itself.
+//! The `swarm` subcommands.
 
 use super::{swarm_backup, swarm_ca, swarm_lock};
 use crate::cell::text;

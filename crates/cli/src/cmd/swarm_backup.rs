@@ -1,4 +1,4 @@
-//! The whole swarm in a file, and back.
+//! `swarm backup` and `swarm restore`: save the swarm's state to a file and restore it.
 
 use super::secret_text::{read_old_passphrases, read_passphrase};
 use super::swarm_lock::ask;
@@ -19,7 +19,7 @@ use tokio::io::AsyncWriteExt;
 
 const SECRET_HEADER: &str = "X-Skep-Secret";
 const FILE_MODE: u32 = 0o600;
-/// Stands for standard input or output in place of a file.
+/// The file name that means stdin or stdout.
 const STANDARD: &str = "-";
 
 pub(crate) async fn backup(client: &Client, flags: &Backup) -> Outcome {
@@ -74,7 +74,7 @@ fn restored(id: &str) -> Outcome {
     Ok(())
 }
 
-/// Gives the node's id.
+/// Restores the swarm with one passphrase or unlock key, and returns the node ID.
 async fn restore_with(client: &Client, flags: &Restore, backup: &Bytes, secret: &str) -> Outcome<String> {
     let path = format!(
         "/swarm/restore{}",
@@ -92,8 +92,10 @@ async fn restore_with(client: &Client, flags: &Restore, backup: &Bytes, secret: 
     Ok(serde_json::from_slice(&bytes)?)
 }
 
+/// Prompts for a passphrase.
+///
 /// # Errors
-/// Nobody answers, and the flag that helps then.
+/// No passphrase is entered. The message suggests `--passphrase-file`.
 async fn prompted(prompt: &'static str, what: &str) -> anyhow::Result<String> {
     let answer = tokio::task::spawn_blocking(move || ask(prompt)).await?;
     answer.map_err(|error| anyhow!("{error}: {what} needs a passphrase, which --passphrase-file FILE reads"))

@@ -1,4 +1,4 @@
-//! The swarm's root certificate: showing it, and replacing it while all nodes watch.
+//! `swarm ca`: shows the swarm's root certificate, or rotates it and shows the nodes' progress.
 
 use crate::cell::text;
 use crate::client::query;
@@ -74,7 +74,7 @@ fn check(flags: &Ca) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Each `protocol=cfssl,url=https://host/sign[,cacert=FILE][,key=value]`.
+/// Parses `--external-ca` values of the form `protocol=cfssl,url=https://host/sign[,cacert=FILE][,key=value]`.
 pub(crate) fn external_cas(texts: &[String]) -> anyhow::Result<Vec<Value>> {
     texts.iter().map(|text| external_ca(text)).collect()
 }
@@ -121,7 +121,7 @@ fn print_root(swarm: &Value) -> Outcome {
     Ok(())
 }
 
-/// The progress of the nodes.
+/// The progress of a root CA rotation across the nodes.
 #[derive(Debug, PartialEq, Eq)]
 struct Look {
     digest: String,
@@ -131,7 +131,7 @@ struct Look {
     done: bool,
 }
 
-/// Waits until every node has a certificate of the new root and trusts only that.
+/// Waits until every node has a certificate from the new root CA and trusts only that root.
 async fn watch(client: &Client, quiet: bool) -> Outcome {
     let mut display = (!quiet).then(Display::new);
     loop {
@@ -159,13 +159,13 @@ fn look(swarm: &Value, nodes: &Value) -> Look {
     let certs = count(&["CertIssuerPublicKey", "CertIssuerSubject"]);
     let trusting = count(&["TrustRoot"]);
     let in_progress = swarm["RootRotationInProgress"] == true || certs < total;
-    // While certificates are on the way, no root has been replaced for good.
+    // No trust root counts as rotated while certificates are still being reissued.
     let roots = if in_progress { 0 } else { trusting };
     let digest = format!("sha256:{}", hex::encode(Sha256::digest(root.as_bytes())));
     Look { digest, certs, roots, total, done: !in_progress && trusting == total }
 }
 
-/// Two bars on a terminal; a line for each change elsewhere.
+/// Shows rotation progress: two bars on a terminal, otherwise a message for each change.
 struct Display {
     bars: Option<[ProgressBar; 3]>,
     told: String,

@@ -1,4 +1,4 @@
-//! Unlocking managers, and the key for it.
+//! `swarm unlock` and `swarm unlock-key`.
 
 use super::secret_text::without_line_end;
 use crate::cell::text;
@@ -9,7 +9,7 @@ use anyhow::anyhow;
 use skep_json::json;
 use std::io::{BufRead, Write};
 
-/// Longest line taken for a key.
+/// Maximum length of a key that is read from input.
 const KEY_BYTES_MAX: u64 = 1024;
 
 pub(crate) async fn unlock(client: &Client) -> Outcome {
@@ -46,8 +46,10 @@ pub(crate) async fn unlock_key(client: &Client, flags: &UnlockKey) -> Outcome {
     Ok(())
 }
 
+/// Fetches the swarm's unlock key.
+///
 /// # Errors
-/// The daemon's, or that there is none.
+/// No unlock key is set, or the daemon returns an error.
 pub(crate) async fn read_key(client: &Client) -> Outcome<String> {
     let key = text(&client.get("/swarm/unlockkey").await?["UnlockKey"]);
     if key.is_empty() { Err(anyhow!("no unlock key is set").into()) } else { Ok(key) }
@@ -61,10 +63,10 @@ pub(crate) fn print_key(key: &str) {
     );
 }
 
-/// A line that a terminal does not show while it is typed.
+/// Reads a line from stdin, without echo on a terminal.
 ///
 /// # Errors
-/// The end of standard input.
+/// The input is empty.
 pub(crate) fn ask(prompt: &str) -> anyhow::Result<String> {
     let hidden = terminal::Hidden::enter();
     if hidden.is_some() {
@@ -76,7 +78,7 @@ pub(crate) fn ask(prompt: &str) -> anyhow::Result<String> {
     if hidden.is_some() {
         eprintln!();
     }
-    // It may come from a file, with the mark that an editor put before it.
+    // Input redirected from a file may start with a byte order mark.
     let line = without_line_end(&line).to_owned();
     if line.is_empty() { Err(anyhow!("nothing was given")) } else { Ok(line) }
 }

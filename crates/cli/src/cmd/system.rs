@@ -1,4 +1,4 @@
-//! Verbs on the daemon and the machine.
+//! The `system` subcommands.
 
 use super::confirm;
 use crate::cell::text;
@@ -26,7 +26,7 @@ pub(crate) async fn dispatch(client: &Client, verb: System) -> Outcome {
     }
 }
 
-/// Prints an object of this type as `--format` asks.
+/// Prints an object according to `--format`. `kind` is its Go type name for templates.
 fn show(kind: &str, value: &Value, format: &str) -> Outcome {
     match format {
         "json" => println!("{value}"),
@@ -138,7 +138,7 @@ pub(crate) async fn info(client: &Client, format: &str) -> Outcome {
     Ok(())
 }
 
-/// Adds `ClientInfo`, for templates.
+/// Adds the `ClientInfo` field to an `/info` response, for format templates.
 fn with_client(mut info: Value) -> Value {
     info["ClientInfo"] = json!({
         "Debug": false, "Context": "default", "Version": env!("CARGO_PKG_VERSION"), "Os": std::env::consts::OS,
@@ -171,10 +171,11 @@ fn swarm_section(swarm: &Value) {
     }
 }
 
-/// A time as the API wants it: a span counts back from now; RFC 3339 and unix seconds stay points.
+/// Converts a time argument to the API's Unix timestamp format. Accepts a duration before `now`, RFC 3339 or Unix
+/// seconds.
 ///
 /// # Errors
-/// Neither a span nor a time.
+/// The argument is neither a duration nor a time.
 pub(crate) fn point_in_time(given: &str, now: DateTime<Utc>) -> anyhow::Result<String> {
     if given.is_empty() || given.parse::<f64>().is_ok() {
         return Ok(given.to_owned());
@@ -199,8 +200,8 @@ pub(crate) async fn events(client: &Client, flags: &Events) -> Outcome {
         "" | "json" => None,
         template => {
             let format = Format::parse(template).map_err(malformed)?;
-            // A template that names what no event has fails now, and not at the first event. What a function
-            // says of an event without content is no such fault.
+            // Render an empty event, so that unknown fields fail now rather than at the first event. Ignore function
+            // errors, which the empty event itself may cause.
             match format.render("events.Message", &json!({})) {
                 Err(error) if !error.to_string().contains("error calling") => return Err(malformed(error)),
                 _ => {}
@@ -234,7 +235,7 @@ fn event_line(event: &Value) -> String {
     format!("{at} {} {} {}{tail}", text(&event["Type"]), text(&event["Action"]), text(&event["Actor"]["ID"]))
 }
 
-/// `prune` of one kind.
+/// Prunes one kind of object, after asking for confirmation.
 pub(crate) async fn prune_kind(client: &Client, kind: &str, flags: &PruneFlags, warning: &str) -> Outcome {
     if !confirm(flags.force, warning) {
         return Ok(());
@@ -301,7 +302,7 @@ async fn prune(client: &Client, flags: &SystemPrune) -> Outcome {
     if flags.volumes {
         kinds.insert(2, ("volumes", given));
     }
-    // Caches have no labels.
+    // Build caches have no labels, so prune them only if there is no label filter.
     let ages: Vec<String> = flags.filter.iter().filter(|filter| filter.starts_with("until=")).cloned().collect();
     if ages.len() == flags.filter.len() {
         let all = if flags.all { "1" } else { "" };
@@ -315,7 +316,7 @@ async fn prune(client: &Client, flags: &SystemPrune) -> Outcome {
     if is_whole { Ok(()) } else { Err(crate::Failure::Code(1)) }
 }
 
-/// Prunes each kind with its options below the path `place`; returns the bytes freed.
+/// Prunes each kind with its query options under the API path prefix `place`. Returns the bytes freed.
 async fn prune_at(client: &Client, place: &str, kinds: &[(&str, String)]) -> Outcome<f64> {
     let mut reclaimed = 0.0;
     for (kind, options) in kinds {
@@ -326,7 +327,7 @@ async fn prune_at(client: &Client, place: &str, kinds: &[(&str, String)]) -> Out
     Ok(reclaimed)
 }
 
-/// Prunes one node after the other, also past one that fails; returns the bytes freed, and whether none did.
+/// Prunes all nodes in turn, continuing after errors. Returns the bytes freed, and whether every node succeeded.
 async fn prune_nodes(client: &Client, kinds: &[(&str, String)]) -> Outcome<(f64, bool)> {
     let mut nodes = client.get("/nodes").await?.as_array().cloned().unwrap_or_default();
     nodes.sort_by_key(|node| text(&node["Description"]["Hostname"]));

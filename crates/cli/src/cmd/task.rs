@@ -23,10 +23,11 @@ const COLUMNS: [(&str, &str); 8] = [
     ("Ports", "PORTS"),
 ];
 
-/// Prints the tasks of services or nodes (`kind`); what is missing is told, and fails at the end.
+/// Prints the tasks of the named services or nodes (`kind`). Missing objects are reported and make the command fail at
+/// the end.
 ///
 /// # Errors
-/// The daemon's, or a malformed filter or template.
+/// A filter or template is malformed, or the daemon returns an error.
 pub(crate) async fn print_of(
     client: &Client,
     names: &[String],
@@ -52,10 +53,10 @@ pub(crate) async fn print_of(
     all_found
 }
 
-/// Prints tasks grouped by slot, the newest of each first.
+/// Prints tasks grouped by slot, newest first within each slot.
 ///
 /// # Errors
-/// The daemon's, or a malformed template.
+/// The template is malformed, or the daemon returns an error.
 pub(crate) async fn print(client: &Client, mut tasks: Vec<Value>, flags: &ListFlags, resolve: bool) -> Outcome {
     let names = if resolve { Names::fetch(client).await? } else { Names::default() };
     tasks.sort_by(|a, b| {
@@ -64,7 +65,7 @@ pub(crate) async fn print(client: &Client, mut tasks: Vec<Value>, flags: &ListFl
     });
     let mut previous = String::new();
     let mut rows = Vec::new();
-    // Templates get the name alone.
+    // Only tables indent the names of older tasks. Templates get the plain name.
     let format = asked_for(&flags.format, &raw::TASKS, false);
     let is_table = !flags.quiet && (format.is_empty() || format.starts_with("table"));
     for task in &tasks {
@@ -136,7 +137,7 @@ impl Names {
         })
     }
 
-    /// `web.1`, or `agent.<node id>` for a global service.
+    /// Returns a task's display name: `web.1`, or `agent.<node id>` for a global service.
     fn task(&self, task: &Value) -> String {
         let service = text(&task["ServiceID"]);
         let service = self.services.get(&service).cloned().unwrap_or(service);
@@ -151,7 +152,7 @@ impl Names {
     }
 }
 
-/// Orders `web.2` before `web.10`.
+/// Compares strings in natural order, so that `web.2` sorts before `web.10`.
 pub(crate) fn natural(a: &str, b: &str) -> std::cmp::Ordering {
     fn key(text: &str) -> Vec<(u64, String)> {
         let mut parts = Vec::new();

@@ -1,4 +1,4 @@
-//! `volume backup` and `restore`.
+//! `volume backup` and `volume restore`.
 
 use super::volume_swarm::{Copy, choose, copies, copies_if_manager, meant, missing, recorded};
 use crate::cell::text;
@@ -12,22 +12,23 @@ use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::Value;
 use tokio::io::AsyncRead;
 
-/// Names the volume that has the content which a restore has replaced.
+/// Response header that names the volume holding the data replaced by a restore.
 const REPLACED_HEADER: &str = "Skep-Replaced-Volume";
 
 /// The copy of a volume that a command reads or writes.
 struct Place {
-    /// The API's path of its content.
+    /// The API path for the volume's content.
     path: String,
     node_id: String,
-    /// The swarm's volumes; `None` on a node that is no manager.
+    /// All volume copies in the swarm, or `None` if this node is not a manager.
     swarm: Option<Vec<Copy>>,
-    /// This node is a worker, which does not know the swarm's records.
+    /// Whether this node is a worker, which has no access to the swarm's volume records.
     is_worker: bool,
 }
 
 impl Place {
-    /// Finds the copy on the node that was named, else the current one, else the one here, else the only one.
+    /// Selects a volume's copy, in order of preference: on the named node, the current copy, the local copy, the only
+    /// copy.
     async fn find(client: &Client, volume: &str, node: Option<&String>) -> Outcome<Self> {
         let info = client.get("/info").await?;
         let own_id = text(&info["Swarm"]["NodeID"]);
@@ -77,7 +78,7 @@ async fn default_node(client: &Client, all: &[Copy], volume: &str, own_id: &str)
     }
 }
 
-/// Refuses a backup of a copy that services do not use, unless the user has named its node.
+/// Rejects a backup of a copy that services do not use, unless the user named its node.
 async fn check_source(client: &Client, place: &Place, flags: &VolumeBackup) -> Outcome {
     let volume = &flags.volume;
     if place.is_worker {
@@ -129,7 +130,7 @@ async fn check_source(client: &Client, place: &Place, flags: &VolumeBackup) -> O
     Ok(())
 }
 
-/// Counts bytes on standard error, if that is a terminal.
+/// Creates a byte counter that is shown on stderr if that is a terminal.
 fn meter() -> ProgressBar {
     let style =
         ProgressStyle::with_template("{bytes} in {elapsed}").unwrap_or_else(|_| ProgressStyle::default_spinner());
@@ -178,7 +179,7 @@ pub(super) async fn restore(client: &Client, flags: &VolumeRestore) -> Outcome {
     if let Some(kept) = response.headers().get(REPLACED_HEADER).and_then(|name| name.to_str().ok()) {
         eprintln!("The previous content is kept as volume {kept} on the same node, until you remove it.");
     }
-    // With --force the user expects a volume, so its name may be mistyped.
+    // `--force` implies that the user expected an existing volume, so the name may be mistyped.
     let is_named = |copy: &Copy| copy.name() == flags.volume;
     if flags.force && place.swarm.as_ref().is_some_and(|all| !all.iter().any(is_named)) {
         eprintln!("WARNING: there was no volume {}, so it was created.", flags.volume);
@@ -190,7 +191,7 @@ pub(super) async fn restore(client: &Client, flags: &VolumeRestore) -> Outcome {
     Ok(())
 }
 
-/// Makes a restored copy the current one if that is lost. Says so if services go on using another.
+/// Makes a restored copy the current one if the current copy is lost. Warns if services keep using another copy.
 async fn settle_restored(client: &Client, place: &Place, flags: &VolumeRestore) -> Outcome {
     let volume = &flags.volume;
     let all = copies(client).await?;

@@ -1,4 +1,5 @@
-//! Names the data of services that `volume rm`, `volume prune` and `node rm` would lose, and asks a user at a terminal.
+//! Warns about service data that `volume rm`, `volume prune` and `node rm` would destroy, and asks for confirmation on
+//! a terminal.
 
 use super::confirm;
 use super::volume_swarm::{Copy, copies_if_manager};
@@ -9,7 +10,8 @@ use crate::{Client, Outcome, terminal};
 use anyhow::anyhow;
 use serde_json::Value;
 
-/// A script never gets a question, even if it was started from a terminal and only its output is captured.
+/// Whether to prompt the user. Both stdin and stdout must be terminals, so that scripts that capture the output are
+/// never prompted.
 fn may_ask(force: bool) -> bool {
     !force && terminal::input_is_terminal() && terminal::output_is_terminal()
 }
@@ -26,7 +28,7 @@ pub(super) async fn confirm_volume_removal(client: &Client, flags: &RemoveFlags)
     Err(anyhow!("nothing was removed").into())
 }
 
-/// Returns the text of the question that `volume prune` asks anyway.
+/// Returns the warning for the confirmation prompt of `volume prune`.
 pub(super) async fn prune_warning(client: &Client, flags: &PruneFlags) -> Outcome<String> {
     if !flags.all {
         return Ok("This will remove anonymous local volumes not used by at least one container.".to_owned());
@@ -48,7 +50,7 @@ fn describe_removal(lost: &[(String, String)]) -> String {
     )
 }
 
-/// Lists this node's volumes that no container keeps and that have a service's current data, each with its facts.
+/// Lists this node's unused volumes that hold a service's current data, each with a description.
 async fn removable_service_data(client: &Client, labels: &[String]) -> Outcome<Vec<(String, String)>> {
     let given = [labels, &["dangling=true".to_owned()]].concat();
     let unused = client.get(&format!("/volumes{}", query(&[("filters", &filters(&given)?)]))).await?;
@@ -60,7 +62,7 @@ async fn removable_service_data(client: &Client, labels: &[String]) -> Outcome<V
                 |copy: &&Copy| copy.may_be_newest() && copy.node_id() == own_id && volume["Name"] == copy.name();
             all.iter().find(is_it).map(facts_of)
         }
-        // A worker has only what its own tasks and the leader have noted with the volume.
+        // A worker only has the status that its tasks and the leader recorded on the volume.
         None => {
             let used_by = volume["Status"]["UsedBy"].as_str().filter(|_| volume["Status"]["StaleSince"].is_null());
             used_by.map(|slot| format!("last used by {slot}"))
@@ -78,13 +80,13 @@ fn facts_of(copy: &Copy) -> String {
     facts.into_iter().filter(|fact| !fact.is_empty()).collect::<Vec<_>>().join(", ")
 }
 
-/// Asks at a terminal, and warns elsewhere, if the nodes have the current copy of a volume.
+/// Asks for confirmation if the nodes hold the current copy of a volume. Only warns if there is no terminal.
 pub(super) async fn confirm_node_removal(client: &Client, nodes: &[String], force: bool) -> Outcome {
     let mut current = copies_if_manager(client).await?.unwrap_or_default();
     current.retain(Copy::may_be_newest);
     let mut lines = String::new();
     for name in nodes.iter().filter(|_| !current.is_empty()) {
-        // The removal itself reports a node that is not found.
+        // The removal itself reports a missing node.
         let Ok(node) = client.get(&format!("/nodes/{}", segment(name))).await else { continue };
         for copy in current.iter().filter(|copy| node["ID"] == copy.node_id()) {
             lines.push_str(&format!("\n  - {} on {} ({})", copy.name(), copy.node(), facts_of(copy)));

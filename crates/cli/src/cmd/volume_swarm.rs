@@ -1,4 +1,4 @@
-//! `volume ls --swarm`, `move`, `use` and `abandon`: the verbs on the swarm's records of volumes.
+//! `volume ls --swarm`, `move`, `use` and `abandon`: the subcommands for the swarm's volume records.
 
 use super::for_each;
 use crate::cell::text;
@@ -15,7 +15,7 @@ use std::time::Duration;
 
 const POLL: Duration = Duration::from_millis(200);
 
-/// One row of the swarm's list of volumes.
+/// One copy of a volume, as a row of the swarm's volume list.
 #[derive(Debug, Clone)]
 pub(super) struct Copy(Value);
 
@@ -46,22 +46,22 @@ impl Copy {
         self.0["Copy"] == "stale"
     }
 
-    /// Whether removing it may lose a service's newest data.
+    /// Whether removing this copy may lose a service's newest data.
     pub(super) fn may_be_newest(&self) -> bool {
         self.is_current() || self.0["Copy"] == "unknown"
     }
 
-    /// Whether the row stands for a current copy that is gone.
+    /// Whether the row represents a current copy that no longer exists.
     pub(super) fn is_missing(&self) -> bool {
         self.0["Copy"] == "missing"
     }
 
-    /// Whether the row stands for a volume that was abandoned, and that no task has created again.
+    /// Whether the row represents an abandoned volume that no task has recreated yet.
     pub(super) fn is_abandoned(&self) -> bool {
         self.0["Copy"] == "new" && self.node_id().is_empty()
     }
 
-    /// Whether a node has it in full.
+    /// Whether the copy is complete on its node.
     pub(super) fn exists(&self) -> bool {
         !matches!(self.0["Copy"].as_str(), Some("missing" | "new" | "arriving"))
             && self.0["Move"]["Phase"] != "removing"
@@ -75,7 +75,7 @@ impl Copy {
         self.0["Services"].as_array().into_iter().flatten().map(text).collect()
     }
 
-    /// Names the services that use it, else the slot that did so last.
+    /// Returns the services that use the volume, or else the slot that last used it.
     pub(super) fn owner(&self) -> String {
         let last_user = text(&self.0["LastUser"]);
         match self.services().join(", ") {
@@ -114,7 +114,7 @@ pub(super) async fn copies(client: &Client) -> Outcome<Vec<Copy>> {
     Ok(listed.as_array().into_iter().flatten().cloned().map(Copy).collect())
 }
 
-/// The same, or `None` on a node that is no manager.
+/// Lists all volume copies in the swarm. Returns `None` if this node is not a manager.
 pub(super) async fn copies_if_manager(client: &Client) -> Outcome<Option<Vec<Copy>>> {
     match copies(client).await {
         Err(Failure::Api(error)) if matches!(error.status, 404 | 503) => Ok(None),
@@ -144,7 +144,7 @@ pub(super) async fn list(client: &Client, flags: &ListFlags) -> Outcome {
     Listing { columns: &columns, rows, id: "Name", formats: raw::NONE }.print(&flags.format, flags.quiet)
 }
 
-/// Names the volumes that cannot leave a node which was just drained, since their tasks keep running there.
+/// Warns about volumes that cannot leave a node that was just drained, since their tasks keep running there.
 pub(super) async fn warn_of_blocked_drain(client: &Client, node: &str) -> Outcome {
     let all = copies_if_manager(client).await?.unwrap_or_default();
     let mut blocked = all.iter().filter_map(|copy| Some((copy, copy.0["DrainObstacle"].as_str()?))).peekable();
@@ -159,9 +159,9 @@ pub(super) async fn warn_of_blocked_drain(client: &Client, node: &str) -> Outcom
     Ok(())
 }
 
-/// Tells a compose project that the data of a former stack of its name is on another node.
+/// Warns if a previous stack with the compose project's name left its volumes on another node.
 pub(super) async fn warn_of_data_elsewhere(client: &Client, project: &str) -> Outcome {
-    // A proxy in front of the daemon may refuse the path, and the project must start all the same.
+    // A proxy in front of the daemon may reject this path, which must not stop the project.
     let Ok(mut all) = copies(client).await else { return Ok(()) };
     all.retain(|copy| copy.is_current() && copy.name().starts_with(&format!("{project}_")));
     if all.is_empty() {
@@ -210,7 +210,8 @@ pub(super) async fn abandon(client: &Client, flags: &VolumeAbandon) -> Outcome {
     .await
 }
 
-/// Lists the current copies of that name, present or missing. If services use some of them, the others are left out.
+/// Lists the current copies of volumes named `volume`, whether present or missing. If services use some of them, only
+/// those are returned.
 pub(super) fn recorded<'a>(all: &'a [Copy], volume: &str) -> Vec<&'a Copy> {
     let mut found: Vec<&Copy> =
         all.iter().filter(|copy| copy.name() == volume && (copy.is_current() || copy.is_missing())).collect();
@@ -220,7 +221,8 @@ pub(super) fn recorded<'a>(all: &'a [Copy], volume: &str) -> Vec<&'a Copy> {
     found
 }
 
-/// Picks the copy that a user means by a volume's name: the current one, else the only one. `flag` names a node.
+/// Resolves a volume name to the current copy, or else the only copy. If several match, the error suggests `flag` to
+/// choose a node.
 pub(super) fn meant<'a>(all: &'a [Copy], volume: &str, flag: &str) -> Outcome<Option<&'a Copy>> {
     let mut found = recorded(all, volume);
     if found.is_empty() {
@@ -258,7 +260,7 @@ pub(super) async fn move_to(client: &Client, flags: &VolumeMove) -> Outcome {
     Ok(())
 }
 
-/// Tells of each phase of a move until it is over.
+/// Prints each phase of a volume move until it finishes.
 async fn follow_move(client: &Client, volume: &str, begun: &Value) -> Outcome {
     let mut told = String::new();
     loop {
@@ -278,7 +280,8 @@ async fn follow_move(client: &Client, volume: &str, begun: &Value) -> Outcome {
     }
 }
 
-/// A move also leaves the list when its node is removed, or when a drain begins another after its failure.
+/// Checks that the volume reached its target. A move also disappears from the list if its node is removed, or if it
+/// failed and a drain started another.
 fn check_arrival(all: &[Copy], volume: &str, begun: &Value) -> Outcome {
     // A manager of version 0.3 does not name the target.
     let Some(target) = begun["ToNodeID"].as_str() else { return Ok(()) };

@@ -1,4 +1,4 @@
-//! A context as a file, for another machine: `meta.json` and the keys below `tls`.
+//! Exports and imports a context as a tar archive with `meta.json` and the keys under `tls`.
 
 use super::{Context, TlsFile};
 use anyhow::{Context as _, Result, bail};
@@ -6,13 +6,13 @@ use std::io::{Read, Write};
 use std::path::Path;
 use tar::{EntryType, Header};
 
-/// A context is a few lines and three keys.
+/// Maximum size of a file in the archive. A context has only a little metadata and three keys.
 const FILE_BYTES_MAX: u64 = 10 << 20;
 
 /// Writes a context as a tar archive.
 ///
 /// # Errors
-/// The receiver refuses.
+/// Writing fails.
 pub(crate) fn pack(context: &Context, to: impl Write) -> Result<()> {
     let mut archive = tar::Builder::new(to);
     let mut add = |path: &str, kind: EntryType, mode: u32, content: &[u8]| {
@@ -34,10 +34,10 @@ pub(crate) fn pack(context: &Context, to: impl Write) -> Result<()> {
     Ok(())
 }
 
-/// Reads a context from a tar archive and gives it a name.
+/// Reads a context from a tar archive and names it `name`.
 ///
 /// # Errors
-/// It is no such archive, or holds what no context has.
+/// The input is not a context archive, or contains unexpected files.
 pub(crate) fn unpack(name: &str, from: impl Read) -> Result<Context> {
     let mut context = None;
     let mut tls = Vec::new();

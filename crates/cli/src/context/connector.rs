@@ -1,4 +1,4 @@
-//! TLS connectors made from a context's keys.
+//! Builds TLS connectors from a context's keys.
 
 use super::Context;
 use crate::client::tls::connector;

@@ -1,5 +1,6 @@
-//! Contexts: daemons by name, in the store that docker's clients share (`~/.docker/contexts`). Which one is in use
-//! each client keeps for itself: whoever has both daemons must not reach the other's by surprise.
+//! Contexts: named daemon endpoints, kept in the store shared with Docker clients (`~/.docker/contexts`). skep tracks
+//! its current context separately from Docker, so that a user with both daemons does not reach the wrong one by
+//! accident.
 
 mod archive;
 mod connector;
@@ -16,20 +17,20 @@ use tokio_rustls::TlsConnector;
 /// The settings that select the daemon, each empty if unset.
 #[derive(Debug, Default, Clone)]
 pub(crate) struct Said {
-    /// `--host`
+    /// The `--host` flag.
     pub(crate) host: String,
-    /// `--context`
+    /// The `--context` flag.
     pub(crate) context: String,
-    /// `SKEP_HOST` or `DOCKER_HOST`
+    /// The `SKEP_HOST` or `DOCKER_HOST` environment variable.
     pub(crate) host_variable: String,
-    /// `SKEP_CONTEXT`
+    /// The `SKEP_CONTEXT` environment variable.
     pub(crate) context_variable: String,
-    /// `context use`
+    /// The context selected with `context use`.
     pub(crate) used: String,
 }
 
 impl Said {
-    /// Reads them from the command line, the environment and the user's configuration.
+    /// Reads the settings from the command line, the environment and the user's configuration.
     pub(crate) fn here(flags: &Skep) -> Self {
         let variable = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
         Self {
@@ -41,7 +42,8 @@ impl Said {
         }
     }
 
-    /// The name of the context that counts: what is nearest to the command wins.
+    /// Returns the name of the active context. Flags take precedence over the environment, which takes precedence over
+    /// `context use`.
     pub(crate) fn current(&self) -> &str {
         let names = match (self.context.as_str(), self.host.as_str(), self.host_variable.as_str()) {
             ("", "", "") => [self.context_variable.as_str(), &self.used],
@@ -52,11 +54,11 @@ impl Said {
     }
 }
 
-/// The daemon's address and the TLS for it by its context, the flags and the environment. No address where the
-/// environment or the default says it.
+/// Resolves the daemon's address and TLS connector from the context, flags and environment. The address is `None` if
+/// the environment or the default applies.
 ///
 /// # Errors
-/// There is no such context, or a key cannot be used.
+/// The context does not exist, or a key cannot be used.
 pub(crate) fn endpoint(said: &Said, flags: &TlsFlags) -> Result<(Option<String>, Option<TlsConnector>)> {
     if !said.host.is_empty() && !said.context.is_empty() {
         bail!("conflicting options: cannot specify both --host and --context");
@@ -67,7 +69,7 @@ pub(crate) fn endpoint(said: &Said, flags: &TlsFlags) -> Result<(Option<String>,
     }
     let context = match Store::open()?.get(name) {
         Ok(context) => context,
-        // Nobody asked for it just now, and the daemon of this machine is there without it.
+        // The stored context was not requested for this command, so fall back to the local daemon.
         Err(error) if name == said.used && said.context.is_empty() && said.context_variable.is_empty() => {
             eprintln!("WARNING: the default context is used: {error:#}");
             return Ok((None, None));

@@ -1,4 +1,4 @@
-//! The files of the contexts.
+//! On-disk storage of contexts.
 
 use crate::docker_config;
 use anyhow::{Result, anyhow, bail};
@@ -11,13 +11,13 @@ use std::io::ErrorKind;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
-/// The context that is in no file: what `--host` and the environment say.
+/// The name of the default context, which is not stored but derived from `--host` and the environment.
 pub(crate) const DEFAULT: &str = "default";
 
-/// The file that names the context in use, beside the contexts.
+/// The file in the contexts directory that names skep's current context.
 const CHOSEN: &str = "used-by-skep";
 
-/// A daemon by name.
+/// A named daemon endpoint with its metadata and TLS files.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct Context {
     pub(crate) name: String,
@@ -34,10 +34,10 @@ pub(crate) struct TlsFile {
 }
 
 impl Context {
-    /// Reads what the store and archives call `meta.json`.
+    /// Parses a context's `meta.json`.
     ///
     /// # Errors
-    /// It is no JSON object.
+    /// The text is not a JSON object.
     pub(crate) fn parse(text: &[u8]) -> Result<Self> {
         let mut meta: Value = serde_json::from_slice(text)?;
         if !meta.is_object() {
@@ -47,7 +47,7 @@ impl Context {
         Ok(Self { name, metadata: meta["Metadata"].take(), endpoints: meta["Endpoints"].take(), tls: Vec::new() })
     }
 
-    /// The text of `meta.json`, in docker's order.
+    /// Serializes the context as `meta.json`, with fields in Docker's order.
     pub(crate) fn meta(&self) -> String {
         let or_empty = |value: &Value| if value.is_null() { json!({}) } else { value.clone() };
         let (metadata, endpoints) = (or_empty(&self.metadata), or_empty(&self.endpoints));
@@ -63,27 +63,29 @@ impl Context {
     }
 }
 
-/// A folder of contexts.
+/// A directory of stored contexts.
 pub(crate) struct Store {
     folder: PathBuf,
 }
 
 impl Store {
-    /// The user's own.
+    /// Opens the current user's context store.
     ///
     /// # Errors
-    /// Nothing says where it is.
+    /// The configuration directory cannot be determined.
     pub(crate) fn open() -> Result<Self> {
         Ok(Self { folder: docker_config::folder()?.join("contexts") })
     }
 
-    /// The context that `context use` chose; empty for the default.
+    /// Returns the context selected with `context use`, or an empty string for the default.
     pub(crate) fn chosen(&self) -> String {
         fs::read_to_string(self.folder.join(CHOSEN)).map(|name| name.trim().to_owned()).unwrap_or_default()
     }
 
+    /// Sets the current context. `None` selects the default.
+    ///
     /// # Errors
-    /// The choice cannot be written.
+    /// The selection cannot be saved.
     pub(crate) fn choose(&self, name: Option<&str>) -> Result<()> {
         match name {
             Some(name) => write(&self.folder, CHOSEN, name.as_bytes()),
@@ -94,13 +96,15 @@ impl Store {
         }
     }
 
-    /// Returns the folder of a context's part: `meta` or `tls`.
+    /// Returns the directory for a context's `meta` or `tls` files.
     pub(crate) fn place(&self, part: &str, name: &str) -> PathBuf {
         self.folder.join(part).join(hex::encode(Sha256::digest(name.as_bytes())))
     }
 
+    /// Loads a context by name.
+    ///
     /// # Errors
-    /// There is none of this name, or it cannot be read.
+    /// The context does not exist or cannot be read.
     pub(crate) fn get(&self, name: &str) -> Result<Context> {
         let path = self.place("meta", name).join("meta.json");
         let text = fs::read(&path).map_err(|error| match error.kind() {
@@ -129,10 +133,10 @@ impl Store {
         self.place("meta", name).join("meta.json").exists()
     }
 
-    /// All of them by name; one that cannot be read is told, and left out.
+    /// Lists all contexts sorted by name. Unreadable ones are skipped with a warning.
     ///
     /// # Errors
-    /// The folder cannot be read.
+    /// The directory cannot be read.
     pub(crate) fn list(&self) -> Result<Vec<Context>> {
         let entries = match fs::read_dir(self.folder.join("meta")) {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
@@ -150,8 +154,10 @@ impl Store {
         Ok(found)
     }
 
+    /// Saves a context with its TLS files.
+    ///
     /// # Errors
-    /// It cannot be written.
+    /// The files cannot be written.
     pub(crate) fn put(&self, context: &Context) -> Result<()> {
         let keys = self.place("tls", &context.name);
         remove(&keys)?;
@@ -161,16 +167,20 @@ impl Store {
         write(&self.place("meta", &context.name), "meta.json", context.meta().as_bytes())
     }
 
+    /// Removes a context with its TLS files.
+    ///
     /// # Errors
-    /// It cannot be removed.
+    /// The files cannot be removed.
     pub(crate) fn remove(&self, name: &str) -> Result<()> {
         remove(&self.place("tls", name))?;
         remove(&self.place("meta", name))
     }
 }
 
+/// Validates a context name.
+///
 /// # Errors
-/// The name is the default's, or has letters that docker's clients refuse.
+/// The name is `default`, or contains characters that Docker clients reject.
 pub(crate) fn check_name(name: &str) -> Result<()> {
     if name == DEFAULT {
         bail!("\"{DEFAULT}\" is a reserved context name");
@@ -191,7 +201,7 @@ fn remove(folder: &Path) -> Result<()> {
     }
 }
 
-/// Whole or not at all, and for the user's eyes only: there may be keys.
+/// Writes a file atomically into a directory that only the user can access, since it may hold keys.
 fn write(folder: &Path, name: &str, content: &[u8]) -> Result<()> {
     fs::DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
     Ok(AtomicFile::new(&folder.join(name)).shared().durability(Durability::Volatile).write(content)?)

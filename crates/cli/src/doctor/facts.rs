@@ -1,4 +1,4 @@
-//! Looks at the machine: files below `/proc`, `/sys` and `/run`, two system calls, nothing else.
+//! Collects facts about the host, using only files under `/proc`, `/sys` and `/run` and two system calls.
 
 use super::kernel::{self, Kernel};
 use super::swarm::SwarmFacts;
@@ -11,65 +11,65 @@ use std::fs;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 
-/// A kernel's configuration is some 300 KiB.
+/// Maximum size of the kernel config, which is typically about 300 KiB.
 const CONFIG_BYTES_MAX: u64 = 16 << 20;
-/// Bytes of one file below `/proc`.
+/// Maximum size of a file read from `/proc`.
 const FILE_BYTES_MAX: u64 = 8 << 20;
 /// State of a listening socket in `/proc/net/tcp`.
 const LISTENING: &str = "0A";
 
-/// Which hierarchies of cgroups are mounted.
+/// Which cgroup hierarchies are mounted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Cgroups {
     None,
     V1,
-    /// v1 for controllers, v2 beside it without.
+    /// cgroup v1 has the controllers, and v2 is mounted alongside without any.
     Hybrid,
     V2,
 }
 
-/// Everything the judgement rests on.
+/// The facts about the host and daemon that the checks evaluate.
 #[derive(Debug, Clone)]
 pub(super) struct Facts {
     pub(super) is_root: bool,
     pub(super) kernel: Kernel,
     pub(super) cgroups: Cgroups,
     pub(super) controllers: BTreeSet<String>,
-    /// The answer of `/info`, or why there is none.
+    /// The response of `/info`, or the error.
     pub(super) daemon: Result<Value, String>,
     /// The swarm's state, if this node is a manager.
     pub(super) swarm: Option<SwarmFacts>,
-    /// The answer of `/skep/networks/verify`; null without one.
+    /// The response of `/skep/networks/verify`, or null if it is unavailable.
     pub(super) network: Value,
     /// Ports in use with their protocol: `(2377, "tcp")`.
     pub(super) ports: BTreeSet<(u16, &'static str)>,
-    /// Drivers of the network cards, by interface.
+    /// The driver of each network card, by interface name.
     pub(super) network_drivers: BTreeMap<String, String>,
     pub(super) now: DateTime<Utc>,
-    /// Names of running programs that set or steer what we depend on.
+    /// Names of the running processes, used to detect time services and conflicting daemons.
     pub(super) programs: BTreeSet<String>,
-    /// A time service has said that the clock is right.
+    /// Whether a time service reports the clock as synchronised.
     pub(super) clock_is_synchronised: bool,
     pub(super) data_root: PathBuf,
-    /// Kind of the file system that holds the data root.
+    /// The type of the filesystem that holds the data root.
     pub(super) file_system: String,
-    /// Bytes of that file system, and how many are free.
+    /// The size of the data root's filesystem in bytes.
     pub(super) disk_bytes: u64,
     pub(super) disk_free_bytes: u64,
-    /// Files that it can hold, and how many more; 0 and 0 where it has no such limit.
+    /// The total inodes of the data root's filesystem. This and `inodes_free` are 0 if it has no inode limit.
     pub(super) inodes: u64,
     pub(super) inodes_free: u64,
     pub(super) memory_bytes: u64,
-    /// Open files that this process may have at most.
+    /// This process's limit on open files.
     pub(super) open_files_max: u64,
     pub(super) watches_max: u64,
     pub(super) docker_socket: bool,
 }
 
-/// `root` is `/`, but for tests.
+/// Collects the facts. `root` is `/` except in tests.
 ///
 /// # Errors
-/// The data root's file system cannot be asked.
+/// `statvfs` fails for the data root.
 pub(super) fn probe(
     root: &Path,
     data_root: &Path,
@@ -110,7 +110,7 @@ pub(super) fn probe(
     })
 }
 
-/// A file's text; empty where it cannot be read, which the judgement takes for missing.
+/// Reads a file as text. Returns an empty string if it is unreadable, which the checks treat as missing.
 fn text(path: &Path) -> String {
     let mut text = String::new();
     let read = fs::File::open(path).and_then(|file| file.take(FILE_BYTES_MAX).read_to_string(&mut text));
@@ -140,7 +140,7 @@ fn options(root: &Path, release: &str) -> Option<BTreeMap<String, String>> {
     (!packed.is_empty()).then(|| kernel::options(&packed))
 }
 
-/// `(mount point, kind)` of each line.
+/// Parses `mountinfo` into pairs of mount point and filesystem type.
 fn mounted(mounts: &str) -> impl Iterator<Item = (&str, &str)> {
     mounts.lines().filter_map(|line| {
         let (before, after) = line.split_once(" - ")?;
@@ -171,7 +171,7 @@ fn controllers(root: &Path, mounts: &str) -> BTreeSet<String> {
         }
     };
     let listed = text(&root.join("proc/cgroups"));
-    // A controller without a hierarchy of its own may still be one of v2's.
+    // A controller without a v1 hierarchy may still be available in v2.
     let of_v2 = text(&root.join("sys/fs/cgroup/unified/cgroup.controllers"));
     listed.lines().filter_map(enabled).chain(of_v2.split_whitespace().map(str::to_owned)).collect()
 }
@@ -199,7 +199,7 @@ fn network_drivers(root: &Path) -> BTreeMap<String, String> {
     fs::read_dir(root.join("sys/class/net")).into_iter().flatten().flatten().filter_map(of_card).collect()
 }
 
-/// Names of all that runs, as the kernel has them: 15 letters at most.
+/// Returns the `comm` names of all processes, which the kernel truncates to 15 characters.
 fn programs(root: &Path) -> BTreeSet<String> {
     let entries = fs::read_dir(root.join("proc")).into_iter().flatten().flatten();
     let processes =
@@ -207,11 +207,11 @@ fn programs(root: &Path) -> BTreeSet<String> {
     processes.map(|entry| text(&entry.path().join("comm")).trim().to_owned()).filter(|name| !name.is_empty()).collect()
 }
 
-/// Kind of the file system below which a folder lies: that of the longest mount point above.
+/// Returns the filesystem type of a directory, from its longest matching mount point.
 fn file_system(mounts: &str, folder: &Path) -> String {
     let folder = folder.canonicalize().unwrap_or_else(|_| folder.to_owned());
     let above = mounted(mounts).filter(|(at, _)| folder.starts_with(at));
-    // Of two on one point the later hides the earlier.
+    // Of two mounts on the same point, the later one hides the earlier.
     above.max_by_key(|(at, _)| at.len()).map(|(_, kind)| kind.to_owned()).unwrap_or_default()
 }
 
@@ -220,7 +220,7 @@ fn field(text: &str, name: &str) -> u64 {
     line.and_then(|line| line.split_whitespace().next()?.parse().ok()).unwrap_or(0)
 }
 
-/// The soft limit; all there is where it says `unlimited`.
+/// Parses a soft limit from `/proc/self/limits`. `unlimited` is `u64::MAX`.
 fn limit(text: &str, name: &str) -> u64 {
     let line = text.lines().find_map(|line| line.strip_prefix(name));
     let soft = line.and_then(|line| line.split_whitespace().next()).unwrap_or_default();

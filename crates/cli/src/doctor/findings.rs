@@ -1,4 +1,4 @@
-//! Turns facts into findings. Pure.
+//! Evaluates the collected facts into findings. Does no I/O.
 
 use super::facts::{Cgroups, Facts};
 use super::kernel::{FEATURES, Presence};
@@ -9,23 +9,23 @@ use crate::client::FORBIDDEN;
 use chrono::{TimeZone, Utc};
 use skep_units::size;
 
-/// Less memory is not enough for a daemon and its containers.
+/// The minimum memory for a daemon and its containers.
 const MEMORY_BYTES_MIN: u64 = 256 << 20;
-/// Below this much free disk images cannot be pulled.
+/// The minimum free disk space for pulling images.
 const DISK_BYTES_MIN: u64 = 1 << 30;
-/// Below this share of free disk or inodes it is time to clean up.
+/// The fraction of free disk space or inodes below which cleanup is recommended.
 const FREE_SHARE_MIN: f64 = 0.1;
-/// Each container takes some files of its shim's and of the daemon's.
+/// The minimum open file limit. Each container uses several descriptors in its shim and in the daemon.
 const OPEN_FILES_MIN: u64 = 1024;
-/// `logs -f` and health checks watch files.
+/// The minimum number of inotify instances. `logs -f` and health checks watch files.
 const WATCHES_MIN: u64 = 128;
-/// No clock that is right shows an earlier year.
+/// A clock that shows an earlier year than this is wrong.
 const YEAR_MIN: i32 = 2025;
-/// File systems on which overlayfs can write.
+/// Filesystems that work as the upper layer of overlayfs.
 const GOOD_FILE_SYSTEMS: [&str; 6] = ["ext4", "xfs", "btrfs", "tmpfs", "f2fs", "ext3"];
-/// Programs that keep the clock right.
+/// Process names of time synchronisation services.
 const TIME_PROGRAMS: [&str; 5] = ["chronyd", "ntpd", "systemd-timesyn", "openntpd", "ntpsec"];
-/// Ports of a swarm: what for, and what it costs when another has them.
+/// The ports that a swarm needs: port, protocol, and the consequence if another program uses it.
 const SWARM_PORTS: [(u16, &str, &str); 2] = [
     (
         2377,
@@ -34,7 +34,7 @@ const SWARM_PORTS: [(u16, &str, &str); 2] = [
     ),
     (4789, "udp", "overlay networks reach no other node; choose --data-path-port"),
 ];
-/// Controllers of cgroups and what each limits.
+/// The cgroup controllers: v1 name, v2 name, and the consequence if it is missing.
 const CONTROLLERS: [(&str, &str, &str); 6] = [
     ("memory", "memory", "--memory limits nothing, stats shows no memory"),
     ("cpu", "cpu", "--cpus and --cpu-shares have no effect"),
@@ -44,7 +44,7 @@ const CONTROLLERS: [(&str, &str, &str); 6] = [
     ("devices", "", "containers may open every device"),
 ];
 
-/// All findings, in the order in which a person would look.
+/// Runs all checks and returns the findings in display order.
 pub(super) fn judge(facts: &Facts) -> Vec<Finding> {
     let mut found = vec![user(facts), daemon(facts)];
     found.extend(kernel(facts));
@@ -74,7 +74,7 @@ fn daemon(facts: &Facts) -> Finding {
     match &facts.daemon {
         Ok(info) => {
             let own = env!("CARGO_PKG_VERSION");
-            // Behind the version of Docker whose clients it serves.
+            // skep's version follows the Docker version that the daemon reports.
             let shown = text(&info["ServerVersion"]);
             let theirs = shown.rsplit_once("skep-").map_or(shown.as_str(), |(_, version)| version);
             if theirs == own {
@@ -85,7 +85,7 @@ fn daemon(facts: &Facts) -> Finding {
             Finding::bad(Level::Warning, "daemon", found, cost, "install both from one release and restart the daemon")
         }
         Err(reason) => {
-            // It runs, and this user may not ask it.
+            // The daemon is running, but this user may not access its socket.
             if let Some((_, remedy)) = reason.split_once(FORBIDDEN) {
                 return Finding::bad(Level::Problem, "daemon", FORBIDDEN, "this user can run nothing", remedy.trim());
             }
@@ -160,7 +160,7 @@ fn cgroups(facts: &Facts) -> Vec<Finding> {
     found
 }
 
-/// A kernel that does not use AppArmor gets no finding.
+/// Checks the AppArmor status. Returns `None` if the kernel does not use AppArmor.
 fn apparmor(facts: &Facts) -> Option<Finding> {
     let info = facts.daemon.as_ref().ok()?;
     let texts = |key: &str| info[key].as_array().into_iter().flatten().filter_map(|value| value.as_str());
@@ -176,7 +176,7 @@ fn apparmor(facts: &Facts) -> Option<Finding> {
 
 fn ports(facts: &Facts) -> Vec<Finding> {
     let swarm = facts.daemon.as_ref().map(|info| text(&info["Swarm"]["LocalNodeState"])).unwrap_or_default();
-    // A swarm that is up holds them itself.
+    // On a swarm member, skep itself holds these ports.
     if matches!(swarm.as_str(), "active" | "locked" | "pending") {
         return vec![Finding::ok("ports", "this node's swarm has its ports")];
     }
@@ -299,7 +299,7 @@ fn room(facts: &Facts) -> Vec<Finding> {
     found
 }
 
-/// Programs that want the same things as we do.
+/// Checks for a Docker installation that conflicts with skep.
 fn neighbours(facts: &Facts) -> Vec<Finding> {
     let mut found = Vec::new();
     if facts.programs.contains("dockerd") {
@@ -347,7 +347,7 @@ mod tests {
         }
     }
 
-    /// Subjects that are not well, as `level subject`.
+    /// Asserts the findings that are not OK, as `level subject`.
     fn check(change: impl FnOnce(&mut Facts), expect: &[&str]) {
         let mut facts = healthy();
         change(&mut facts);

@@ -1,28 +1,28 @@
-//! Which features a kernel has, from its configuration and modules. Pure.
+//! Determines a kernel's features from its configuration and modules. Does no I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The availability of a kernel feature.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Presence {
-    /// Built in, or its module is loaded.
+    /// The feature is built in, or its module is loaded.
     There,
-    /// Its module is loaded when it is asked for.
+    /// The feature's module is loaded on demand.
     OnDemand,
     Missing,
-    /// The kernel does not tell.
+    /// The kernel does not expose its configuration.
     Unknown,
 }
 
-/// A feature that skep uses.
+/// A kernel feature that skep uses.
 pub(super) struct Feature {
-    /// As the kernel's configuration names it, without `CONFIG_`.
+    /// The kernel config option, without the `CONFIG_` prefix.
     pub(super) option: &'static str,
-    /// Its module, empty where it can only be built in.
+    /// The module name, or empty if the feature can only be built in.
     pub(super) module: &'static str,
-    /// Without it nothing works.
+    /// Whether skep cannot work at all without the feature.
     pub(super) required: bool,
-    /// The consequence of its absence.
+    /// The consequence if the feature is missing.
     pub(super) cost: &'static str,
 }
 
@@ -42,7 +42,7 @@ pub(super) const FEATURES: &[Feature] = &[
     must("VETH", "veth", "containers cannot be connected to networks"),
     must("BRIDGE", "bridge", "no bridge networks, which is what containers join by default"),
     must("NF_TABLES", "nf_tables", "no published ports, no way out for containers"),
-    // All rules are one transaction: without one of their expressions there are none.
+    // All nftables rules are applied in one transaction, so one missing expression breaks them all.
     must("NF_TABLES_INET", "", "no published ports, no way out for containers"),
     must("NFT_FIB_INET", "nft_fib_inet", "no published ports, no way out for containers"),
     must("NFT_REJECT_INET", "nft_reject_inet", "no published ports, no way out for containers"),
@@ -52,7 +52,7 @@ pub(super) const FEATURES: &[Feature] = &[
     must("NF_CONNTRACK", "nf_conntrack", "no published ports"),
     may("NFT_NUMGEN", "nft_numgen", "connections are not spread over a service's tasks where IPVS is missing too"),
     may("NFT_HASH", "nft_hash", "no session affinity where IPVS is missing too"),
-    // Where it is `m`, it is part of the module nf_tables.
+    // When built as `m`, this is part of the nf_tables module.
     may("NF_TABLES_BRIDGE", "nf_tables", "no overlay networks"),
     may("VXLAN", "vxlan", "no overlay networks: services of a swarm cannot reach other nodes"),
     may(
@@ -79,9 +79,10 @@ pub(super) const FEATURES: &[Feature] = &[
 #[derive(Debug, Default, Clone)]
 pub(super) struct Kernel {
     pub(super) release: String,
-    /// `OVERLAY_FS` to `y` or `m`; `None` where the kernel keeps its configuration to itself.
+    /// The config options, such as `OVERLAY_FS`, mapped to `y` or `m`. `None` if the kernel does not expose its
+    /// configuration.
     pub(super) options: Option<BTreeMap<String, String>>,
-    /// Names with `_` for `-`.
+    /// Names of the loaded modules, with `-` replaced by `_`.
     pub(super) loaded: BTreeSet<String>,
     /// Names of modules that could be loaded, and of those that are built in.
     pub(super) available: BTreeSet<String>,
@@ -103,7 +104,7 @@ impl Kernel {
     }
 }
 
-/// `CONFIG_X=y` lines.
+/// Parses the `CONFIG_X=y` lines of a kernel config.
 pub(super) fn options(text: &str) -> BTreeMap<String, String> {
     let line = |line: &str| {
         let (name, value) = line.strip_prefix("CONFIG_")?.split_once('=')?;
@@ -112,7 +113,8 @@ pub(super) fn options(text: &str) -> BTreeMap<String, String> {
     text.lines().filter_map(line).collect()
 }
 
-/// Names out of `modules.dep` or `modules.builtin`: `kernel/net/bridge/bridge.ko.xz: ...`.
+/// Extracts module names from `modules.dep` or `modules.builtin`, whose lines look like
+/// `kernel/net/bridge/bridge.ko.xz: ...`.
 pub(super) fn modules(text: &str) -> BTreeSet<String> {
     let name = |line: &str| {
         let path = line.split(':').next()?;

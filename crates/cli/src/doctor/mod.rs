@@ -1,6 +1,6 @@
-//! `system doctor`: what this machine and its swarm have and lack, and what each lack costs.
+//! `system doctor`: checks the host and its swarm for problems, and explains their consequences.
 //!
-//! [`facts`] looks, [`findings`] and [`swarm`] judge (pure), this prints.
+//! [`facts`] collects the data, [`findings`] and [`swarm`] evaluate it without I/O, and this module prints the results.
 
 mod facts;
 mod findings;
@@ -27,7 +27,7 @@ pub(crate) async fn run(client: &Client, flags: &Doctor) -> Outcome {
     if !matches!(flags.format.as_str(), "" | "text" | "json") {
         return Err(anyhow!("unknown format \"{}\": text or json", flags.format).into());
     }
-    // No daemon is a finding, not the end.
+    // An unreachable daemon is reported as a finding, not as an error.
     let info = client.get("/info").await;
     let data_root = match (&flags.data_root, &info) {
         (Some(given), _) => PathBuf::from(given),
@@ -39,7 +39,7 @@ pub(crate) async fn run(client: &Client, flags: &Doctor) -> Outcome {
         Ok(info) if info["Swarm"]["ControlAvailable"] == true => Some(swarm_facts(client).await),
         _ => None,
     };
-    // A daemon that does not answer is a finding of its own; Docker's has no such endpoint.
+    // Ignore errors: an unreachable daemon is a separate finding, and Docker has no such endpoint.
     let network =
         if info.is_ok() { client.get("/skep/networks/verify").await.unwrap_or_default() } else { Value::Null };
     let facts = facts::probe(&PathBuf::from("/"), &data_root, daemon, swarm, network)?;
@@ -52,7 +52,7 @@ pub(crate) async fn run(client: &Client, flags: &Doctor) -> Outcome {
     if found.iter().any(|finding| finding.level == Level::Problem) { Err(Failure::Code(1)) } else { Ok(()) }
 }
 
-/// Asks a manager about its swarm; an older one lacks some of the answers.
+/// Queries a manager for the swarm's state. Endpoints that an older manager lacks yield null.
 async fn swarm_facts(client: &Client) -> SwarmFacts {
     let ask = async |path: &str| client.get(path).await.unwrap_or_default();
     let health = ask("/skep/nodes/health").await;
@@ -68,7 +68,7 @@ fn json_of(finding: &Finding) -> Value {
     })
 }
 
-/// A line a finding; what is not well says below what it costs and what helps.
+/// Renders one line per finding. Warnings and problems are followed by their consequence and remedy.
 fn page(found: &[Finding]) -> String {
     let width = found.iter().map(|finding| finding.subject.chars().count()).max().unwrap_or(0);
     let mut page = String::new();

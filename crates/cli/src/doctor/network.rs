@@ -1,18 +1,18 @@
-//! Findings about the network: what the daemon reports as failing or as a conflict with the host's own setup, and
-//! cards known to break tunnels. Pure.
+//! Network checks: failures and conflicts with the host's setup that the daemon reports, and network cards known to
+//! break VXLAN. Does no I/O.
 
 use super::facts::Facts;
 use super::verdict::{Finding, Level};
 use crate::cell::text;
 use serde_json::Value;
 
-/// Beginning of the warnings in `/info` that come from netd.
+/// The prefix of netd's warnings in `/info`.
 const FAILING: &str = "WARNING: network: ";
-/// Stands between a failure and the commands that mend it.
+/// The separator between a failure and the commands that fix it.
 const COMMANDS: &str = ": type ";
-/// Part of each failure that names a firewall which skep cannot open.
+/// Substrings of failures caused by a firewall that skep cannot open.
 const FIREWALL_REFUSES: [&str; 2] = [" refuses packets of containers", " refuses what comes for ports"];
-/// Stands between such a failure and its remedy, if the firewall's table has an owner.
+/// The separator between a firewall failure and its remedy, if another program owns the firewall's table.
 const OWNED: &str = "only its program may change it: ";
 
 pub(super) fn judge(facts: &Facts) -> Vec<Finding> {

@@ -1,34 +1,35 @@
-//! Checks of the swarm, from a manager's view: a majority, managers and nodes that are away, clocks, certificates.
-//! Pure.
+//! Swarm checks from a manager's view: quorum, unreachable managers and nodes, clock skew and certificates. Does no
+//! I/O.
 
 use super::verdict::{Finding, Level};
 use crate::cell::text;
 use chrono::{DateTime, Utc};
 use serde_json::Value;
 
-/// Clocks that are further apart make the times in logs and events misleading.
+/// Maximum clock skew between nodes. More makes the timestamps in logs and events misleading.
 const CLOCK_APART_SECONDS_MAX: i64 = 5;
-/// A certificate is renewed after half to four fifths of its life. With less than this share left that has failed.
+/// Certificates are renewed after 50% to 80% of their lifetime, so less than this fraction remaining means that renewal
+/// has failed.
 const LIFE_LEFT_MIN: f64 = 0.15;
 /// The default lifetime of node certificates.
 const LIFE_SECONDS: f64 = 90.0 * 24.0 * 3600.0;
 
-/// The daemon's answers about its swarm.
+/// The API responses that the swarm checks evaluate.
 #[derive(Debug, Clone, Default)]
 pub(super) struct SwarmFacts {
-    /// `GET /nodes`
+    /// The response of `GET /nodes`.
     pub(super) nodes: Value,
-    /// `GET /skep/nodes/health`
+    /// The response of `GET /skep/nodes/health`.
     pub(super) health: Value,
-    /// `GET /swarm`
+    /// The response of `GET /swarm`.
     pub(super) swarm: Value,
-    /// `GET /services`
+    /// The response of `GET /services`.
     pub(super) services: Value,
-    /// `GET /skep/volumes?all=1`
+    /// The response of `GET /skep/volumes?all=1`.
     pub(super) volumes: Value,
 }
 
-/// A node that is in no swarm has no findings, and a worker knows only whether it is a member.
+/// Runs the swarm checks. A node outside a swarm has no findings, and a worker only reports its membership.
 pub(super) fn judge(section: &Value, facts: Option<&SwarmFacts>, now: DateTime<Utc>) -> Vec<Finding> {
     let state = text(&section["LocalNodeState"]);
     let error = text(&section["Error"]);
@@ -83,7 +84,7 @@ fn managers(facts: &SwarmFacts) -> Vec<Finding> {
             "start the others; if they are lost for good: skep swarm init --force-new-cluster here",
         )];
     }
-    // More than half must stay.
+    // A quorum needs more than half of the managers.
     let spare = answer.saturating_sub(all / 2 + 1);
     let cost = match spare {
         0 => "if one more fails, nothing can be changed".to_owned(),
@@ -124,7 +125,7 @@ fn nodes(facts: &SwarmFacts) -> Vec<Finding> {
     found
 }
 
-/// The clocks of other nodes beside the one of this manager, which may itself be the wrong one.
+/// Checks the other nodes' clocks against this manager's, which may itself be the wrong one.
 fn clocks(facts: &SwarmFacts) -> Vec<Finding> {
     let apart = list(&facts.health["Nodes"]).filter_map(|node| {
         let ahead = node["ClockAheadSeconds"].as_i64().filter(|ahead| ahead.abs() > CLOCK_APART_SECONDS_MAX)?;

@@ -3,7 +3,7 @@
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Level {
     Ok,
-    /// Something does not work or will not for long.
+    /// Something does not work, or will soon stop working.
     Warning,
     /// Containers cannot be run or reached.
     Problem,
@@ -24,7 +24,7 @@ pub(super) struct Finding {
     pub(super) level: Level,
     pub(super) subject: String,
     pub(super) found: String,
-    /// The consequence for the user; empty when all is well.
+    /// The consequence for the user. Empty if the check passed.
     pub(super) cost: String,
     /// The fix, if there is one.
     pub(super) remedy: String,

@@ -1,4 +1,4 @@
-//! Checks of the services' volumes, from a manager's view. Pure.
+//! Checks of the services' volumes, from a manager's view. Does no I/O.
 
 use super::verdict::{Finding, Level};
 use crate::cell::text;

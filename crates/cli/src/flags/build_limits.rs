@@ -1,16 +1,16 @@
-//! How much the steps of a build may use, and how they are run.
+//! Flags for the resource limits and isolation of build steps.
 
 use clap::Args;
 
 #[derive(Args, Debug, Default)]
 pub(crate) struct BuildLimits {
-    /// Memory plus swap of RUN steps; -1 is unlimited swap
+    /// Memory plus swap limit for RUN steps (-1 for unlimited swap)
     #[arg(long)]
     pub(crate) memory_swap: Option<String>,
-    /// CPU period of RUN steps, microseconds
+    /// CPU CFS period for RUN steps, in microseconds
     #[arg(long, default_value_t = 0)]
     pub(crate) cpu_period: i64,
-    /// CPU quota of RUN steps, microseconds
+    /// CPU CFS quota for RUN steps, in microseconds
     #[arg(long, default_value_t = 0)]
     pub(crate) cpu_quota: i64,
     /// CPUs for RUN steps (0-3, 0,1)
@@ -19,25 +19,25 @@ pub(crate) struct BuildLimits {
     /// Memory nodes for RUN steps
     #[arg(long, default_value = "")]
     pub(crate) cpuset_mems: String,
-    /// cgroup below which RUN steps live
+    /// Parent cgroup for RUN steps
     #[arg(long, default_value = "")]
     pub(crate) cgroup_parent: String,
-    /// Limit of RUN steps (name=soft[:hard])
+    /// Ulimit for RUN steps (name=soft[:hard])
     #[arg(long)]
     pub(crate) ulimit: Vec<String>,
     /// Security option of RUN steps
     #[arg(long)]
     pub(crate) security_opt: Vec<String>,
-    /// Make one layer of the new ones
+    /// Squash the newly built layers into a single layer
     #[arg(long)]
     pub(crate) squash: bool,
     /// Isolation technology (default)
     #[arg(long, default_value = "")]
     pub(crate) isolation: String,
-    /// Compress the context on its way, which a daemon on the same machine does not need
+    /// Compress the build context in transit (unnecessary for a local daemon)
     #[arg(long)]
     pub(crate) compress: bool,
-    /// Take images without a signature, which is always so
+    /// Skip image signature verification (signatures are never verified)
     #[arg(long, default_value_t = true)]
     pub(crate) disable_content_trust: bool,
 }

@@ -1,4 +1,4 @@
-//! Verbs on builds.
+//! Flags of the `builder` subcommands.
 
 use super::image::Build;
 use clap::{Args, Subcommand};
@@ -13,16 +13,16 @@ pub(crate) enum Builder {
 
 #[derive(Args, Debug)]
 pub(crate) struct Prune {
-    /// Also forget the results of steps, and images only they keep
+    /// Also remove cached build steps and the images that only they use
     #[arg(short, long)]
     pub(crate) all: bool,
-    /// Do not ask
+    /// Do not prompt for confirmation
     #[arg(short, long)]
     pub(crate) force: bool,
-    /// Only what matches key=value (until, id; repeatable)
+    /// Filter by key=value (until, id; repeatable)
     #[arg(long)]
     pub(crate) filter: Vec<String>,
-    /// Keep so much of what was used last
+    /// Amount of the most recently used cache to keep
     #[arg(long)]
     pub(crate) keep_storage: Option<String>,
 }

@@ -1,4 +1,4 @@
-//! The web console and its users.
+//! Flags of the web console and its user management.
 
 use clap::{Args, Subcommand};
 use std::path::PathBuf;
@@ -8,16 +8,16 @@ use std::path::PathBuf;
 pub(crate) struct Console {
     #[command(subcommand)]
     pub(crate) verb: Option<Account>,
-    /// Port on the loopback (default: a free one)
+    /// Port to listen on at localhost (default: any free port)
     #[arg(short, long, default_value = "0", conflicts_with = "listen")]
     pub(crate) port: u16,
-    /// Serve named users by HTTPS on this address and port, instead of one link on the loopback
+    /// Serve HTTPS with user logins on this address and port, instead of a one-time link on localhost
     #[arg(long, value_name = "ADDRESS", requires = "cert")]
     pub(crate) listen: Option<String>,
-    /// Certificate chain and key as one PEM file; a missing one is made, self-signed
+    /// PEM file with the certificate chain and key; a self-signed one is created if it does not exist
     #[arg(long, value_name = "FILE", requires = "listen")]
     pub(crate) cert: Option<PathBuf>,
-    /// End when standard input does
+    /// Exit when standard input is closed
     #[arg(long, hide = true)]
     pub(crate) until_eof: bool,
     #[command(flatten)]
@@ -26,16 +26,16 @@ pub(crate) struct Console {
 
 #[derive(Args, Debug)]
 pub(crate) struct File {
-    /// File of the users
+    /// File that stores the console's users
     #[arg(long, value_name = "FILE", default_value = "/etc/skep/console-users")]
     pub(crate) users: PathBuf,
 }
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum Account {
-    /// Add a user of this machine's console, or change one; asks for the password, or reads it from standard input
+    /// Add or update a console user on this host; prompts for the password, or reads it from standard input
     Adduser {
-        /// look sees all but secrets and files; change is as mighty as root on every node
+        /// "look" can read everything except secrets and files; "change" is equivalent to root on every node
         #[arg(long, default_value = "look", value_parser = ["look", "change"])]
         role: String,
         /// Name to log in with
@@ -43,7 +43,7 @@ pub(crate) enum Account {
         #[command(flatten)]
         file: File,
     },
-    /// Remove a user, whose sessions end
+    /// Remove a user and end their sessions
     Rmuser {
         /// Name of the user
         name: String,

@@ -1,4 +1,4 @@
-//! Verbs on containers.
+//! Flags of the `container` subcommands.
 
 use super::container_limits::LimitFlags;
 use super::container_rare::RareFlags;
@@ -9,19 +9,19 @@ use clap::{Args, Subcommand};
 pub(crate) enum Container {
     /// Attach to a running container
     Attach(Attach),
-    /// Make an image of a container's changes
+    /// Create an image from a container's changes
     Commit(super::container_files::Commit),
-    /// Copy files between a container and this machine
+    /// Copy files between a container and the local filesystem
     Cp(super::container_files::Cp),
     /// Create a new container without starting it
     Create(Box<Create>),
-    /// List what changed in a container's filesystem
+    /// List the changes to a container's filesystem
     Diff(super::container_files::Diff),
     /// Run a command in a running container
     Exec(Exec),
     /// Write a container's filesystem as a tar archive
     Export(super::container_files::Export),
-    /// Show everything known of containers
+    /// Show detailed information about containers
     Inspect(SizedInspect),
     /// Kill running containers
     Kill(Kill),
@@ -47,15 +47,15 @@ pub(crate) enum Container {
     Run(Box<Run>),
     /// Start stopped containers
     Start(Start),
-    /// Show what containers use, as it changes
+    /// Show live resource usage of containers
     Stats(super::container_tune::Stats),
     /// Stop running containers
     Stop(Stop),
     /// Show the processes of a container
     Top(Top),
-    /// Continue all processes of containers
+    /// Unpause all processes of containers
     Unpause(Names),
-    /// Change limits of containers
+    /// Update the resource limits of containers
     Update(Box<super::container_tune::Update>),
     /// Wait until containers stop and print their exit codes
     Wait(Names),
@@ -70,10 +70,10 @@ pub(crate) struct Run {
     /// Remove the container when it exits
     #[arg(long)]
     pub(crate) rm: bool,
-    /// Key sequence that detaches
+    /// Key sequence for detaching from the container
     #[arg(long, default_value = "")]
     pub(crate) detach_keys: String,
-    /// Pass signals on to the process (default: true)
+    /// Forward signals to the process (default: true)
     #[arg(long, default_value_t = true)]
     pub(crate) sig_proxy: bool,
     #[command(flatten)]
@@ -100,7 +100,7 @@ pub(crate) struct CreateFlags {
     /// Keep standard input open
     #[arg(short, long)]
     pub(crate) interactive: bool,
-    /// Give it a terminal
+    /// Allocate a pseudo-TTY
     #[arg(short, long)]
     pub(crate) tty: bool,
     /// Attach to stdin, stdout or stderr (repeatable)
@@ -109,7 +109,7 @@ pub(crate) struct CreateFlags {
     /// Name of the container
     #[arg(long, default_value = "")]
     pub(crate) name: String,
-    /// Set an environment variable (KEY=value, or KEY from here)
+    /// Set an environment variable (KEY=value, or KEY to copy it from this environment)
     #[arg(short, long)]
     pub(crate) env: Vec<String>,
     /// Read environment variables from a file
@@ -124,16 +124,16 @@ pub(crate) struct CreateFlags {
     /// User (name|uid[:group|gid])
     #[arg(short, long, default_value = "")]
     pub(crate) user: String,
-    /// Additional groups
+    /// Additional groups for the container's process
     #[arg(long)]
     pub(crate) group_add: Vec<String>,
     /// Run a small init as process 1
     #[arg(long)]
     pub(crate) init: bool,
-    /// no, always, unless-stopped or on-failure[:N]
+    /// Restart policy: no, always, unless-stopped or on-failure[:N]
     #[arg(long, default_value = "no")]
     pub(crate) restart: String,
-    /// Signal that stops it
+    /// Signal that stops the container
     #[arg(long, default_value = "")]
     pub(crate) stop_signal: String,
     /// Seconds between the stop signal and SIGKILL
@@ -148,7 +148,7 @@ pub(crate) struct CreateFlags {
     /// Do not show pull progress
     #[arg(short, long)]
     pub(crate) quiet: bool,
-    /// Write the id to this file
+    /// Write the container ID to this file
     #[arg(long)]
     pub(crate) cidfile: Option<String>,
     /// Set a label
@@ -173,22 +173,22 @@ pub(crate) struct CreateFlags {
     /// Connect to a network (repeatable; name, host, none, container:NAME, or name=..,alias=..,ip=..)
     #[arg(long, visible_alias = "net")]
     pub(crate) network: Vec<String>,
-    /// Another name on its network
+    /// Add a network alias for the container
     #[arg(long, visible_alias = "net-alias")]
     pub(crate) network_alias: Vec<String>,
-    /// IPv4 address
+    /// IPv4 address of the container
     #[arg(long)]
     pub(crate) ip: Option<String>,
-    /// IPv6 address
+    /// IPv6 address of the container
     #[arg(long)]
     pub(crate) ip6: Option<String>,
-    /// MAC address
+    /// MAC address of the container
     #[arg(long, default_value = "")]
     pub(crate) mac_address: String,
-    /// DNS server
+    /// Use this DNS server
     #[arg(long)]
     pub(crate) dns: Vec<String>,
-    /// DNS option
+    /// Set a DNS resolver option
     #[arg(long, alias = "dns-opt")]
     pub(crate) dns_option: Vec<String>,
     /// DNS search domain
@@ -197,17 +197,17 @@ pub(crate) struct CreateFlags {
     /// Add a line to /etc/hosts (name:ip)
     #[arg(long)]
     pub(crate) add_host: Vec<String>,
-    /// Host name
+    /// Hostname of the container
     #[arg(short = 'h', long, default_value = "")]
     pub(crate) hostname: String,
     /// NIS domain name
     #[arg(long, default_value = "")]
     pub(crate) domainname: String,
 
-    /// Mount a volume or a folder (source:target[:options])
+    /// Mount a volume or a host directory (source:target[:options])
     #[arg(short, long)]
     pub(crate) volume: Vec<String>,
-    /// Mount, long form (type=..,source=..,target=..)
+    /// Add a mount in long form (type=..,source=..,target=..)
     #[arg(long)]
     pub(crate) mount: Vec<String>,
     /// Mount a tmpfs (target[:options])
@@ -216,7 +216,7 @@ pub(crate) struct CreateFlags {
     /// Mount the volumes of another container
     #[arg(long)]
     pub(crate) volumes_from: Vec<String>,
-    /// Root filesystem read-only
+    /// Mount the root filesystem read-only
     #[arg(long)]
     pub(crate) read_only: bool,
     /// Size of /dev/shm
@@ -226,7 +226,7 @@ pub(crate) struct CreateFlags {
     #[command(flatten)]
     pub(crate) limits: LimitFlags,
 
-    /// All capabilities and devices
+    /// Give the container all capabilities and devices
     #[arg(long)]
     pub(crate) privileged: bool,
     /// Add a capability
@@ -238,40 +238,40 @@ pub(crate) struct CreateFlags {
     /// Add a device (host[:container[:rwm]], or vendor.com/class=name)
     #[arg(long)]
     pub(crate) device: Vec<String>,
-    /// Allow the use of devices by number (c 1:3 rwm)
+    /// Add a rule to the device cgroup (c 1:3 rwm)
     #[arg(long)]
     pub(crate) device_cgroup_rule: Vec<String>,
-    /// Graphics cards: all, a number, or device=ID,...
+    /// GPUs to add: all, a number, or device=ID,...
     #[arg(long)]
     pub(crate) gpus: Vec<String>,
-    /// Know another container by a name (NAME[:ALIAS])
+    /// Add a link to another container (NAME[:ALIAS])
     #[arg(long)]
     pub(crate) link: Vec<String>,
-    /// Driver of volumes that name none
+    /// Default driver for the container's volumes
     #[arg(long, default_value = "")]
     pub(crate) volume_driver: String,
     /// Security option
     #[arg(long)]
     pub(crate) security_opt: Vec<String>,
-    /// Kernel setting of its namespaces (net.x=1)
+    /// Set a namespaced kernel parameter (net.x=1)
     #[arg(long)]
     pub(crate) sysctl: Vec<String>,
-    /// User namespace
+    /// User namespace to use
     #[arg(long, default_value = "")]
     pub(crate) userns: String,
     /// PID namespace (host, container:NAME)
     #[arg(long, default_value = "")]
     pub(crate) pid: String,
-    /// IPC namespace
+    /// IPC namespace to use
     #[arg(long, default_value = "")]
     pub(crate) ipc: String,
-    /// UTS namespace
+    /// UTS namespace to use
     #[arg(long, default_value = "")]
     pub(crate) uts: String,
     /// cgroup namespace (host, private)
     #[arg(long, default_value = "")]
     pub(crate) cgroupns: String,
-    /// Runtime
+    /// Container runtime to use
     #[arg(long, default_value = "")]
     pub(crate) runtime: String,
 
@@ -279,7 +279,7 @@ pub(crate) struct CreateFlags {
     pub(crate) rare: RareFlags,
     #[command(flatten)]
     pub(crate) health: HealthFlags,
-    /// Log driver
+    /// Logging driver for the container
     #[arg(long, default_value = "")]
     pub(crate) log_driver: String,
     /// Log driver option
@@ -293,25 +293,25 @@ pub(crate) struct CreateFlags {
 
 #[derive(Args, Debug, Default)]
 pub(crate) struct HealthFlags {
-    /// Command that tells whether it is healthy
+    /// Command that checks the container's health
     #[arg(long)]
     pub(crate) health_cmd: Option<String>,
-    /// Time between checks
+    /// Time between health checks
     #[arg(long)]
     pub(crate) health_interval: Option<String>,
-    /// Time one check may take
+    /// Timeout for one health check
     #[arg(long)]
     pub(crate) health_timeout: Option<String>,
-    /// Failures until it is unhealthy
+    /// Consecutive failures before the container is unhealthy
     #[arg(long)]
     pub(crate) health_retries: Option<u32>,
-    /// Time to start in which failures do not count
+    /// Start period during which failed health checks do not count
     #[arg(long)]
     pub(crate) health_start_period: Option<String>,
-    /// Time between checks during the start period
+    /// Time between health checks during the start period
     #[arg(long)]
     pub(crate) health_start_interval: Option<String>,
-    /// Switch the image's health check off
+    /// Disable the image's health check
     #[arg(long)]
     pub(crate) no_healthcheck: bool,
 }
@@ -321,7 +321,7 @@ pub(crate) struct Exec {
     /// Run in the background
     #[arg(short, long)]
     pub(crate) detach: bool,
-    /// Key sequence that detaches
+    /// Key sequence for detaching from the container
     #[arg(long, default_value = "")]
     pub(crate) detach_keys: String,
     /// Set an environment variable
@@ -333,10 +333,10 @@ pub(crate) struct Exec {
     /// Keep standard input open
     #[arg(short, long)]
     pub(crate) interactive: bool,
-    /// All capabilities
+    /// Give all capabilities to the process
     #[arg(long)]
     pub(crate) privileged: bool,
-    /// Give it a terminal
+    /// Allocate a pseudo-TTY
     #[arg(short, long)]
     pub(crate) tty: bool,
     /// User (name|uid[:group|gid])
@@ -352,16 +352,16 @@ pub(crate) struct Exec {
 
 #[derive(Args, Debug)]
 pub(crate) struct Ps {
-    /// Stopped ones too
+    /// Include stopped containers
     #[arg(short, long)]
     pub(crate) all: bool,
-    /// The newest N, whatever their state
+    /// Show the N most recently created containers, in any state
     #[arg(short = 'n', long, default_value_t = 0)]
     pub(crate) last: i64,
-    /// The newest one
+    /// Show only the most recently created container
     #[arg(short, long)]
     pub(crate) latest: bool,
-    /// Show sizes
+    /// Show the disk usage of each container
     #[arg(short, long)]
     pub(crate) size: bool,
     #[command(flatten)]
@@ -370,7 +370,7 @@ pub(crate) struct Ps {
 
 #[derive(Args, Debug)]
 pub(crate) struct SizedInspect {
-    /// Show sizes
+    /// Show the disk usage of each container
     #[arg(short, long)]
     pub(crate) size: bool,
     #[command(flatten)]
@@ -379,13 +379,13 @@ pub(crate) struct SizedInspect {
 
 #[derive(Args, Debug)]
 pub(crate) struct Attach {
-    /// Key sequence that detaches
+    /// Key sequence for detaching from the container
     #[arg(long, default_value = "")]
     pub(crate) detach_keys: String,
     /// Do not attach standard input
     #[arg(long)]
     pub(crate) no_stdin: bool,
-    /// Pass signals on to the process (default: true)
+    /// Forward signals to the process (default: true)
     #[arg(long, default_value_t = true)]
     pub(crate) sig_proxy: bool,
     /// Container by name or id
@@ -394,16 +394,16 @@ pub(crate) struct Attach {
 
 #[derive(Args, Debug)]
 pub(crate) struct Start {
-    /// Attach to its output
+    /// Attach to the container's output
     #[arg(short, long)]
     pub(crate) attach: bool,
-    /// Attach to its input
+    /// Attach to the container's standard input
     #[arg(short, long)]
     pub(crate) interactive: bool,
-    /// Key sequence that detaches
+    /// Key sequence for detaching from the container
     #[arg(long, default_value = "")]
     pub(crate) detach_keys: String,
-    /// Pass signals on to the process (default: true)
+    /// Forward signals to the process (default: true)
     #[arg(long, default_value_t = true)]
     pub(crate) sig_proxy: bool,
     /// Containers by name or id
@@ -413,10 +413,10 @@ pub(crate) struct Start {
 
 #[derive(Args, Debug)]
 pub(crate) struct Stop {
-    /// Signal to send instead of its own
+    /// Signal to send instead of the container's stop signal
     #[arg(short, long, default_value = "")]
     pub(crate) signal: String,
-    /// Seconds before SIGKILL; -1 waits for ever
+    /// Seconds to wait before sending SIGKILL (-1 waits forever)
     #[arg(short, long, visible_alias = "timeout")]
     pub(crate) time: Option<i64>,
     /// Containers by name or id
@@ -426,7 +426,7 @@ pub(crate) struct Stop {
 
 #[derive(Args, Debug)]
 pub(crate) struct Kill {
-    /// Signal
+    /// Signal to send to the containers
     #[arg(short, long, default_value = "KILL")]
     pub(crate) signal: String,
     /// Containers by name or id
@@ -436,10 +436,10 @@ pub(crate) struct Kill {
 
 #[derive(Args, Debug)]
 pub(crate) struct Rm {
-    /// Running ones too
+    /// Also remove running containers
     #[arg(short, long)]
     pub(crate) force: bool,
-    /// Anonymous volumes too
+    /// Also remove anonymous volumes
     #[arg(short, long)]
     pub(crate) volumes: bool,
     /// Remove a link (not supported)
@@ -452,22 +452,22 @@ pub(crate) struct Rm {
 
 #[derive(Args, Debug)]
 pub(crate) struct Logs {
-    /// Go on as lines are written
+    /// Follow the log output
     #[arg(short, long)]
     pub(crate) follow: bool,
-    /// Extra attributes of each line
+    /// Show the extra attributes of each line
     #[arg(long)]
     pub(crate) details: bool,
-    /// Only since (a time, or a span such as 10m)
+    /// Show logs since a timestamp, or a duration such as 10m
     #[arg(long, default_value = "")]
     pub(crate) since: String,
-    /// Only until
+    /// Show logs before this timestamp
     #[arg(long, default_value = "")]
     pub(crate) until: String,
-    /// Last lines only, or "all"
+    /// Number of lines to show from the end of the logs, or "all"
     #[arg(short = 'n', long, default_value = "all")]
     pub(crate) tail: String,
-    /// Show times
+    /// Show timestamps
     #[arg(short, long)]
     pub(crate) timestamps: bool,
     /// Container by name or id
@@ -478,7 +478,7 @@ pub(crate) struct Logs {
 pub(crate) struct Port {
     /// Container by name or id
     pub(crate) container: String,
-    /// Only this port (80 or 80/udp)
+    /// Show only this port (80 or 80/udp)
     pub(crate) port: Option<String>,
 }
 
@@ -486,7 +486,7 @@ pub(crate) struct Port {
 pub(crate) struct Rename {
     /// Container by name or id
     pub(crate) container: String,
-    /// Its name from now on
+    /// New name of the container
     pub(crate) new_name: String,
 }
 

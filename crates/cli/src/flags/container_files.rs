@@ -1,4 +1,4 @@
-//! Verbs on what is in containers: cp, diff, export, commit.
+//! Flags of the subcommands for a container's files: cp, diff, export and commit.
 
 use clap::Args;
 
@@ -7,13 +7,13 @@ use clap::Args;
     override_usage = "skep cp [OPTIONS] CONTAINER:SRC_PATH DEST_PATH|-\n       skep cp [OPTIONS] SRC_PATH|- CONTAINER:DEST_PATH"
 )]
 pub(crate) struct Cp {
-    /// Keep owners and groups
+    /// Preserve file owners and groups
     #[arg(short, long)]
     pub(crate) archive: bool,
-    /// Copy what a symbolic link at the source leads to
+    /// Follow a symlink in the source path
     #[arg(short = 'L', long)]
     pub(crate) follow_link: bool,
-    /// Do not say what was copied
+    /// Do not print a summary of the copy
     #[arg(short, long)]
     pub(crate) quiet: bool,
     /// CONTAINER:PATH, a path, or - for a tar archive on standard input
@@ -48,11 +48,11 @@ pub(crate) struct Commit {
     /// Commit message
     #[arg(short, long, default_value = "")]
     pub(crate) message: String,
-    /// Pause the container meanwhile (default: true)
+    /// Pause the container during the commit (default: true)
     #[arg(short, long, default_value_t = true)]
     pub(crate) pause: bool,
     /// Container by name or id
     pub(crate) container: String,
-    /// REPOSITORY[:TAG]
+    /// Name of the new image (REPOSITORY[:TAG])
     pub(crate) reference: Option<String>,
 }

@@ -7,13 +7,13 @@ pub(crate) struct RareFlags {
     /// Option of the storage driver (size=10G)
     #[arg(long)]
     pub(crate) storage_opt: Vec<String>,
-    /// Link-local address on its network
+    /// Link-local address of the container
     #[arg(long)]
     pub(crate) link_local_ip: Vec<String>,
     /// Isolation technology (default)
     #[arg(long, default_value = "")]
     pub(crate) isolation: String,
-    /// Take images without a signature, which is always so
+    /// Skip image signature verification (signatures are never verified)
     #[arg(long, default_value_t = true)]
     pub(crate) disable_content_trust: bool,
 }

@@ -1,40 +1,40 @@
-//! Verbs on what containers use: stats, update.
+//! Flags of `stats` and `update`.
 
 use clap::Args;
 
 #[derive(Args, Debug)]
 pub(crate) struct Stats {
-    /// Stopped containers too
+    /// Include stopped containers
     #[arg(short, long)]
     pub(crate) all: bool,
-    /// "table", "table TEMPLATE", "json" or a Go template
+    /// Output format: "table", "table TEMPLATE", "json" or a Go template
     #[arg(long, default_value = "")]
     pub(crate) format: String,
-    /// One reading only
+    /// Print one sample instead of streaming
     #[arg(long)]
     pub(crate) no_stream: bool,
-    /// Do not shorten ids
+    /// Do not truncate IDs
     #[arg(long)]
     pub(crate) no_trunc: bool,
-    /// Containers; all that run when none is named
+    /// Containers to show (default: all running containers)
     pub(crate) containers: Vec<String>,
 }
 
 #[derive(Args, Debug)]
 pub(crate) struct Update {
-    /// Weight of block IO (10 to 1000)
+    /// Relative block IO weight (10 to 1000)
     #[arg(long)]
     pub(crate) blkio_weight: Option<u16>,
-    /// CPU period, microseconds
+    /// CPU CFS period in microseconds
     #[arg(long)]
     pub(crate) cpu_period: Option<i64>,
-    /// CPU quota, microseconds
+    /// CPU CFS quota in microseconds
     #[arg(long)]
     pub(crate) cpu_quota: Option<i64>,
-    /// Period of the real-time scheduler, microseconds
+    /// CPU real-time period in microseconds
     #[arg(long)]
     pub(crate) cpu_rt_period: Option<i64>,
-    /// Real-time CPU in a period, microseconds
+    /// CPU real-time runtime per period in microseconds
     #[arg(long)]
     pub(crate) cpu_rt_runtime: Option<i64>,
     /// CPU shares (relative weight)
@@ -46,7 +46,7 @@ pub(crate) struct Update {
     /// CPUs to run on (0-3, 0,1)
     #[arg(long)]
     pub(crate) cpuset_cpus: Option<String>,
-    /// Memory nodes to use
+    /// NUMA memory nodes to use
     #[arg(long)]
     pub(crate) cpuset_mems: Option<String>,
     /// Memory limit
@@ -55,13 +55,13 @@ pub(crate) struct Update {
     /// Soft memory limit
     #[arg(long)]
     pub(crate) memory_reservation: Option<String>,
-    /// Memory plus swap; -1 is unlimited swap
+    /// Memory plus swap limit (-1 for unlimited swap)
     #[arg(long)]
     pub(crate) memory_swap: Option<String>,
-    /// Limit of processes; -1 is unlimited
+    /// Maximum number of processes (-1 for unlimited)
     #[arg(long)]
     pub(crate) pids_limit: Option<i64>,
-    /// no, always, unless-stopped or on-failure[:N]
+    /// Restart policy: no, always, unless-stopped or on-failure[:N]
     #[arg(long)]
     pub(crate) restart: Option<String>,
     /// Containers by name or id

@@ -1,4 +1,4 @@
-//! Verbs on contexts: daemons by name.
+//! Flags of the `context` subcommands, which manage named daemon endpoints.
 
 use clap::{Args, Subcommand};
 
@@ -10,7 +10,7 @@ pub(crate) enum Context {
     Export(Export),
     /// Read a context from a tar archive
     Import(Import),
-    /// Show everything known of contexts
+    /// Show detailed information about contexts
     Inspect(Inspect),
     /// List contexts
     #[command(visible_alias = "list")]
@@ -29,10 +29,10 @@ pub(crate) enum Context {
 /// The settings of a context.
 #[derive(Args, Debug)]
 pub(crate) struct Settings {
-    /// Description
+    /// Description of the context
     #[arg(long)]
     pub(crate) description: Option<String>,
-    /// The daemon (host=ADDRESS; ca=FILE, cert=FILE, key=FILE, skip-tls-verify=BOOL; from=CONTEXT)
+    /// Daemon endpoint (host=ADDRESS; ca=FILE, cert=FILE, key=FILE, skip-tls-verify=BOOL; from=CONTEXT)
     #[arg(long)]
     pub(crate) docker: Vec<String>,
 }
@@ -41,7 +41,7 @@ pub(crate) struct Settings {
 pub(crate) struct Create {
     #[command(flatten)]
     pub(crate) settings: Settings,
-    /// Begin with this context
+    /// Copy the settings of this existing context
     #[arg(long, default_value = "")]
     pub(crate) from: String,
     /// Name of the new context
@@ -52,57 +52,57 @@ pub(crate) struct Create {
 pub(crate) struct Update {
     #[command(flatten)]
     pub(crate) settings: Settings,
-    /// Context
+    /// Name of the context to update
     pub(crate) name: String,
 }
 
 #[derive(Args, Debug)]
 pub(crate) struct Export {
-    /// Context
+    /// Name of the context to export
     pub(crate) name: String,
-    /// File, or - for standard output (default: NAME.dockercontext)
+    /// File to write, or - for standard output (default: NAME.dockercontext)
     pub(crate) file: Option<String>,
 }
 
 #[derive(Args, Debug)]
 pub(crate) struct Import {
-    /// Name that it gets here
+    /// Name for the imported context
     pub(crate) name: String,
-    /// File, or - for standard input
+    /// File to read, or - for standard input
     pub(crate) file: String,
 }
 
 #[derive(Args, Debug)]
 pub(crate) struct Inspect {
-    /// Go template, or "json"
+    /// Output format: a Go template or "json"
     #[arg(short, long, default_value = "")]
     pub(crate) format: String,
-    /// Contexts; the current one when none is named
+    /// Contexts to inspect (default: the current context)
     pub(crate) names: Vec<String>,
 }
 
 #[derive(Args, Debug)]
 pub(crate) struct Ls {
-    /// "table", "table TEMPLATE", "json" or a Go template
+    /// Output format: "table", "table TEMPLATE", "json" or a Go template
     #[arg(long, default_value = "")]
     pub(crate) format: String,
-    /// Only names
+    /// Only show context names
     #[arg(short, long)]
     pub(crate) quiet: bool,
 }
 
 #[derive(Args, Debug)]
 pub(crate) struct Rm {
-    /// Also the one in use
+    /// Remove a context even if it is in use
     #[arg(short, long)]
     pub(crate) force: bool,
-    /// Contexts
+    /// Names of the contexts to remove
     #[arg(required = true, value_name = "CONTEXT")]
     pub(crate) names: Vec<String>,
 }
 
 #[derive(Args, Debug)]
 pub(crate) struct Use {
-    /// Context, or default for this machine's daemon
+    /// Name of the context, or "default" for the local daemon
     pub(crate) name: String,
 }

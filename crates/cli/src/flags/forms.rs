@@ -1,21 +1,21 @@
-//! Docker's spellings of flag values, defined once for the whole command line: a verb declares no more than a field
-//! of type `bool`, `Option<bool>` or `String`.
+//! Makes all flags accept Docker's value syntax, so that a subcommand only has to declare a `bool`, `Option<bool>` or
+//! `String` field.
 
 use clap::{Arg, ArgAction, Command};
 use std::any::TypeId;
 
-/// The grammar as it is read. What is said twice counts as said last.
+/// Adapts the command definition for parsing. If a flag is repeated, the last value wins.
 pub(super) fn read(command: Command) -> Command {
     change(command.args_override_self(true), |arg| match arg {
         arg if is_boolean(&arg) => boolean(arg),
-        // The word behind such a flag is its value, whatever that begins with.
+        // The next argument is the flag's value, even if it starts with a hyphen.
         arg if !arg.is_positional() && arg.get_action().takes_values() => arg.allow_hyphen_values(true),
         arg => arg,
     })
 }
 
-/// `--flag`, `--flag=true` and `--flag=false`. A value needs its `=`, or the flag would swallow the
-/// word behind it.
+/// Makes a boolean flag accept `--flag`, `--flag=true` and `--flag=false`. The `=` is required, or the flag would
+/// consume the next argument.
 fn boolean(arg: Arg) -> Arg {
     let is_unset_false = matches!(arg.get_action(), ArgAction::SetTrue) && arg.get_default_values().is_empty();
     let arg = if is_unset_false { arg.default_value("false") } else { arg };
@@ -27,7 +27,7 @@ fn boolean(arg: Arg) -> Arg {
         .default_missing_value("true")
 }
 
-/// The grammar as people and shells see it: `--flag`, without the rarely used value.
+/// Adapts the command definition for help and completion, showing boolean flags without their rarely used value.
 pub(super) fn shown(command: Command) -> Command {
     let plain = |arg: Arg| arg.action(ArgAction::SetTrue).num_args(0).require_equals(false);
     change(command, |arg| if is_boolean(&arg) { plain(arg) } else { arg })
@@ -49,7 +49,7 @@ mod tests {
     use clap::CommandFactory as _;
     use clap::parser::ValueSource;
 
-    /// Checks the booleans of a verb and of all below it; returns how many there are.
+    /// Checks the boolean flags of a command and its subcommands, and returns their number.
     fn check(path: &str, command: &Command) -> usize {
         let path = format!("{path} {}", command.get_name());
         let booleans: Vec<&Arg> = command.get_arguments().filter(|arg| is_boolean(arg)).collect();
@@ -58,13 +58,13 @@ mod tests {
             let short = arg.get_short().map(|name| format!("-{name}"));
             for flag in long.into_iter().chain(short) {
                 for (words, expect) in [
-                    // The word behind a flag is not its value, whatever it looks like.
+                    // The argument after a boolean flag is never its value.
                     (vec![flag.clone(), "false".into()], true),
                     (vec![format!("{flag}=true")], true),
                     (vec![format!("{flag}=false")], false),
                     (vec![flag.clone(), format!("{flag}=0")], false),
                 ] {
-                    // What else the verb needs is not the question here.
+                    // Ignore the command's other required arguments.
                     let verb = command.clone().ignore_errors(true);
                     let line = std::iter::once("verb".to_owned()).chain(words.clone());
                     let found = verb.try_get_matches_from(line).unwrap();

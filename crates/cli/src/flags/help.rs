@@ -1,4 +1,4 @@
-//! Additions to the help pages: examples and the keys of `--filter`. Empty defaults are hidden.
+//! Adds examples and the `--filter` keys to the help pages, and hides empty defaults.
 
 mod examples;
 mod filters;
@@ -7,15 +7,15 @@ use clap::{Arg, Command};
 use examples::EXAMPLES;
 use filters::FILTERS;
 
-/// Values that stand for "not given".
+/// Default values that mean "not set" and are hidden in help.
 const NO_VALUES: [&str; 3] = ["", "0", "-1"];
 
-/// Completes the pages of a command and of all below it.
+/// Completes the help pages of a command and all its subcommands.
 pub(super) fn complete(command: Command) -> Command {
     below(command, "")
 }
 
-/// `path` is how the command is called, behind the program's name.
+/// Completes the help pages recursively. `path` is the command's name without the program name, such as `service ls`.
 fn below(command: Command, path: &str) -> Command {
     let command = command.mut_args(|arg| argument(arg, path));
     let command = match entry(EXAMPLES, path) {
@@ -54,10 +54,10 @@ mod tests {
     use crate::cmd::service_spec::split_words;
     use crate::flags::Skep;
 
-    /// Verbs that only say that they are not supported, or have help of their own.
+    /// Subcommands that are unsupported or have their own help.
     const WITHOUT_PAGE: [&str; 6] = ["trust", "checkpoint", "daemon", "raft", "compose bridge", "compose publish"];
 
-    /// Lists the faults of one command's help page.
+    /// Lists the problems with one command's help page.
     fn faults(command: &Command, path: &str) -> Vec<String> {
         let mut faults = Vec::new();
         for arg in command.get_arguments().filter(|arg| !arg.is_hide_set()) {

@@ -1,4 +1,4 @@
-//! Verbs on images.
+//! Flags of the `image` subcommands.
 
 use super::build_limits::BuildLimits;
 use super::{InspectFlags, ListFlags, PruneFlags};
@@ -12,7 +12,7 @@ pub(crate) enum Image {
     History(History),
     /// Create an image from a root filesystem tarball
     Import(Import),
-    /// Show everything known of images
+    /// Show detailed information about images
     Inspect(ImageInspect),
     /// Load images from a tar archive or standard input
     Load(Load),
@@ -30,7 +30,7 @@ pub(crate) enum Image {
     Rm(Rmi),
     /// Save images to a tar archive
     Save(Save),
-    /// Give an image another name
+    /// Add a tag to an image
     Tag(Tag),
 }
 
@@ -42,19 +42,19 @@ pub(crate) struct Build {
     /// Dockerfile (default: Dockerfile in the context)
     #[arg(short, long)]
     pub(crate) file: Option<String>,
-    /// Value of an ARG
+    /// Set a build argument
     #[arg(long)]
     pub(crate) build_arg: Vec<String>,
     /// Set a label
     #[arg(long)]
     pub(crate) label: Vec<String>,
-    /// Stop at this stage
+    /// Build only up to this stage
     #[arg(long, default_value = "")]
     pub(crate) target: String,
-    /// Run every step again
+    /// Do not use the build cache
     #[arg(long)]
     pub(crate) no_cache: bool,
-    /// Take the steps of this image where they are the same (repeatable)
+    /// Use this image as a cache source (repeatable)
     #[arg(long)]
     pub(crate) cache_from: Vec<String>,
     /// Secret for RUN --mount=type=secret (id=NAME,src=FILE or id=NAME,env=VARIABLE; repeatable)
@@ -63,10 +63,10 @@ pub(crate) struct Build {
     /// SSH agent for RUN --mount=type=ssh (default, or ID=SOCKET; repeatable)
     #[arg(long)]
     pub(crate) ssh: Vec<String>,
-    /// How steps are shown: auto, plain, tty or classic
+    /// Progress output: auto, plain, tty or classic
     #[arg(long, default_value = "auto")]
     pub(crate) progress: String,
-    /// Pull base images even when they are here
+    /// Always pull base images, even if they exist locally
     #[arg(long)]
     pub(crate) pull: bool,
     /// Print only the image's id
@@ -81,7 +81,7 @@ pub(crate) struct Build {
     /// Write the image's id to this file
     #[arg(long)]
     pub(crate) iidfile: Option<String>,
-    /// Platform of the image (os/arch), or several with commas between
+    /// Target platform (os/arch), or a comma-separated list
     #[arg(long, default_value = "")]
     pub(crate) platform: String,
     /// Memory limit of RUN steps
@@ -90,39 +90,39 @@ pub(crate) struct Build {
     /// CPU shares of RUN steps (relative weight)
     #[arg(short, long, default_value_t = 0)]
     pub(crate) cpu_shares: i64,
-    /// Remove the containers of steps, which are never kept (default: true)
+    /// Remove intermediate containers, which are never kept anyway (default: true)
     #[arg(long, default_value_t = true)]
     pub(crate) rm: bool,
-    /// The same after a step that failed
+    /// Remove intermediate containers even after a failed step
     #[arg(long)]
     pub(crate) force_rm: bool,
     /// Size of /dev/shm of RUN steps
     #[arg(long)]
     pub(crate) shm_size: Option<String>,
-    /// Say what could be better in the Dockerfile, and build nothing
+    /// Lint the Dockerfile instead of building
     #[arg(long)]
     pub(crate) check: bool,
-    /// Write the result to a folder, or as type=TYPE,dest=PATH (local, tar, docker, oci; - is the standard output)
+    /// Write the result to a directory, or as type=TYPE,dest=PATH (local, tar, docker, oci; - is standard output)
     #[arg(short, long)]
     pub(crate) output: Option<String>,
-    /// Push the image under its names when it is built
+    /// Push the image's tags after building
     #[arg(long, conflicts_with = "output")]
     pub(crate) push: bool,
-    /// Keep the image here (always so, without --output)
+    /// Store the image in the daemon (the default without --output)
     #[arg(long, conflicts_with = "output")]
     pub(crate) load: bool,
-    /// Files or an image for FROM and --from (NAME=FOLDER, NAME=docker-image://IMAGE or NAME=ADDRESS; repeatable)
+    /// Named context for FROM and --from (NAME=FOLDER, NAME=docker-image://IMAGE or NAME=ADDRESS; repeatable)
     #[arg(long)]
     pub(crate) build_context: Vec<String>,
     #[command(flatten)]
     pub(crate) limits: BuildLimits,
-    /// Build context: a folder, the address of a git repository or an archive, or - for standard input
+    /// Build context: a directory, the URL of a Git repository or an archive, or - for standard input
     pub(crate) context: String,
 }
 
 #[derive(Args, Debug)]
 pub(crate) struct ImageInspect {
-    /// Only this platform of the image (os/arch)
+    /// Use only this platform of the image (os/arch)
     #[arg(long, default_value = "")]
     pub(crate) platform: String,
     #[command(flatten)]
@@ -131,7 +131,7 @@ pub(crate) struct ImageInspect {
 
 #[derive(Args, Debug)]
 pub(crate) struct Pull {
-    /// Every tag of the repository
+    /// Pull all tags of the repository
     #[arg(short, long)]
     pub(crate) all_tags: bool,
     /// Print only the image's name
@@ -140,7 +140,7 @@ pub(crate) struct Pull {
     /// Platform of the image (os/arch)
     #[arg(long, default_value = "")]
     pub(crate) platform: String,
-    /// Take images without a signature, which is always so
+    /// Skip image signature verification (signatures are never verified)
     #[arg(long, default_value_t = true)]
     pub(crate) disable_content_trust: bool,
     /// Image with its tag or digest (default tag: latest)
@@ -149,19 +149,19 @@ pub(crate) struct Pull {
 
 #[derive(Args, Debug)]
 pub(crate) struct Push {
-    /// Every tag of the repository
+    /// Push all tags of the repository
     #[arg(short, long)]
     pub(crate) all_tags: bool,
-    /// No progress
+    /// Suppress progress output
     #[arg(short, long)]
     pub(crate) quiet: bool,
-    /// Only this platform of the image (os/arch)
+    /// Use only this platform of the image (os/arch)
     #[arg(long, default_value = "")]
     pub(crate) platform: String,
-    /// Take images without a signature, which is always so
+    /// Skip image signature verification (signatures are never verified)
     #[arg(long, default_value_t = true)]
     pub(crate) disable_content_trust: bool,
-    /// Image, named after its registry
+    /// Image to push, with its registry in the name
     pub(crate) image: String,
 }
 
@@ -170,7 +170,7 @@ pub(crate) struct Login {
     /// User name
     #[arg(short, long)]
     pub(crate) username: Option<String>,
-    /// Password; others can read it in the list of processes
+    /// Password (visible to other users in the process list)
     #[arg(short, long, conflicts_with = "password_stdin")]
     pub(crate) password: Option<String>,
     /// Take the password from standard input
@@ -196,39 +196,39 @@ pub(crate) struct Logout {
 
 #[derive(Args, Debug)]
 pub(crate) struct Images {
-    /// The images of all nodes that are up, and who has them
+    /// List the images of all live nodes, and which nodes have them
     #[arg(long, conflicts_with_all = ["filter", "digests"])]
     pub(crate) swarm: bool,
-    /// Intermediate images too
+    /// Include intermediate images
     #[arg(short, long)]
     pub(crate) all: bool,
     /// Show digests
     #[arg(long)]
     pub(crate) digests: bool,
-    /// Show what images are made of (not supported)
+    /// List images as a tree (not supported)
     #[arg(long)]
     pub(crate) tree: bool,
     #[command(flatten)]
     pub(crate) list: ListFlags,
-    /// Only this repository (name or name:tag)
+    /// Show only this repository (name or name:tag)
     pub(crate) repository: Option<String>,
 }
 
 #[derive(Args, Debug)]
 pub(crate) struct History {
-    /// Readable sizes and times (default: true)
+    /// Print sizes and times in human-readable form (default: true)
     #[arg(short = 'H', long, default_value_t = true)]
     pub(crate) human: bool,
-    /// "table", "json" or a Go template
+    /// Output format: "table", "json" or a Go template
     #[arg(long, default_value = "")]
     pub(crate) format: String,
-    /// Only ids
+    /// Only show IDs
     #[arg(short, long)]
     pub(crate) quiet: bool,
-    /// Do not shorten
+    /// Do not truncate the output
     #[arg(long)]
     pub(crate) no_trunc: bool,
-    /// Only this platform of the image (os/arch)
+    /// Use only this platform of the image (os/arch)
     #[arg(long, default_value = "")]
     pub(crate) platform: String,
     /// Image by name or id
@@ -254,23 +254,23 @@ pub(crate) struct Import {
 
 #[derive(Args, Debug)]
 pub(crate) struct Load {
-    /// Tar file instead of standard input
+    /// Read from this tar file instead of standard input
     #[arg(short, long)]
     pub(crate) input: Option<String>,
-    /// No progress
+    /// Suppress progress output
     #[arg(short, long)]
     pub(crate) quiet: bool,
-    /// Only this platform of the image (os/arch)
+    /// Use only this platform of the image (os/arch)
     #[arg(long, default_value = "")]
     pub(crate) platform: String,
 }
 
 #[derive(Args, Debug)]
 pub(crate) struct Save {
-    /// File instead of standard output
+    /// Write to this file instead of standard output
     #[arg(short, long)]
     pub(crate) output: Option<String>,
-    /// Only this platform of the image (os/arch)
+    /// Use only this platform of the image (os/arch)
     #[arg(long, default_value = "")]
     pub(crate) platform: String,
     /// Images by name or id
@@ -280,13 +280,13 @@ pub(crate) struct Save {
 
 #[derive(Args, Debug)]
 pub(crate) struct Rmi {
-    /// Even when containers or other names refer to it
+    /// Remove the image even if containers or other tags refer to it
     #[arg(short, long)]
     pub(crate) force: bool,
-    /// Keep untagged parents
+    /// Keep untagged parent images
     #[arg(long)]
     pub(crate) no_prune: bool,
-    /// Only this platform of the image (os/arch)
+    /// Use only this platform of the image (os/arch)
     #[arg(long, default_value = "")]
     pub(crate) platform: String,
     /// Images by name or id
@@ -298,24 +298,24 @@ pub(crate) struct Rmi {
 pub(crate) struct Tag {
     /// Image by name or id
     pub(crate) source: String,
-    /// Its other name
+    /// New name of the image
     pub(crate) target: String,
 }
 
 #[derive(Args, Debug)]
 pub(crate) struct Search {
-    /// At most so many
+    /// Maximum number of results
     #[arg(long, default_value_t = 25)]
     pub(crate) limit: u32,
-    /// Only what matches key=value (stars, is-official; repeatable)
+    /// Filter by key=value (stars, is-official; repeatable)
     #[arg(short, long)]
     pub(crate) filter: Vec<String>,
-    /// "table", "table TEMPLATE", "json" or a Go template
+    /// Output format: "table", "table TEMPLATE", "json" or a Go template
     #[arg(long, default_value = "")]
     pub(crate) format: String,
-    /// Do not shorten texts
+    /// Do not truncate the output
     #[arg(long)]
     pub(crate) no_trunc: bool,
-    /// Part of the name
+    /// Text to search for in image names
     pub(crate) term: String,
 }

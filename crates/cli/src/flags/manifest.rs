@@ -1,27 +1,27 @@
-//! Verbs on manifests in registries.
+//! Flags of the `manifest` subcommands.
 
 use clap::{Args, Subcommand};
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum Manifest {
-    /// Say for which platform an image of a list is
+    /// Set the platform of an image in a manifest list
     Annotate(Annotate),
-    /// Make a list of images for several platforms, to be pushed
+    /// Create a local multi-platform manifest list for pushing
     Create(Create),
-    /// Show the manifest of an image or of a list
+    /// Show an image manifest or a manifest list
     Inspect(Inspect),
-    /// Push a list
+    /// Push a manifest list to a registry
     Push(Push),
-    /// Forget lists that were made here
+    /// Remove local manifest lists
     Rm(Rm),
 }
 
 #[derive(Args, Debug)]
 pub(crate) struct Annotate {
-    /// Architecture
+    /// Set the architecture
     #[arg(long, default_value = "")]
     pub(crate) arch: String,
-    /// Operating system
+    /// Set the operating system
     #[arg(long, default_value = "")]
     pub(crate) os: String,
     /// Feature of the operating system (repeatable)
@@ -33,21 +33,21 @@ pub(crate) struct Annotate {
     /// Variant of the architecture
     #[arg(long, default_value = "")]
     pub(crate) variant: String,
-    /// List by its name
+    /// Name of the manifest list
     pub(crate) list: String,
-    /// Image in the list
+    /// Image in the manifest list
     pub(crate) image: String,
 }
 
 #[derive(Args, Debug)]
 pub(crate) struct Create {
-    /// Add to a list that is there
+    /// Add to an existing manifest list
     #[arg(short, long)]
     pub(crate) amend: bool,
-    /// The registry may have no or any certificate
+    /// Allow a registry without TLS or with an untrusted certificate
     #[arg(long)]
     pub(crate) insecure: bool,
-    /// Name of the list
+    /// Name of the manifest list
     pub(crate) list: String,
     /// Images in registries, one for each platform
     #[arg(required = true, value_name = "IMAGE")]
@@ -56,32 +56,32 @@ pub(crate) struct Create {
 
 #[derive(Args, Debug)]
 pub(crate) struct Inspect {
-    /// The registry may have no or any certificate
+    /// Allow a registry without TLS or with an untrusted certificate
     #[arg(long)]
     pub(crate) insecure: bool,
-    /// Also the name and the platform
+    /// Also show the image's name and platform
     #[arg(short, long)]
     pub(crate) verbose: bool,
-    /// An image or a list; of two, a list that was made here and an image of it
+    /// An image or manifest list, or a local manifest list followed by one of its images
     #[arg(required = true, num_args = 1..=2, value_name = "NAME")]
     pub(crate) names: Vec<String>,
 }
 
 #[derive(Args, Debug)]
 pub(crate) struct Push {
-    /// The registry may have no or any certificate
+    /// Allow a registry without TLS or with an untrusted certificate
     #[arg(long)]
     pub(crate) insecure: bool,
-    /// Forget the list when it is pushed
+    /// Remove the local manifest list after pushing it
     #[arg(short, long)]
     pub(crate) purge: bool,
-    /// List by its name
+    /// Name of the manifest list
     pub(crate) list: String,
 }
 
 #[derive(Args, Debug)]
 pub(crate) struct Rm {
-    /// Lists by name
+    /// Names of the manifest lists
     #[arg(required = true, value_name = "LIST")]
     pub(crate) lists: Vec<String>,
 }

@@ -1,5 +1,4 @@
-//! The grammar: every verb and flag, defined once. Help, completion and man pages come
-//! from here.
+//! The clap definition of every subcommand and flag. Help, shell completion and man pages are generated from it.
 
 pub(crate) mod build_limits;
 pub(crate) mod builder;
@@ -31,7 +30,7 @@ use clap::error::ErrorKind;
 use clap::{Args, CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use std::ffi::OsString;
 
-/// Containers on one machine, services on many: one small binary, docker's grammar.
+/// Runs containers on one host and services on many: one small binary with Docker's command line.
 #[derive(Parser, Debug)]
 #[command(
     name = "skep",
@@ -42,14 +41,14 @@ use std::ffi::OsString;
     after_help = "Run 'skep COMMAND --help' for more on a command.\nThe daemon is started with 'skep daemon'; a first cluster with 'skep swarm init'."
 )]
 pub(crate) struct Skep {
-    /// Daemon to talk to, before the verb: unix:///path, tcp://address:port or ssh://user@host
-    // Not global: verbs have a `--host` of their own, which would be taken for this one.
+    /// Daemon to connect to, given before the command: unix:///path, tcp://address:port or ssh://user@host
+    // Not a global flag, because some subcommands have their own `--host`.
     #[arg(short = 'H', long, value_name = "HOST")]
     pub(crate) host: Option<String>,
-    /// Context whose daemon to talk to, before the verb
+    /// Context to use, given before the command
     #[arg(short, long)]
     pub(crate) context: Option<String>,
-    /// Folder of the client's configuration (default: ~/.docker)
+    /// Client configuration directory (default: ~/.docker)
     #[arg(long, value_name = "FOLDER")]
     pub(crate) config: Option<std::path::PathBuf>,
     #[command(flatten)]
@@ -60,22 +59,22 @@ pub(crate) struct Skep {
     pub(crate) verb: Verb,
 }
 
-/// TLS to a daemon on the network.
+/// Flags for TLS connections to a remote daemon.
 #[derive(Args, Debug, Default)]
 pub(crate) struct TlsFlags {
-    /// TLS to the daemon, whoever answers
+    /// Use TLS without verifying the daemon's certificate
     #[arg(long)]
     pub(crate) tls: bool,
-    /// TLS to the daemon, which must be one that an authority knows
+    /// Use TLS and verify the daemon's certificate
     #[arg(long)]
     pub(crate) tlsverify: bool,
-    /// Certificates of authorities (default: ca.pem in the folder of the configuration)
+    /// CA certificates to trust (default: ca.pem in the configuration directory)
     #[arg(long, default_value = "", value_name = "FILE")]
     pub(crate) tlscacert: String,
-    /// Certificate to show (default: cert.pem there)
+    /// TLS client certificate (default: cert.pem in the configuration directory)
     #[arg(long, default_value = "", value_name = "FILE")]
     pub(crate) tlscert: String,
-    /// Its key (default: key.pem there)
+    /// TLS client key (default: key.pem in the configuration directory)
     #[arg(long, default_value = "", value_name = "FILE")]
     pub(crate) tlskey: String,
 }
@@ -83,19 +82,19 @@ pub(crate) struct TlsFlags {
 /// Global flags of docker's client that are accepted and ignored.
 #[derive(Args, Debug)]
 pub(crate) struct Accepted {
-    /// More messages of the client, which has none
+    /// Enable client debug output (no effect)
     #[arg(short = 'D', long)]
     pub(crate) debug: bool,
-    /// Least level of the client's messages
+    /// Client log level (no effect)
     #[arg(short, long, default_value = "")]
     pub(crate) log_level: String,
 }
 
 impl Skep {
-    /// Reads a command line; the first word is the program.
+    /// Parses a command line whose first word is the program name.
     ///
     /// # Errors
-    /// A mistake in it, or the help or version that it asks for.
+    /// The command line is invalid, or asks for help or the version.
     pub(crate) fn read(words: impl IntoIterator<Item = impl Into<OsString>>) -> Result<Self, clap::Error> {
         let words: Vec<OsString> = words.into_iter().map(Into::into).collect();
         let is_help = |error: &clap::Error| {
@@ -109,13 +108,13 @@ impl Skep {
         Self::from_arg_matches(&matches)
     }
 
-    /// Every verb and flag, as help, completion scripts and man pages show them.
+    /// Returns the command definition as shown in help, completion scripts and man pages.
     pub(crate) fn grammar() -> clap::Command {
         help::complete(forms::shown(Self::command()))
     }
 }
 
-/// The verb of a command line with mistakes in it.
+/// Extracts the subcommand name from a command line that may be invalid.
 fn verb(words: &[OsString]) -> Option<String> {
     let matches = forms::read(Skep::command()).ignore_errors(true).try_get_matches_from(words).ok()?;
     matches.subcommand_name().map(str::to_owned)
@@ -123,7 +122,7 @@ fn verb(words: &[OsString]) -> Option<String> {
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum Verb {
-    // everyday verbs
+    // common commands
     /// Create and run a new container from an image
     Run(Box<container::Run>),
     /// Run a command in a running container
@@ -140,16 +139,16 @@ pub(crate) enum Verb {
     Images(image::Images),
     /// Show version information
     Version(FormatOnly),
-    /// Show what this daemon and machine are
+    /// Show information about the daemon and its host
     Info(FormatOnly),
 
-    // groups
-    /// Manage projects of compose files on this machine
+    // management commands
+    /// Manage compose projects on this host
     Compose(Box<compose::Compose>),
     /// Manage containers
     #[command(subcommand)]
     Container(container::Container),
-    /// Manage contexts: daemons by name
+    /// Manage contexts (named daemon endpoints)
     #[command(subcommand)]
     Context(context::Context),
     /// Manage images
@@ -161,7 +160,7 @@ pub(crate) enum Verb {
     /// Sign images (not supported)
     #[command(disable_help_flag = true)]
     Trust(Refused),
-    /// Freeze containers (not supported)
+    /// Checkpoint containers (not supported)
     #[command(disable_help_flag = true)]
     Checkpoint(Refused),
     /// Manage builds
@@ -198,27 +197,27 @@ pub(crate) enum Verb {
     #[command(subcommand)]
     System(system::System),
 
-    /// Say what this machine and its swarm have and lack, and what each lack costs
+    /// Check this host and its swarm for problems, and explain their consequences
     Doctor(system::Doctor),
-    /// Show the swarm in a browser
+    /// Run the web console for the swarm
     Console(console::Console),
     /// Run the daemon
     #[command(disable_help_flag = true)]
     Daemon(Passed),
-    /// Look into the files of a manager that does not run
+    /// Inspect the Raft data of a stopped manager
     #[command(disable_help_flag = true)]
     Raft(Passed),
 
-    // the rest of docker's top level
+    // Docker's other top-level commands
     /// Attach to a running container
     Attach(container::Attach),
-    /// Make an image of a container's changes
+    /// Create an image from a container's changes
     Commit(container_files::Commit),
-    /// Copy files between a container and this machine
+    /// Copy files between a container and the local filesystem
     Cp(container_files::Cp),
     /// Create a new container without starting it
     Create(Box<container::Create>),
-    /// List what changed in a container's filesystem
+    /// List the changes to a container's filesystem
     Diff(container_files::Diff),
     /// Write a container's filesystem as a tar archive
     Export(container_files::Export),
@@ -228,7 +227,7 @@ pub(crate) enum Verb {
     History(image::History),
     /// Create an image from a root filesystem tarball
     Import(image::Import),
-    /// Show everything known of an object
+    /// Show detailed information about objects of any type
     Inspect(system::Inspect),
     /// Kill running containers
     Kill(container::Kill),
@@ -258,29 +257,29 @@ pub(crate) enum Verb {
     Search(image::Search),
     /// Start stopped containers
     Start(container::Start),
-    /// Show what containers use, as it changes
+    /// Show live resource usage of containers
     Stats(container_tune::Stats),
     /// Stop running containers
     Stop(container::Stop),
-    /// Give an image another name
+    /// Add a tag to an image
     Tag(image::Tag),
-    /// Show the processes of a container; without one, the nodes, services and tasks that hurt most
+    /// Show the processes of a container, or without one a live dashboard of nodes, services and tasks
     Top(system::AnyTop),
-    /// Continue all processes of containers
+    /// Unpause all processes of containers
     Unpause(Names),
-    /// Change limits of containers
+    /// Update the resource limits of containers
     Update(Box<container_tune::Update>),
     /// Wait until containers stop and print their exit codes
     Wait(Names),
-    /// Take over a machine from Docker: images, volumes with their data, networks, containers, projects
+    /// Import from a Docker host: images, volumes with their data, networks, containers and compose projects
     ImportDocker(system::ImportDocker),
     /// Print a completion script for a shell
     Completion(system::Completion),
-    /// Write man pages into a folder
+    /// Write man pages into a directory
     Man(system::Man),
 }
 
-/// A verb of docker's that is only refused.
+/// The arguments of a Docker subcommand that skep does not support.
 #[derive(Args, Debug)]
 pub(crate) struct Refused {
     /// Arguments of the docker command (ignored)
@@ -288,15 +287,15 @@ pub(crate) struct Refused {
     pub(crate) words: Vec<String>,
 }
 
-/// A verb of another part of the program, which has flags of its own.
+/// The arguments of a subcommand that another role of the binary parses itself.
 #[derive(Args, Debug)]
 pub(crate) struct Passed {
-    /// Its flags and arguments
+    /// Flags and arguments of the subcommand
     #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
     pub(crate) words: Vec<OsString>,
 }
 
-/// One or more objects.
+/// Arguments that name one or more objects.
 #[derive(Args, Debug)]
 pub(crate) struct Names {
     /// Names or ids
@@ -306,32 +305,32 @@ pub(crate) struct Names {
 
 #[derive(Args, Debug)]
 pub(crate) struct FormatOnly {
-    /// Go template, or "json"
+    /// Output format: a Go template or "json"
     #[arg(short, long, default_value = "")]
     pub(crate) format: String,
 }
 
-/// Flags every list has.
+/// Flags shared by all list commands.
 #[derive(Args, Debug)]
 pub(crate) struct ListFlags {
-    /// Only what matches key=value (repeatable)
+    /// Filter by key=value (repeatable)
     #[arg(short, long)]
     pub(crate) filter: Vec<String>,
-    /// "table", "table TEMPLATE", "json" or a Go template
+    /// Output format: "table", "table TEMPLATE", "json" or a Go template
     #[arg(long, default_value = "")]
     pub(crate) format: String,
-    /// Only ids
+    /// Only show IDs
     #[arg(short, long)]
     pub(crate) quiet: bool,
-    /// Do not shorten ids and texts
+    /// Do not truncate the output
     #[arg(long)]
     pub(crate) no_trunc: bool,
 }
 
-/// `inspect` of one kind.
+/// Flags of the `inspect` subcommands for one object type.
 #[derive(Args, Debug)]
 pub(crate) struct InspectFlags {
-    /// Go template, or "json"
+    /// Output format: a Go template or "json"
     #[arg(short, long, default_value = "")]
     pub(crate) format: String,
     /// Names or ids
@@ -339,10 +338,10 @@ pub(crate) struct InspectFlags {
     pub(crate) names: Vec<String>,
 }
 
-/// Removal of one kind.
+/// Flags of the `rm` subcommands.
 #[derive(Args, Debug)]
 pub(crate) struct RemoveFlags {
-    /// Also what is in use, where that is possible
+    /// Force the removal of objects in use, where possible
     #[arg(short, long)]
     pub(crate) force: bool,
     /// Names or ids
@@ -350,16 +349,16 @@ pub(crate) struct RemoveFlags {
     pub(crate) names: Vec<String>,
 }
 
-/// Removal of what is unused.
+/// Flags of the `prune` subcommands.
 #[derive(Args, Debug)]
 pub(crate) struct PruneFlags {
-    /// All that is unused, not only what has no name
+    /// Remove all unused objects, not only unnamed ones
     #[arg(short, long)]
     pub(crate) all: bool,
-    /// Do not ask
+    /// Do not prompt for confirmation
     #[arg(short, long)]
     pub(crate) force: bool,
-    /// Only what matches key=value (repeatable)
+    /// Filter by key=value (repeatable)
     #[arg(long)]
     pub(crate) filter: Vec<String>,
 }

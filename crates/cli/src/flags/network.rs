@@ -1,4 +1,4 @@
-//! Verbs on networks and volumes.
+//! Flags of the `network` and `volume` subcommands.
 
 use super::{InspectFlags, ListFlags, PruneFlags, RemoveFlags};
 use clap::{Args, Subcommand};
@@ -11,7 +11,7 @@ pub(crate) enum Network {
     Create(Box<NetworkCreate>),
     /// Disconnect a container from a network
     Disconnect(Disconnect),
-    /// Show everything known of networks
+    /// Show detailed information about networks
     Inspect(NetworkInspect),
     /// List networks
     #[command(visible_alias = "list")]
@@ -23,7 +23,7 @@ pub(crate) enum Network {
     Rm(RemoveFlags),
     /// Show the path of a service's packets, with counters
     Trace(TraceFlags),
-    /// Compare the kernel with what the networks need
+    /// Compare the kernel's network state with the desired state
     Verify(VerifyFlags),
 }
 
@@ -31,36 +31,36 @@ pub(crate) enum Network {
 pub(crate) struct TraceFlags {
     /// Service by name or id
     pub(crate) service: String,
-    /// Every node of the swarm; ask a manager
+    /// Query every node of the swarm (run on a manager)
     #[arg(long)]
     pub(crate) all_nodes: bool,
-    /// Output: text or json
+    /// Output format: text or json
     #[arg(long, default_value = "text", value_parser = ["text", "json"])]
     pub(crate) format: String,
 }
 
 #[derive(Args, Debug)]
 pub(crate) struct VerifyFlags {
-    /// Every node of the swarm; ask a manager
+    /// Query every node of the swarm (run on a manager)
     #[arg(long)]
     pub(crate) all_nodes: bool,
-    /// Output: text or json
+    /// Output format: text or json
     #[arg(long, default_value = "text", value_parser = ["text", "json"])]
     pub(crate) format: String,
 }
 
 #[derive(Args, Debug)]
 pub(crate) struct NetworkCreate {
-    /// Containers may be attached to it by hand (overlay)
+    /// Allow standalone containers to attach (overlay)
     #[arg(long)]
     pub(crate) attachable: bool,
-    /// Take the settings of this network
+    /// Copy the configuration from this network
     #[arg(long, default_value = "")]
     pub(crate) config_from: String,
-    /// Only settings for other networks
+    /// Create a configuration-only network for use with --config-from
     #[arg(long)]
     pub(crate) config_only: bool,
-    /// Driver
+    /// Network driver
     #[arg(short, long, default_value = "bridge")]
     pub(crate) driver: String,
     /// Subnet (CIDR, repeatable)
@@ -69,37 +69,37 @@ pub(crate) struct NetworkCreate {
     /// Gateway of a subnet
     #[arg(long)]
     pub(crate) gateway: Vec<String>,
-    /// Part of the subnet to choose addresses from
+    /// Range within the subnet to allocate addresses from
     #[arg(long)]
     pub(crate) ip_range: Vec<String>,
     /// Reserved address (name=address)
     #[arg(long)]
     pub(crate) aux_address: Vec<String>,
-    /// This is the swarm's routing mesh
+    /// Create the swarm's routing mesh (ingress) network
     #[arg(long)]
     pub(crate) ingress: bool,
-    /// No way out
+    /// Block external access to and from the network
     #[arg(long)]
     pub(crate) internal: bool,
-    /// IPv4 (default: true)
+    /// Enable IPv4 (default: true)
     #[arg(long, default_value_t = true)]
     pub(crate) ipv4: bool,
-    /// IPv6 too
+    /// Enable IPv6
     #[arg(long)]
     pub(crate) ipv6: bool,
-    /// Address driver
+    /// IP address management (IPAM) driver
     #[arg(long, default_value = "default")]
     pub(crate) ipam_driver: String,
-    /// Address driver option
+    /// Set an IPAM driver option
     #[arg(long)]
     pub(crate) ipam_opt: Vec<String>,
     /// Set a label
     #[arg(long)]
     pub(crate) label: Vec<String>,
-    /// Driver option
+    /// Set a driver option
     #[arg(short, long)]
     pub(crate) opt: Vec<String>,
-    /// local or swarm
+    /// Scope of the network: local or swarm
     #[arg(long, default_value = "")]
     pub(crate) scope: String,
     /// Name of the new network
@@ -108,7 +108,7 @@ pub(crate) struct NetworkCreate {
 
 #[derive(Args, Debug)]
 pub(crate) struct NetworkInspect {
-    /// Services and their tasks too
+    /// Also show the network's services and their tasks
     #[arg(short, long)]
     pub(crate) verbose: bool,
     #[command(flatten)]
@@ -117,25 +117,25 @@ pub(crate) struct NetworkInspect {
 
 #[derive(Args, Debug)]
 pub(crate) struct Connect {
-    /// Another name on this network
+    /// Add a network alias for the container
     #[arg(long)]
     pub(crate) alias: Vec<String>,
-    /// Know another container by a name (NAME[:ALIAS])
+    /// Add a link to another container (NAME[:ALIAS])
     #[arg(long)]
     pub(crate) link: Vec<String>,
-    /// Driver option
+    /// Set a driver option
     #[arg(long)]
     pub(crate) driver_opt: Vec<String>,
-    /// IPv4 address
+    /// IPv4 address of the container
     #[arg(long, default_value = "")]
     pub(crate) ip: String,
-    /// IPv6 address
+    /// IPv6 address of the container
     #[arg(long, default_value = "")]
     pub(crate) ip6: String,
-    /// The network with the highest has the default gateway
+    /// Gateway priority: the network with the highest provides the default gateway
     #[arg(long, default_value_t = 0)]
     pub(crate) gw_priority: i64,
-    /// Link-local address
+    /// Link-local address of the container
     #[arg(long)]
     pub(crate) link_local_ip: Vec<String>,
     /// Network by name or id
@@ -146,7 +146,7 @@ pub(crate) struct Connect {
 
 #[derive(Args, Debug)]
 pub(crate) struct Disconnect {
-    /// Even when the container is in a bad state
+    /// Disconnect even if the container is in a bad state
     #[arg(short, long)]
     pub(crate) force: bool,
     /// Network by name or id
@@ -157,13 +157,13 @@ pub(crate) struct Disconnect {
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum Volume {
-    /// Give up the data of volumes, so that their tasks start with empty ones
+    /// Abandon the data of volumes, so that their tasks start with empty ones
     Abandon(VolumeAbandon),
     /// Write a volume's content to a compressed tar
     Backup(VolumeBackup),
     /// Create a volume
     Create(VolumeCreate),
-    /// Show everything known of volumes
+    /// Show detailed information about volumes
     Inspect(InspectFlags),
     /// List volumes
     #[command(visible_alias = "list")]
@@ -172,14 +172,14 @@ pub(crate) enum Volume {
     Move(VolumeMove),
     /// Remove unused volumes
     Prune(PruneFlags),
-    /// Make a tar the content of a volume
+    /// Restore a volume's content from a tar archive
     Restore(VolumeRestore),
     /// Remove volumes
     #[command(visible_alias = "remove")]
     Rm(RemoveFlags),
-    /// Change a volume of the cluster (not supported)
+    /// Update a cluster volume (not supported)
     Update(VolumeUpdate),
-    /// Make a node's copy of a volume the one that services use
+    /// Make a node's copy of a volume the current one, which services use
     Use(VolumeUse),
 }
 
@@ -187,17 +187,17 @@ pub(crate) enum Volume {
 pub(crate) struct VolumeList {
     #[command(flatten)]
     pub(crate) list: ListFlags,
-    /// The named volumes on the disks of all nodes
+    /// List the named volumes on all nodes
     #[arg(long, conflicts_with = "filter")]
     pub(crate) swarm: bool,
 }
 
 #[derive(Args, Debug)]
 pub(crate) struct VolumeBackup {
-    /// Run this in a container that uses the volume first, instead of pausing those that do
+    /// Command to run first in a container that uses the volume, instead of pausing such containers
     #[arg(long, default_value = "")]
     pub(crate) command: String,
-    /// Node that has it (default: the one with the current copy)
+    /// Node to back up from (default: the node with the current copy)
     #[arg(long)]
     pub(crate) node: Option<String>,
     /// Name of the volume
@@ -211,35 +211,35 @@ pub(crate) struct VolumeRestore {
     /// Replace the content of a volume that is not empty; the old content is kept as another volume
     #[arg(short, long)]
     pub(crate) force: bool,
-    /// Node that is to have it (default: the one with the current copy, else this one)
+    /// Node to restore to (default: the node with the current copy, else this node)
     #[arg(long)]
     pub(crate) node: Option<String>,
-    /// Node of the lost volume that it replaces, if replicas each have one of that name
+    /// Node of the lost volume to replace, if each replica has a volume of that name
     #[arg(long)]
     pub(crate) from: Option<String>,
     /// Name of the volume
     pub(crate) volume: String,
-    /// Tar to read, compressed or not, or - for standard input
+    /// Tar archive to read, optionally compressed, or - for standard input
     pub(crate) file: String,
 }
 
 #[derive(Args, Debug)]
 pub(crate) struct VolumeMove {
-    /// Do not wait for its end
+    /// Do not wait for the move to finish
     #[arg(short, long)]
     pub(crate) detach: bool,
-    /// Node that has it, if several do
+    /// Node to move the volume from, if several have one of that name
     #[arg(long)]
     pub(crate) from: Option<String>,
     /// Name of the volume
     pub(crate) volume: String,
-    /// Node that is to have it
+    /// Node to move the volume to
     pub(crate) node: String,
 }
 
 #[derive(Args, Debug)]
 pub(crate) struct VolumeUse {
-    /// Node of the copy that it replaces, if replicas each have a volume of that name
+    /// Node of the copy to replace, if each replica has a volume of that name
     #[arg(long)]
     pub(crate) from: Option<String>,
     /// Name of the volume
@@ -250,7 +250,7 @@ pub(crate) struct VolumeUse {
 
 #[derive(Args, Debug)]
 pub(crate) struct VolumeAbandon {
-    /// Node of the volume, if replicas each have one of that name
+    /// Node of the volume, if each replica has a volume of that name
     #[arg(long)]
     pub(crate) from: Option<String>,
     /// Names of the volumes
@@ -260,25 +260,25 @@ pub(crate) struct VolumeAbandon {
 
 #[derive(Args, Debug)]
 pub(crate) struct VolumeUpdate {
-    /// active, pause or drain
+    /// Availability of the volume: active, pause or drain
     #[arg(long)]
     pub(crate) availability: Option<String>,
-    /// Volume of the cluster
+    /// Name of the cluster volume
     pub(crate) name: String,
 }
 
 #[derive(Args, Debug)]
 pub(crate) struct VolumeCreate {
-    /// Driver
+    /// Volume driver
     #[arg(short, long, default_value = "local")]
     pub(crate) driver: String,
     /// Set a label
     #[arg(long)]
     pub(crate) label: Vec<String>,
-    /// Driver option
+    /// Set a driver option
     #[arg(short, long)]
     pub(crate) opt: Vec<String>,
-    /// Name; empty lets the daemon choose
+    /// Name of the volume (default: a generated name)
     #[arg(default_value = "")]
     pub(crate) name: String,
 }

@@ -1,17 +1,17 @@
-//! Managed plugins.
+//! Flags of the `plugin` subcommands.
 
 use super::{InspectFlags, ListFlags, RemoveFlags};
 use clap::{Args, Subcommand};
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum Plugin {
-    /// Make a plugin of a folder with config.json and rootfs/
+    /// Create a plugin from a directory with config.json and rootfs/
     Create(Create),
     /// Stop a plugin
     Disable(Disable),
     /// Start a plugin
     Enable(Enable),
-    /// Show everything known of plugins
+    /// Show detailed information about plugins
     Inspect(InspectFlags),
     /// Install a plugin from a registry and start it
     Install(Install),
@@ -23,24 +23,24 @@ pub(crate) enum Plugin {
     /// Remove plugins
     #[command(visible_alias = "remove")]
     Rm(RemoveFlags),
-    /// Change settings of a plugin that is stopped
+    /// Change the settings of a disabled plugin
     Set(Set),
-    /// Put another version in the place of a plugin that is stopped
+    /// Upgrade a disabled plugin to another version
     Upgrade(Upgrade),
 }
 
 #[derive(Args, Debug)]
 pub(crate) struct Create {
-    /// Name with which it can be pushed
+    /// Name of the plugin, also used for pushing it
     #[arg(value_name = "PLUGIN")]
     pub(crate) name: String,
-    /// Folder with config.json and rootfs/
+    /// Directory with config.json and rootfs/
     pub(crate) folder: String,
 }
 
 #[derive(Args, Debug)]
 pub(crate) struct Disable {
-    /// Also while volumes need it
+    /// Disable the plugin even if volumes use it
     #[arg(short, long)]
     pub(crate) force: bool,
     /// Plugin by name or id
@@ -50,7 +50,7 @@ pub(crate) struct Disable {
 
 #[derive(Args, Debug)]
 pub(crate) struct Enable {
-    /// Seconds to wait for its first answer
+    /// Seconds to wait for the plugin's first response
     #[arg(long, default_value_t = 30)]
     pub(crate) timeout: u64,
     /// Plugin by name or id
@@ -60,19 +60,19 @@ pub(crate) struct Enable {
 
 #[derive(Args, Debug)]
 pub(crate) struct Install {
-    /// Another name for it here
+    /// Local name for the plugin
     #[arg(long, default_value = "")]
     pub(crate) alias: String,
-    /// Do not start it
+    /// Do not enable the plugin after installing it
     #[arg(long)]
     pub(crate) disable: bool,
-    /// Grant all that it wants without being asked
+    /// Grant all requested privileges without prompting
     #[arg(long)]
     pub(crate) grant_all_permissions: bool,
     /// Plugin by name or id
     #[arg(value_name = "PLUGIN")]
     pub(crate) name: String,
-    /// Settings
+    /// Initial settings of the plugin
     #[arg(value_name = "KEY=VALUE")]
     pub(crate) settings: Vec<String>,
 }
@@ -89,23 +89,23 @@ pub(crate) struct Set {
     /// Plugin by name or id
     #[arg(value_name = "PLUGIN")]
     pub(crate) name: String,
-    /// Settings that the plugin has
+    /// Plugin settings to change
     #[arg(required = true, value_name = "KEY=VALUE")]
     pub(crate) settings: Vec<String>,
 }
 
 #[derive(Args, Debug)]
 pub(crate) struct Upgrade {
-    /// Grant all that it wants without being asked
+    /// Grant all requested privileges without prompting
     #[arg(long)]
     pub(crate) grant_all_permissions: bool,
-    /// Also if the new version has another name
+    /// Allow a new version with a different name
     #[arg(long)]
     pub(crate) skip_remote_check: bool,
     /// Plugin by name or id
     #[arg(value_name = "PLUGIN")]
     pub(crate) name: String,
-    /// The new version; where it came from if not given
+    /// Reference of the new version (default: the reference it was installed from)
     #[arg(default_value = "")]
     pub(crate) remote: String,
 }

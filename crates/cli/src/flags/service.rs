@@ -1,4 +1,4 @@
-//! Verbs on services.
+//! Flags of the `service` subcommands.
 
 use super::service_settings::{Common, Convergence};
 use super::service_update::Update;
@@ -9,11 +9,11 @@ use clap::{Args, Subcommand};
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum Service {
-    /// Back up a service's volumes now, as its --backup flags say
+    /// Back up a service's volumes now, using its --backup settings
     Backup(Backup),
     /// Create a service
     Create(Box<Create>),
-    /// Show everything known of services
+    /// Show detailed information about services
     Inspect(PrettyInspect),
     /// Show the logs of a service or a task
     Logs(Logs),
@@ -22,9 +22,9 @@ pub(crate) enum Service {
     Ls(ListFlags),
     /// List the tasks of services
     Ps(Ps),
-    /// Even out where the tasks of services run
+    /// Spread the tasks of services evenly across the nodes
     Rebalance(Rebalance),
-    /// Replace every task of services, as many at a time as their updates do
+    /// Replace all tasks of services, following their update parallelism
     Restart(Services),
     /// Remove services
     #[command(visible_alias = "remove")]
@@ -37,22 +37,22 @@ pub(crate) enum Service {
     Runs(Runs),
     /// Change how many replicas services have (SERVICE=REPLICAS ...)
     Scale(Scale),
-    /// Give stopped services the replicas they had
+    /// Start stopped services with their previous number of replicas
     Start(Services),
-    /// Stop all tasks of services and keep everything else, until they are started again
+    /// Stop all tasks of services, keeping the services until they are started again
     Stop(Services),
     /// Change a service
     Update(Box<Update>),
-    /// Say what a service or task waits for
+    /// Explain what a service or task is waiting for
     Why(WhyFlags),
 }
 
 #[derive(Args, Debug)]
 pub(crate) struct Rebalance {
-    /// All services, and the whole load of the nodes
+    /// Rebalance all services, and the total load of the nodes
     #[arg(long)]
     pub(crate) all: bool,
-    /// Only say what would be moved
+    /// Only print what would be moved
     #[arg(long)]
     pub(crate) dry_run: bool,
     /// Services by name or id
@@ -68,7 +68,7 @@ pub(crate) struct Backup {
 
 #[derive(Args, Debug)]
 pub(crate) struct WhyFlags {
-    /// "json" instead of text for people
+    /// Output format: "json" instead of text
     #[arg(long, default_value = "", value_parser = ["", "json"])]
     pub(crate) format: String,
     /// A service's or a task's name or id
@@ -82,19 +82,19 @@ pub(crate) struct Create {
     /// Name of the service
     #[arg(long, default_value = "")]
     pub(crate) name: String,
-    /// So many tasks, or one a node; those of jobs run to their end
+    /// Service mode: a fixed number of tasks (replicated) or one per node (global); job tasks run to completion
     #[arg(long, default_value = "replicated", value_parser = one_of(&["replicated", "global", "replicated-job", "global-job"]))]
     pub(crate) mode: String,
     /// Number of tasks
     #[arg(long)]
     pub(crate) replicas: Option<u64>,
-    /// Tasks of a job at a time
+    /// Maximum number of a job's tasks that run concurrently
     #[arg(long)]
     pub(crate) max_concurrent: Option<u64>,
     /// Set a label of the service
     #[arg(short, long)]
     pub(crate) label: Vec<String>,
-    /// Set a label of its containers
+    /// Set a label on the service's containers
     #[arg(long)]
     pub(crate) container_label: Vec<String>,
     /// Set an environment variable
@@ -103,13 +103,13 @@ pub(crate) struct Create {
     /// Read environment variables from a file
     #[arg(long)]
     pub(crate) env_file: Vec<String>,
-    /// Where tasks may run (node.labels.x==y, repeatable)
+    /// Placement constraint (node.labels.x==y, repeatable)
     #[arg(long)]
     pub(crate) constraint: Vec<String>,
-    /// Spread over a label (spread=node.labels.x, repeatable)
+    /// Spread tasks over the values of a label (spread=node.labels.x, repeatable)
     #[arg(long)]
     pub(crate) placement_pref: Vec<String>,
-    /// Reserve resources that nodes declare (kind=count, repeatable)
+    /// Reserve generic resources that nodes advertise (kind=count, repeatable)
     #[arg(long)]
     pub(crate) generic_resource: Vec<String>,
     /// Attach to a network (repeatable)
@@ -118,28 +118,28 @@ pub(crate) struct Create {
     /// Publish a port (published:target[/protocol], published=..,target=..,mode=.., or host[/path]:target/https)
     #[arg(short, long)]
     pub(crate) publish: Vec<String>,
-    /// Mount (type=..,source=..,target=..)
+    /// Add a mount (type=..,source=..,target=..)
     #[arg(long)]
     pub(crate) mount: Vec<String>,
-    /// Give it a secret (name or source=..,target=..,mode=..)
+    /// Expose a secret to the service (name or source=..,target=..,mode=..)
     #[arg(long)]
     pub(crate) secret: Vec<String>,
-    /// Give it a config (name or source=..,target=..,mode=..)
+    /// Expose a config to the service (name or source=..,target=..,mode=..)
     #[arg(long)]
     pub(crate) config: Vec<String>,
     /// Add a line to /etc/hosts (name:ip)
     #[arg(long)]
     pub(crate) host: Vec<String>,
-    /// DNS server
+    /// Use this DNS server
     #[arg(long)]
     pub(crate) dns: Vec<String>,
-    /// DNS option
+    /// Set a DNS resolver option
     #[arg(long)]
     pub(crate) dns_option: Vec<String>,
     /// DNS search domain
     #[arg(long)]
     pub(crate) dns_search: Vec<String>,
-    /// Additional groups
+    /// Additional groups for the containers' process
     #[arg(long)]
     pub(crate) group: Vec<String>,
     /// Add a capability
@@ -148,13 +148,13 @@ pub(crate) struct Create {
     /// Drop a capability
     #[arg(long)]
     pub(crate) cap_drop: Vec<String>,
-    /// Kernel setting of its namespaces
+    /// Set a namespaced kernel parameter
     #[arg(long)]
     pub(crate) sysctl: Vec<String>,
-    /// Limit of the process (name=soft[:hard])
+    /// Set a ulimit (name=soft[:hard])
     #[arg(long)]
     pub(crate) ulimit: Vec<String>,
-    /// Do not look the image's digest up in its registry
+    /// Do not query the registry for the image's digest
     #[arg(long)]
     pub(crate) no_resolve_image: bool,
     /// Send registry credentials to the nodes
@@ -169,31 +169,31 @@ pub(crate) struct Create {
 
 #[derive(Args, Debug)]
 pub(crate) struct Logs {
-    /// Show what the log driver keeps with each line (labels, variables)
+    /// Show the extra attributes of each line (labels, environment variables)
     #[arg(long)]
     pub(crate) details: bool,
-    /// Go on as lines are written
+    /// Follow the log output
     #[arg(short, long)]
     pub(crate) follow: bool,
-    /// Only since (a time, or a span such as 10m)
+    /// Show logs since a timestamp, or a duration such as 10m
     #[arg(long, default_value = "")]
     pub(crate) since: String,
-    /// Last lines only, or "all"
+    /// Number of lines to show from the end of the logs, or "all"
     #[arg(short = 'n', long, default_value = "all")]
     pub(crate) tail: String,
-    /// Show times
+    /// Show timestamps
     #[arg(short, long)]
     pub(crate) timestamps: bool,
-    /// Do not say which task wrote a line
+    /// Do not prefix lines with the task name
     #[arg(long)]
     pub(crate) raw: bool,
-    /// Ids instead of the names of service and node
+    /// Show IDs instead of service and node names
     #[arg(long)]
     pub(crate) no_resolve: bool,
-    /// Without the task's id
+    /// Do not include task IDs in the output
     #[arg(long)]
     pub(crate) no_task_ids: bool,
-    /// Whole ids
+    /// Do not truncate IDs
     #[arg(long)]
     pub(crate) no_trunc: bool,
     /// A service's or a task's name or id
@@ -204,7 +204,7 @@ pub(crate) struct Logs {
 pub(crate) struct Ps {
     #[command(flatten)]
     pub(crate) list: ListFlags,
-    /// Ids instead of names
+    /// Show IDs instead of names
     #[arg(long)]
     pub(crate) no_resolve: bool,
     /// Services by name or id
@@ -222,10 +222,10 @@ pub(crate) struct Rollback {
 
 #[derive(Args, Debug)]
 pub(crate) struct Runs {
-    /// "table", "json", or a Go template
+    /// Output format: "table", "json" or a Go template
     #[arg(long, default_value = "")]
     pub(crate) format: String,
-    /// Show the output of the run with this number instead
+    /// Show the output of the run with this number instead of the list
     #[arg(long, value_name = "RUN")]
     pub(crate) logs: Option<u64>,
     /// Service by name or id
@@ -234,10 +234,10 @@ pub(crate) struct Runs {
 
 #[derive(Args, Debug)]
 pub(crate) struct Scale {
-    /// Do not wait for the tasks
+    /// Do not wait for the service to converge
     #[arg(short, long)]
     pub(crate) detach: bool,
-    /// Services, each with the number of its tasks
+    /// Services to scale, each with its number of replicas
     #[arg(required = true, value_name = "SERVICE=REPLICAS")]
     pub(crate) targets: Vec<String>,
 }

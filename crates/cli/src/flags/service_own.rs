@@ -1,4 +1,4 @@
-//! Flags of services that stock clients lack. Each sets the label `skep.FLAG`; an empty value removes it.
+//! skep-specific service flags. Each sets the label `skep.FLAG`, and an empty value removes the label.
 
 use clap::Args;
 
@@ -7,22 +7,22 @@ pub(crate) struct OwnSettings {
     /// Run a job at these times (cron's five fields, @daily, @every 2h)
     #[arg(long)]
     schedule: Option<String>,
-    /// Time zone of the schedules of runs and backups (default UTC)
+    /// Time zone for job and backup schedules (default UTC)
     #[arg(long)]
     schedule_zone: Option<String>,
-    /// A time that passed without a leader: run once (default), or skip
+    /// What to do about a run missed while there was no leader: run once (default), or skip
     #[arg(long)]
     schedule_missed: Option<String>,
-    /// A time that comes during a run: skip (default), queue or replace
+    /// What to do if a run is due while another is active: skip (default), queue or replace
     #[arg(long)]
     schedule_overlap: Option<String>,
-    /// Secret with the certificate and key for its host names, in place of ACME
+    /// Secret with the certificate and key for the service's host names, instead of ACME
     #[arg(long)]
     https_secret: Option<String>,
-    /// Largest body of a request by HTTPS
+    /// Maximum body size of an HTTPS request
     #[arg(long)]
     https_max_body: Option<String>,
-    /// Time that an answer by HTTPS may take to begin (default 60s)
+    /// Timeout for an HTTPS response to begin (default 60s)
     #[arg(long)]
     https_timeout: Option<String>,
     /// GPUs for each task, or "all"
@@ -37,34 +37,34 @@ pub(crate) struct OwnSettings {
     /// PID namespace (host)
     #[arg(long)]
     pid: Option<String>,
-    /// Look this often whether the image's tag has moved, and roll that out
+    /// Check the image's tag at this interval, and roll out a new image if it changed
     #[arg(long)]
     follow_tag: Option<String>,
-    /// Workers whose builds --follow-tag rolls out too (host names or ids, separated by commas)
+    /// Workers whose builds --follow-tag may also roll out (comma-separated hostnames or IDs)
     #[arg(long)]
     follow_tag_nodes: Option<String>,
-    /// Named volumes: stay (default) or anywhere; exclusive (default) or shared in start-first updates
+    /// Named volume policy: stay (default) or anywhere; exclusive (default) or shared in start-first updates
     #[arg(long)]
     volumes: Option<String>,
-    /// Back up its volumes at these times
+    /// Back up the service's volumes on this schedule
     #[arg(long)]
     backup: Option<String>,
-    /// Folder on their node, or https://HOST/BUCKET[/FOLDER]
+    /// Backup destination: a directory on the volumes' node, or https://HOST/BUCKET[/FOLDER]
     #[arg(long)]
     backup_to: Option<String>,
-    /// Backups to keep of each volume (default 7)
+    /// Number of backups to keep per volume (default 7)
     #[arg(long)]
     backup_keep: Option<String>,
-    /// Command to run inside before a backup, instead of pausing
+    /// Command to run in the container before a backup, instead of pausing it
     #[arg(long)]
     backup_command: Option<String>,
-    /// Secret with the bucket's keys
+    /// Secret with the access keys of the backup bucket
     #[arg(long)]
     backup_secret: Option<String>,
-    /// All capabilities and devices, on nodes that allow it
+    /// Give the containers all capabilities and devices, on nodes that allow it
     #[arg(long)]
     privileged: Option<bool>,
-    /// Device of the node, by path or CDI name (repeatable; replaces the list)
+    /// Add a host device by path or CDI name (repeatable; replaces the list)
     #[arg(long)]
     device: Vec<String>,
     /// Security option (repeatable; replaces the list)

@@ -4,13 +4,13 @@ use super::container::HealthFlags;
 use super::words::one_of;
 use clap::Args;
 
-/// How a verb that changes tasks ends.
+/// Flags that control whether a command waits for tasks to converge.
 #[derive(Args, Debug, Default)]
 pub(crate) struct Convergence {
-    /// Do not wait for the tasks
+    /// Do not wait for the service to converge
     #[arg(short, long)]
     pub(crate) detach: bool,
-    /// No progress
+    /// Suppress progress output
     #[arg(short, long)]
     pub(crate) quiet: bool,
 }
@@ -18,7 +18,7 @@ pub(crate) struct Convergence {
 /// Flags with the same meaning in `create` and `update`.
 #[derive(Args, Debug, Default)]
 pub(crate) struct Common {
-    /// One address for all tasks, or the addresses of all in turn
+    /// Endpoint mode: one virtual IP for all tasks (vip), or DNS round robin (dnsrr)
     #[arg(long, value_parser = one_of(&["vip", "dnsrr"]))]
     pub(crate) endpoint_mode: Option<String>,
     /// Replace the image's entrypoint
@@ -30,10 +30,10 @@ pub(crate) struct Common {
     /// Run a small init as process 1
     #[arg(long)]
     pub(crate) init: Option<bool>,
-    /// Give it a terminal
+    /// Allocate a pseudo-TTY
     #[arg(short, long)]
     pub(crate) tty: Option<bool>,
-    /// Root filesystem read-only
+    /// Mount the root filesystem read-only
     #[arg(long)]
     pub(crate) read_only: Option<bool>,
     /// User (name|uid[:group|gid])
@@ -42,19 +42,19 @@ pub(crate) struct Common {
     /// Working directory
     #[arg(short, long)]
     pub(crate) workdir: Option<String>,
-    /// Signal that stops it
+    /// Signal that stops the containers
     #[arg(long)]
     pub(crate) stop_signal: Option<String>,
     /// Time between the stop signal and SIGKILL
     #[arg(long)]
     pub(crate) stop_grace_period: Option<String>,
-    /// Number of CPUs
+    /// Limit the number of CPUs per task
     #[arg(long)]
     pub(crate) limit_cpu: Option<String>,
-    /// Memory limit
+    /// Limit the memory per task
     #[arg(long)]
     pub(crate) limit_memory: Option<String>,
-    /// Limit of processes
+    /// Limit the number of processes per task
     #[arg(long)]
     pub(crate) limit_pids: Option<i64>,
     /// CPUs to reserve
@@ -63,64 +63,64 @@ pub(crate) struct Common {
     /// Memory to reserve
     #[arg(long)]
     pub(crate) reserve_memory: Option<String>,
-    /// Tasks on one node at most
+    /// Maximum number of tasks per node
     #[arg(long)]
     pub(crate) replicas_max_per_node: Option<u64>,
-    /// When a task that ended is replaced
+    /// Condition under which an exited task is restarted
     #[arg(long, value_parser = one_of(&["none", "on-failure", "any"]))]
     pub(crate) restart_condition: Option<String>,
-    /// Time before a task is replaced
+    /// Delay before a task is restarted
     #[arg(long)]
     pub(crate) restart_delay: Option<String>,
-    /// Replacements at most (0: no limit)
+    /// Maximum number of restarts (0: no limit)
     #[arg(long)]
     pub(crate) restart_max_attempts: Option<u64>,
-    /// Time in which replacements are counted
+    /// Time window in which restarts are counted
     #[arg(long)]
     pub(crate) restart_window: Option<String>,
-    /// Tasks updated at a time (0: all)
+    /// Maximum number of tasks updated at once (0: all)
     #[arg(long)]
     pub(crate) update_parallelism: Option<u64>,
-    /// Time between updates
+    /// Delay between task updates
     #[arg(long)]
     pub(crate) update_delay: Option<String>,
     /// Action when tasks of an update fail
     #[arg(long, value_parser = one_of(&["pause", "continue", "rollback"]))]
     pub(crate) update_failure_action: Option<String>,
-    /// Time a task is watched after its update
+    /// How long to monitor a task for failure after its update
     #[arg(long)]
     pub(crate) update_monitor: Option<String>,
-    /// Share of failures that is tolerated
+    /// Failure ratio tolerated during an update
     #[arg(long)]
     pub(crate) update_max_failure_ratio: Option<f32>,
     /// Whether the old task stops before the new one starts
     #[arg(long, value_parser = one_of(&["stop-first", "start-first"]))]
     pub(crate) update_order: Option<String>,
-    /// Tasks rolled back at a time (0: all)
+    /// Maximum number of tasks rolled back at once (0: all)
     #[arg(long)]
     pub(crate) rollback_parallelism: Option<u64>,
-    /// Time between rollbacks
+    /// Delay between task rollbacks
     #[arg(long)]
     pub(crate) rollback_delay: Option<String>,
     /// Action when tasks of a rollback fail
     #[arg(long, value_parser = one_of(&["pause", "continue"]))]
     pub(crate) rollback_failure_action: Option<String>,
-    /// Time a task is watched after its rollback
+    /// How long to monitor a task for failure after its rollback
     #[arg(long)]
     pub(crate) rollback_monitor: Option<String>,
-    /// Share of failures that is tolerated
+    /// Failure ratio tolerated during a rollback
     #[arg(long)]
     pub(crate) rollback_max_failure_ratio: Option<f32>,
     /// Whether the newer task stops before the older one starts
     #[arg(long, value_parser = one_of(&["stop-first", "start-first"]))]
     pub(crate) rollback_order: Option<String>,
-    /// Log driver
+    /// Logging driver for the service
     #[arg(long)]
     pub(crate) log_driver: Option<String>,
     /// Log driver option
     #[arg(long)]
     pub(crate) log_opt: Vec<String>,
-    /// How readily it is killed when memory runs out
+    /// Adjust the containers' OOM score
     #[arg(long)]
     pub(crate) oom_score_adj: Option<i32>,
     #[command(flatten)]

@@ -1,4 +1,4 @@
-//! `service update`: the flags of `service create` that hold one value, and edits of lists.
+//! Flags of `service update`: the single-value flags of `service create`, plus flags that add and remove list entries.
 
 use super::service_settings::{Common, Convergence};
 use clap::Args;
@@ -7,13 +7,13 @@ use clap::Args;
 pub(crate) struct Update {
     #[command(flatten)]
     pub(crate) convergence: Convergence,
-    /// Image
+    /// New image for the service
     #[arg(long)]
     pub(crate) image: Option<String>,
     /// Command and arguments
     #[arg(long)]
     pub(crate) args: Option<String>,
-    /// Do not look the image's digest up in its registry
+    /// Do not query the registry for the image's digest
     #[arg(long)]
     pub(crate) no_resolve_image: bool,
     /// Send registry credentials to the nodes
@@ -22,25 +22,25 @@ pub(crate) struct Update {
     /// Number of tasks
     #[arg(long)]
     pub(crate) replicas: Option<u64>,
-    /// Tasks of a job at a time
+    /// Maximum number of a job's tasks that run concurrently
     #[arg(long)]
     pub(crate) max_concurrent: Option<u64>,
-    /// Add a placement preference, the last one decides least (spread=node.labels.x)
+    /// Add a placement preference with the lowest precedence (spread=node.labels.x)
     #[arg(long)]
     pub(crate) placement_pref_add: Vec<String>,
     /// Remove a placement preference
     #[arg(long)]
     pub(crate) placement_pref_rm: Vec<String>,
-    /// Reserve resources that nodes declare (kind=count)
+    /// Reserve generic resources that nodes advertise (kind=count)
     #[arg(long)]
     pub(crate) generic_resource_add: Vec<String>,
-    /// Stop reserving a kind of resource
+    /// Remove the reservation of a generic resource kind
     #[arg(long)]
     pub(crate) generic_resource_rm: Vec<String>,
     /// Replace every task even if nothing changed
     #[arg(long)]
     pub(crate) force: bool,
-    /// Go back to the previous state
+    /// Roll back to the previous spec
     #[arg(long)]
     pub(crate) rollback: bool,
     /// Add or change a label of the service
@@ -49,10 +49,10 @@ pub(crate) struct Update {
     /// Remove a label of the service
     #[arg(long)]
     pub(crate) label_rm: Vec<String>,
-    /// Add or change a label of its containers
+    /// Add or change a container label
     #[arg(long)]
     pub(crate) container_label_add: Vec<String>,
-    /// Remove a label of its containers
+    /// Remove a container label
     #[arg(long)]
     pub(crate) container_label_rm: Vec<String>,
     /// Add or change an environment variable
@@ -103,22 +103,22 @@ pub(crate) struct Update {
     /// Drop a capability
     #[arg(long)]
     pub(crate) cap_drop: Vec<String>,
-    /// Add a group to those its process is in
+    /// Add a supplementary group for the containers' process
     #[arg(long)]
     pub(crate) group_add: Vec<String>,
     /// Remove an additional group
     #[arg(long)]
     pub(crate) group_rm: Vec<String>,
-    /// Add or change a kernel setting of its namespaces
+    /// Add or change a namespaced kernel parameter
     #[arg(long)]
     pub(crate) sysctl_add: Vec<String>,
-    /// Remove a kernel setting
+    /// Remove a kernel parameter
     #[arg(long)]
     pub(crate) sysctl_rm: Vec<String>,
-    /// Add or change a limit of the process (name=soft[:hard])
+    /// Add or change a ulimit (name=soft[:hard])
     #[arg(long)]
     pub(crate) ulimit_add: Vec<String>,
-    /// Remove a limit by its name
+    /// Remove a ulimit by name
     #[arg(long)]
     pub(crate) ulimit_rm: Vec<String>,
     /// Add a line to /etc/hosts (name:ip)

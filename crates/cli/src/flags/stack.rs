@@ -1,4 +1,4 @@
-//! Verbs on stacks.
+//! Flags of the `stack` subcommands.
 
 use super::{ListFlags, Names};
 use clap::{Args, Subcommand};
@@ -22,14 +22,14 @@ pub(crate) enum Stack {
     Services(Services),
 }
 
-/// Which files to read, and how.
+/// Flags that select the compose files and profiles of a stack.
 #[derive(Args, Debug)]
 pub(crate) struct Files {
-    /// Compose files, or - for standard input (repeatable or with commas; later ones win). Variables that the
-    /// environment lacks come from .env beside the first
+    /// Compose files, or - for standard input (repeatable or comma-separated; later ones win). Variables missing from
+    /// the environment are read from .env next to the first file
     #[arg(short = 'c', long = "compose-file", required = true, value_delimiter = ',')]
     pub(crate) compose_file: Vec<String>,
-    /// Services of this profile too (repeatable; also COMPOSE_PROFILES)
+    /// Enable the services of this profile (repeatable; also COMPOSE_PROFILES)
     #[arg(long)]
     pub(crate) profile: Vec<String>,
 }
@@ -38,7 +38,7 @@ pub(crate) struct Files {
 pub(crate) struct Config {
     #[command(flatten)]
     pub(crate) files: Files,
-    /// Leave variables as they are
+    /// Do not interpolate environment variables
     #[arg(long)]
     pub(crate) skip_interpolation: bool,
 }
@@ -47,19 +47,19 @@ pub(crate) struct Config {
 pub(crate) struct Deploy {
     #[command(flatten)]
     pub(crate) files: Files,
-    /// Do not wait for the tasks (services still wait for what they depend on)
+    /// Do not wait for the stack to converge (services still wait for their dependencies)
     #[arg(short, long, num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value = "false")]
     pub(crate) detach: bool,
     /// Print what would change, and change nothing
     #[arg(long)]
     pub(crate) diff: bool,
-    /// Remove services that the files no longer name
+    /// Remove services that are no longer in the compose files
     #[arg(long)]
     pub(crate) prune: bool,
-    /// No progress
+    /// Suppress progress output
     #[arg(short, long)]
     pub(crate) quiet: bool,
-    /// Look the images' digests up in their registries: always, changed or never
+    /// When to query the registry for image digests: always, changed or never
     #[arg(long, default_value = "always")]
     pub(crate) resolve_image: String,
     /// Send registry credentials to the nodes
@@ -71,7 +71,7 @@ pub(crate) struct Deploy {
 
 #[derive(Args, Debug)]
 pub(crate) struct Ls {
-    /// "table", "table TEMPLATE", "json" or a Go template
+    /// Output format: "table", "table TEMPLATE", "json" or a Go template
     #[arg(long, default_value = "")]
     pub(crate) format: String,
 }
@@ -80,7 +80,7 @@ pub(crate) struct Ls {
 pub(crate) struct Ps {
     #[command(flatten)]
     pub(crate) list: ListFlags,
-    /// Ids instead of names
+    /// Show IDs instead of names
     #[arg(long)]
     pub(crate) no_resolve: bool,
     /// Name of the stack
@@ -97,7 +97,7 @@ pub(crate) struct Services {
 
 #[derive(Args, Debug)]
 pub(crate) struct Rm {
-    /// Do not wait until everything is gone
+    /// Do not wait until the stack is fully removed
     #[arg(short, long, num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value = "false")]
     pub(crate) detach: bool,
     #[command(flatten)]

@@ -1,9 +1,9 @@
-//! Flags of `run` that people type for services, and what services have instead.
+//! Hints for `run` flags that users mistakenly pass to `service` commands.
 
 use clap::Error;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 
-/// Names of a flag, and what to say about it.
+/// Container-only flags, each with a hint about the equivalent for services.
 const OF_CONTAINERS: [(&[&str], &str); 10] = [
     (&["--volume", "-v"], "services take volumes as --mount type=volume,source=NAME,target=PATH"),
     (&["--tmpfs"], "services take it as --mount type=tmpfs,target=PATH"),
@@ -17,7 +17,7 @@ const OF_CONTAINERS: [(&[&str], &str); 10] = [
     (&["--rm", "-i", "--interactive"], "a service's tasks have no keyboard. 'skep run' starts a single container"),
 ];
 
-/// Returns a better error than "unexpected argument", which guesses by spelling alone.
+/// Replaces clap's "unexpected argument" error, whose suggestions are based on spelling only, with a hint for services.
 pub(super) fn explained(error: &Error, verb: Option<&str>) -> Option<Error> {
     if error.kind() != ErrorKind::UnknownArgument || verb != Some("service") {
         return None;

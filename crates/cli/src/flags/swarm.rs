@@ -1,4 +1,4 @@
-//! Verbs on the swarm, its nodes, secrets and configs.
+//! Flags of the `swarm`, `node`, `secret` and `config` subcommands.
 
 use super::words::one_of;
 use super::{ListFlags, RemoveFlags};
@@ -7,13 +7,13 @@ use std::path::PathBuf;
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum Swarm {
-    /// Change this node's address, or the one at which it looks for a manager
+    /// Change this node's address, or the manager address that it connects to
     Address(Address),
-    /// Write the whole swarm, encrypted, to a file
+    /// Write an encrypted backup of the swarm's state to a file
     Backup(Backup),
     /// Show the swarm's root certificate, or replace it
     Ca(Ca),
-    /// Take over a running swarm of Docker's: networks, configs, secrets, services, nodes' labels
+    /// Import a running Docker swarm: networks, configs, secrets, services and node labels
     Import(Import),
     /// Start a new swarm
     Init(Box<Init>),
@@ -23,7 +23,7 @@ pub(crate) enum Swarm {
     JoinToken(JoinToken),
     /// Leave the swarm
     Leave(Leave),
-    /// Start a swarm of one manager from a backup
+    /// Restore a swarm from a backup, with this node as its only manager
     Restore(Restore),
     /// Unlock this node's manager
     Unlock,
@@ -44,32 +44,32 @@ pub(crate) struct Backup {
 
 #[derive(Args, Debug)]
 pub(crate) struct Address {
-    /// Address or interface that other nodes reach this one at (format: ADDRESS|INTERFACE[:PORT])
+    /// Address or interface advertised to other nodes (format: ADDRESS|INTERFACE[:PORT])
     #[arg(long, required_unless_present_any = ["data_path_addr", "manager"])]
     pub(crate) advertise_addr: Option<String>,
     /// Address or interface for traffic between containers
     #[arg(long)]
     pub(crate) data_path_addr: Option<String>,
-    /// Address of a manager, when none is left where this node knew them (format: HOST[:PORT])
+    /// Address of a manager, if none is reachable at its known address (format: HOST[:PORT])
     #[arg(long)]
     pub(crate) manager: Option<String>,
 }
 
 #[derive(Args, Debug)]
 pub(crate) struct Import {
-    /// Do not ask
+    /// Do not prompt for confirmation
     #[arg(short, long)]
     pub(crate) yes: bool,
-    /// Only say what would be made, and what cannot be taken
+    /// Only print what would be created and what cannot be imported
     #[arg(long)]
     pub(crate) dry_run: bool,
-    /// Image with 'sleep' and 'cat', by which a task on Docker's side reads secrets
+    /// Image with 'sleep' and 'cat' for the task that reads secrets in Docker's swarm
     #[arg(long, default_value = "busybox", value_name = "IMAGE")]
     pub(crate) reader_image: String,
     /// Send registry credentials to the nodes
     #[arg(long)]
     pub(crate) with_registry_auth: bool,
-    /// Socket of a manager of Docker's: a path, tcp://address:port or ssh://user@host
+    /// Socket of a Docker manager: a path, tcp://address:port or ssh://user@host
     pub(crate) socket: String,
 }
 
@@ -78,7 +78,7 @@ pub(crate) struct Restore {
     /// File with the passphrase or unlock key of the backup
     #[arg(long)]
     pub(crate) passphrase_file: Option<PathBuf>,
-    /// Address other nodes reach this one at
+    /// Address advertised to other nodes
     #[arg(long, default_value = "")]
     pub(crate) advertise_addr: String,
     /// Address to listen on
@@ -93,7 +93,7 @@ pub(crate) struct Restore {
 
 #[derive(Args, Debug)]
 pub(crate) struct Ca {
-    /// Replace the root certificate; without a certificate of yours a new one is made
+    /// Rotate the root certificate; a new one is generated unless you provide one
     #[arg(long)]
     pub(crate) rotate: bool,
     /// File with the root certificate to use from now on (PEM)
@@ -102,33 +102,33 @@ pub(crate) struct Ca {
     /// File with the key of that certificate (PEM)
     #[arg(long)]
     pub(crate) ca_key: Option<PathBuf>,
-    /// Validity of node certificates
+    /// Validity period of node certificates
     #[arg(long)]
     pub(crate) cert_expiry: Option<String>,
-    /// Signing endpoint outside the swarm (protocol=cfssl,url=https://host/sign[,cacert=FILE])
+    /// External certificate signing endpoint (protocol=cfssl,url=https://host/sign[,cacert=FILE])
     #[arg(long)]
     pub(crate) external_ca: Vec<String>,
-    /// Do not wait until every node has moved
+    /// Do not wait for the rotation to reach every node
     #[arg(short, long)]
     pub(crate) detach: bool,
-    /// No progress
+    /// Suppress progress output
     #[arg(short, long)]
     pub(crate) quiet: bool,
 }
 
 #[derive(Args, Debug)]
 pub(crate) struct UnlockKey {
-    /// Make a new key; the old one stops working
+    /// Generate a new unlock key, invalidating the old one
     #[arg(long)]
     pub(crate) rotate: bool,
-    /// Only the key
+    /// Only print the key
     #[arg(short, long)]
     pub(crate) quiet: bool,
 }
 
 #[derive(Args, Debug)]
 pub(crate) struct Init {
-    /// Address other nodes reach this one at (address or interface[:port])
+    /// Address advertised to other nodes (address or interface[:port])
     #[arg(long, default_value = "")]
     pub(crate) advertise_addr: String,
     /// Address to listen on
@@ -140,19 +140,19 @@ pub(crate) struct Init {
     /// UDP port for traffic between containers
     #[arg(long, default_value_t = 0)]
     pub(crate) data_path_port: u16,
-    /// Address pools of overlay networks (CIDR, with commas between them or repeated)
+    /// Address pools for overlay networks (CIDR, comma-separated or repeated)
     #[arg(long, value_delimiter = ',')]
     pub(crate) default_addr_pool: Vec<String>,
-    /// Prefix length of each subnet
+    /// Prefix length of each subnet taken from the pools
     #[arg(long, default_value_t = 24)]
     pub(crate) default_addr_pool_mask_length: u8,
-    /// Whether it gets tasks; drain also takes those that it has
+    /// Whether the node accepts new tasks; drain also moves its existing tasks away
     #[arg(long, default_value = "active", value_parser = one_of(&["active", "pause", "drain"]))]
     pub(crate) availability: String,
-    /// Make a new cluster of this node's state alone
+    /// Force a new single-manager cluster from this node's current state
     #[arg(long)]
     pub(crate) force_new_cluster: bool,
-    /// Lock managers: their keys need an unlock key after a restart
+    /// Require an unlock key to start a manager after a restart
     #[arg(long)]
     pub(crate) autolock: bool,
     #[command(flatten)]
@@ -162,32 +162,32 @@ pub(crate) struct Init {
 /// Flags that `init` and `update` share.
 #[derive(Args, Debug)]
 pub(crate) struct Settings {
-    /// Validity of node certificates
+    /// Validity period of node certificates
     #[arg(long)]
     pub(crate) cert_expiry: Option<String>,
-    /// Period of heartbeats
+    /// Interval between node heartbeats
     #[arg(long)]
     pub(crate) dispatcher_heartbeat: Option<String>,
-    /// Old snapshots to keep
+    /// Number of old Raft snapshots to keep
     #[arg(long)]
     pub(crate) max_snapshots: Option<u64>,
-    /// Log entries between snapshots
+    /// Number of log entries between Raft snapshots
     #[arg(long)]
     pub(crate) snapshot_interval: Option<u64>,
-    /// Old tasks to keep for each slot
+    /// Number of old tasks to keep per slot
     #[arg(long)]
     pub(crate) task_history_limit: Option<i64>,
-    /// Signing endpoint outside the swarm (protocol=cfssl,url=https://host/sign[,cacert=FILE])
+    /// External certificate signing endpoint (protocol=cfssl,url=https://host/sign[,cacert=FILE])
     #[arg(long)]
     pub(crate) external_ca: Vec<String>,
 }
 
 #[derive(Args, Debug)]
 pub(crate) struct Join {
-    /// Join token (it says whether the node becomes a worker or a manager)
+    /// Join token, which determines whether the node becomes a worker or a manager
     #[arg(long)]
     pub(crate) token: String,
-    /// Address other nodes reach this one at
+    /// Address advertised to other nodes
     #[arg(long, default_value = "")]
     pub(crate) advertise_addr: String,
     /// Address to listen on
@@ -196,7 +196,7 @@ pub(crate) struct Join {
     /// Address or interface for traffic between containers
     #[arg(long, default_value = "")]
     pub(crate) data_path_addr: String,
-    /// Whether it gets tasks; drain also takes those that it has
+    /// Whether the node accepts new tasks; drain also moves its existing tasks away
     #[arg(long, default_value = "active", value_parser = one_of(&["active", "pause", "drain"]))]
     pub(crate) availability: String,
     /// A manager's address
@@ -205,20 +205,20 @@ pub(crate) struct Join {
 
 #[derive(Args, Debug)]
 pub(crate) struct JoinToken {
-    /// Make a new token; the old one stops working
+    /// Generate a new join token, invalidating the old one
     #[arg(long)]
     pub(crate) rotate: bool,
-    /// Only the token
+    /// Only print the token
     #[arg(short, long)]
     pub(crate) quiet: bool,
-    /// worker or manager
+    /// Role that the token is for: worker or manager
     #[arg(value_parser = ["worker", "manager"])]
     pub(crate) role: String,
 }
 
 #[derive(Args, Debug)]
 pub(crate) struct Leave {
-    /// Even when this is a manager
+    /// Leave even if this node is a manager
     #[arg(short, long)]
     pub(crate) force: bool,
 }
@@ -234,14 +234,14 @@ pub(crate) struct Update {
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum Node {
-    /// Make managers workers
+    /// Demote managers to workers
     Demote(super::Names),
-    /// Show everything known of nodes
+    /// Show detailed information about nodes
     Inspect(PrettyInspect),
     /// List nodes
     #[command(visible_alias = "list")]
     Ls(ListFlags),
-    /// Make workers managers
+    /// Promote workers to managers
     Promote(super::Names),
     /// List the tasks of nodes
     Ps(NodePs),
@@ -254,10 +254,10 @@ pub(crate) enum Node {
 
 #[derive(Args, Debug)]
 pub(crate) struct PrettyInspect {
-    /// Go template, or "json"
+    /// Output format: a Go template or "json"
     #[arg(short, long, default_value = "")]
     pub(crate) format: String,
-    /// For people
+    /// Print in a human-readable format
     #[arg(long)]
     pub(crate) pretty: bool,
     /// Names or ids
@@ -267,18 +267,18 @@ pub(crate) struct PrettyInspect {
 
 #[derive(Args, Debug)]
 pub(crate) struct NodePs {
-    /// Ids instead of names
+    /// Show IDs instead of names
     #[arg(long)]
     pub(crate) no_resolve: bool,
     #[command(flatten)]
     pub(crate) list: ListFlags,
-    /// Nodes; self when none is named
+    /// Nodes whose tasks to list (default: this node)
     pub(crate) nodes: Vec<String>,
 }
 
 #[derive(Args, Debug)]
 pub(crate) struct NodeUpdate {
-    /// Whether it gets tasks; drain also takes those that it has
+    /// Whether the node accepts new tasks; drain also moves its existing tasks away
     #[arg(long, value_parser = one_of(&["active", "pause", "drain"]))]
     pub(crate) availability: Option<String>,
     /// Add a label (key=value)
@@ -298,7 +298,7 @@ pub(crate) struct NodeUpdate {
 pub(crate) enum Secret {
     /// Create a secret from a file or standard input
     Create(CreateFile),
-    /// Show what is known of secrets (never their content)
+    /// Show detailed information about secrets (never their content)
     Inspect(PrettyInspect),
     /// List secrets
     #[command(visible_alias = "list")]
@@ -306,7 +306,7 @@ pub(crate) enum Secret {
     /// Remove secrets
     #[command(visible_alias = "remove")]
     Rm(super::Names),
-    /// Give a secret new content; services that use it are restarted one by one
+    /// Update a secret's content; services that use it are restarted one by one
     Update(UpdateFile),
 }
 
@@ -314,7 +314,7 @@ pub(crate) enum Secret {
 pub(crate) enum Config {
     /// Create a config from a file or standard input
     Create(CreateFile),
-    /// Show everything known of configs
+    /// Show detailed information about configs
     Inspect(PrettyInspect),
     /// List configs
     #[command(visible_alias = "list")]
@@ -322,7 +322,7 @@ pub(crate) enum Config {
     /// Remove configs
     #[command(visible_alias = "remove")]
     Rm(super::Names),
-    /// Give a config new content; services that use it are restarted one by one
+    /// Update a config's content; services that use it are restarted one by one
     Update(UpdateFile),
 }
 
@@ -334,9 +334,9 @@ pub(crate) struct UpdateFile {
     /// Remove a label
     #[arg(long)]
     pub(crate) label_rm: Vec<String>,
-    /// Name or id
+    /// Name or ID of the secret or config
     pub(crate) name: String,
-    /// File, or - for standard input; without it only labels change
+    /// File with the new content, or - for standard input; without it, only labels change
     #[arg(required_unless_present_any = ["label_add", "label_rm"])]
     pub(crate) file: Option<String>,
 }
@@ -346,14 +346,14 @@ pub(crate) struct CreateFile {
     /// Set a label
     #[arg(short, long)]
     pub(crate) label: Vec<String>,
-    /// The content is a template of this language (golang), filled in for each task
+    /// Treat the content as a template in this language (golang), expanded for each task
     #[arg(long)]
     pub(crate) template_driver: Option<String>,
-    /// Driver that keeps the content (secrets only)
+    /// Driver that stores the content (secrets only)
     #[arg(short, long)]
     pub(crate) driver: Option<String>,
-    /// Its name
+    /// Name of the secret or config
     pub(crate) name: String,
-    /// File, or - for standard input
+    /// File with the content, or - for standard input
     pub(crate) file: Option<String>,
 }

@@ -1,102 +1,102 @@
-//! Verbs on the daemon and the machine.
+//! Flags of the `system` subcommands.
 
 use super::FormatOnly;
 use clap::{Args, Subcommand};
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum System {
-    /// Pass standard input and output on to the daemon's socket, for clients that come by SSH
+    /// Proxy standard input and output to the daemon's socket, for SSH clients
     #[command(hide = true)]
     DialStdio,
     /// Show disk usage
     Df(Df),
-    /// Say what this machine has and lacks, and what each lack costs
+    /// Check this host for problems, and explain their consequences
     Doctor(Doctor),
     /// Show events as they happen
     Events(Events),
-    /// Show what this daemon and machine are
+    /// Show information about the daemon and its host
     Info(FormatOnly),
-    /// Remove what is unused: containers, networks, images
+    /// Remove unused containers, networks and images
     Prune(SystemPrune),
 }
 
 #[derive(Args, Debug)]
 pub(crate) struct Df {
-    /// "table", "json" or a Go template
+    /// Output format: "table", "json" or a Go template
     #[arg(long, default_value = "")]
     pub(crate) format: String,
-    /// Every image, container and volume, and what it takes
+    /// Show the disk usage of every image, container and volume
     #[arg(short, long)]
     pub(crate) verbose: bool,
 }
 
 #[derive(Args, Debug)]
 pub(crate) struct Doctor {
-    /// text or json
+    /// Output format: text or json
     #[arg(long, default_value = "")]
     pub(crate) format: String,
-    /// Folder whose disk is meant (default: the daemon's)
+    /// Directory whose disk is checked (default: the daemon's data root)
     #[arg(long)]
     pub(crate) data_root: Option<String>,
 }
 
 #[derive(Args, Debug)]
 pub(crate) struct SystemPrune {
-    /// On every node of the swarm
+    /// Prune on every node of the swarm
     #[arg(long)]
     pub(crate) all_nodes: bool,
-    /// All unused images, not only those without a name
+    /// Remove all unused images, not only dangling ones
     #[arg(short, long)]
     pub(crate) all: bool,
-    /// Do not ask
+    /// Do not prompt for confirmation
     #[arg(short, long)]
     pub(crate) force: bool,
-    /// Volumes too
+    /// Also prune volumes
     #[arg(long)]
     pub(crate) volumes: bool,
-    /// Only what matches key=value (label, until; repeatable)
+    /// Filter by key=value (label, until; repeatable)
     #[arg(long)]
     pub(crate) filter: Vec<String>,
 }
 
 #[derive(Args, Debug)]
 pub(crate) struct Events {
-    /// Only what matches key=value (repeatable)
+    /// Filter by key=value (repeatable)
     #[arg(short, long)]
     pub(crate) filter: Vec<String>,
-    /// Go template, or "json"
+    /// Output format: a Go template or "json"
     #[arg(long, default_value = "")]
     pub(crate) format: String,
-    /// Since (a time, or a span such as 10m)
+    /// Show events since a timestamp, or a duration such as 10m
     #[arg(long, default_value = "")]
     pub(crate) since: String,
-    /// Until
+    /// Stream events until this timestamp
     #[arg(long, default_value = "")]
     pub(crate) until: String,
 }
 
 #[derive(Args, Debug)]
 pub(crate) struct Inspect {
-    /// Go template, or "json"
+    /// Output format: a Go template or "json"
     #[arg(short, long, default_value = "")]
     pub(crate) format: String,
     /// Show sizes of containers
     #[arg(short, long)]
     pub(crate) size: bool,
-    /// Only objects of this kind
+    /// Only inspect objects of this type
     #[arg(long = "type", default_value = "")]
     pub(crate) kind: String,
-    /// Names or ids of containers, images, networks, volumes and whatever else there is
+    /// Names or IDs of containers, images, networks, volumes or other objects
     #[arg(required = true, value_name = "NAME")]
     pub(crate) names: Vec<String>,
 }
 
 #[derive(Args, Debug)]
 pub(crate) struct ImportDocker {
-    /// Do not ask
+    /// Do not prompt for confirmation
     #[arg(short, long)]
     pub(crate) yes: bool,
-    /// Only say what would be made, and what cannot be taken
+    /// Only print what would be created and what cannot be imported
     #[arg(long)]
     pub(crate) dry_run: bool,
     /// Docker's socket: a path, tcp://address:port or ssh://user@host
@@ -106,13 +106,13 @@ pub(crate) struct ImportDocker {
 
 #[derive(Args, Debug)]
 pub(crate) struct Man {
-    /// Folder for skep.1 and the pages of the verbs
+    /// Directory for skep.1 and the pages of the subcommands
     pub(crate) folder: String,
 }
 
 #[derive(Args, Debug)]
 pub(crate) struct Completion {
-    /// bash, zsh, fish, elvish or powershell
+    /// Shell to generate the script for: bash, zsh, fish, elvish or powershell
     pub(crate) shell: clap_complete::Shell,
 }
 

@@ -1,11 +1,11 @@
-//! Values that are one word of a few.
+//! Parsing of flag values that must be one of a fixed set of words.
 
 use clap::builder::{PossibleValue, TypedValueParser};
 use clap::error::ErrorKind;
 use clap::{Arg, Command, Error};
 use std::ffi::OsStr;
 
-/// Takes one of its words. An empty value stands for none, as scripts write it.
+/// A value parser that accepts one of the given words. An empty value, as scripts often pass, means unset.
 #[derive(Clone)]
 pub(crate) struct OneOf(&'static [&'static str]);
 
@@ -32,7 +32,7 @@ impl TypedValueParser for OneOf {
     }
 }
 
-/// `active, pause or drain`
+/// Joins words as alternatives, such as `active, pause or drain`.
 fn enumerated(words: &[&str]) -> String {
     match words {
         [] => String::new(),

@@ -1,4 +1,4 @@
-//! One image of a list, in the form in which docker's client keeps it. Pure.
+//! One image of a manifest list, in the format that the Docker client stores. Does no I/O.
 
 use anyhow::{Context, Result, bail};
 use base64::Engine as _;
@@ -6,15 +6,15 @@ use base64::engine::general_purpose::STANDARD;
 use serde_json::Value;
 use skep_json::json;
 
-/// The media type of a list that every registry takes.
+/// The manifest list media type that every registry accepts.
 pub(crate) const LIST_TYPE: &str = "application/vnd.docker.distribution.manifest.list.v2+json";
 const OCI_MANIFEST: &str = "application/vnd.oci.image.manifest.v1+json";
 
-/// An image with its platform.
+/// A manifest list entry: an image's manifest and platform.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Entry(pub(crate) Value);
 
-/// Platform fields from `manifest annotate`; an empty one changes nothing.
+/// Platform fields from `manifest annotate`. Empty fields are left unchanged.
 #[derive(Debug, Default)]
 pub(crate) struct Annotations {
     pub(crate) architecture: String,
@@ -25,10 +25,10 @@ pub(crate) struct Annotations {
 }
 
 impl Entry {
-    /// Creates an entry from a registry's manifest and the image's configuration, which names the platform.
+    /// Creates an entry from a registry's manifest and the image config, which specifies the platform.
     ///
     /// # Errors
-    /// The manifest is no JSON.
+    /// The manifest is not JSON.
     pub(crate) fn new(reference: &str, manifest: &[u8], digest: &str, config: &Value) -> Result<Self> {
         let parsed: Value = serde_json::from_slice(manifest).context("the manifest is not JSON")?;
         let kind = parsed["mediaType"].as_str().unwrap_or(OCI_MANIFEST).to_owned();
@@ -61,15 +61,15 @@ impl Entry {
         self.0["Descriptor"]["mediaType"].as_str().unwrap_or(OCI_MANIFEST)
     }
 
-    /// The manifest, byte for byte.
+    /// Returns the manifest's original bytes.
     ///
     /// # Errors
-    /// The file was changed by hand.
+    /// The stored manifest is corrupt, for example after a manual edit.
     pub(crate) fn manifest(&self) -> Result<Vec<u8>> {
         STANDARD.decode(self.0["Raw"].as_str().unwrap_or_default()).context("the manifest is damaged")
     }
 
-    /// Digests of what the image is made of.
+    /// Returns the digests of the image's config and layers.
     pub(crate) fn blobs(&self) -> Vec<String> {
         let manifest = ["SchemaV2Manifest", "OCIManifest"].into_iter().find_map(|name| self.0.get(name));
         let manifest = manifest.unwrap_or(&Value::Null);
@@ -96,10 +96,10 @@ impl Entry {
     }
 }
 
-/// The list that stands for all of these images, as it is sent.
+/// Serializes the manifest list for these images.
 ///
 /// # Errors
-/// An image without a platform, which nobody could choose.
+/// An image has no platform, so clients could never select it.
 pub(crate) fn list(entries: &[Entry]) -> Result<String> {
     let mut parts = Vec::new();
     for entry in entries {

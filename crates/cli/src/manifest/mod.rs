@@ -1,4 +1,4 @@
-//! Manifests in registries, and lists of them that are put together here. None of it asks a daemon.
+//! Access to registry manifests and locally assembled manifest lists. No daemon is involved.
 
 mod entry;
 mod registry;
@@ -11,10 +11,10 @@ pub(crate) use store::Store;
 use anyhow::{Result, anyhow};
 use oci_client::Reference;
 
-/// Reads the name of an image.
+/// Parses an image reference.
 ///
 /// # Errors
-/// It is none.
+/// The reference is invalid.
 pub(crate) fn reference(text: &str) -> Result<Reference> {
     text.parse().map_err(|error| anyhow!("{text}: {error}"))
 }

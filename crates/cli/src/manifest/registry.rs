@@ -1,4 +1,4 @@
-//! Registries, by the oci-client crate.
+//! Registry access through the oci-client crate.
 
 use super::Entry;
 use crate::docker_config::DockerConfig;
@@ -18,36 +18,36 @@ const TYPES: [&str; 4] = [
     "application/vnd.oci.image.manifest.v1+json",
     "application/vnd.oci.image.index.v1+json",
 ];
-/// Certificates by registry, as docker has them.
+/// Docker's directory of per-registry certificates.
 const CERTIFICATES: &str = "/etc/docker/certs.d";
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// One registry, with what the user may do there.
+/// A client for one registry, with the user's credentials.
 pub(crate) struct Registry {
     client: Client,
     auth: RegistryAuth,
 }
 
-/// A manifest as the registry has it.
+/// A manifest fetched from a registry, with its digest.
 pub(crate) struct Found {
     pub(crate) text: Vec<u8>,
     pub(crate) digest: String,
 }
 
 impl Found {
-    /// Whether it stands for several images.
+    /// Whether this is a manifest list.
     pub(crate) fn is_list(&self) -> bool {
         serde_json::from_slice::<Value>(&self.text).is_ok_and(|manifest| manifest["manifests"].is_array())
     }
 }
 
 impl Registry {
-    /// Connects with the registry of an image, and finds out whether one that may be insecure speaks TLS.
+    /// Creates a client for an image's registry. With `is_insecure`, falls back to HTTP if HTTPS gets no response.
     ///
     /// # Errors
-    /// Certificates or credentials cannot be used.
+    /// The certificates or credentials cannot be used.
     pub(crate) async fn of(image: &Reference, is_insecure: bool) -> Result<Self> {
-        // Another part of this program may have chosen one already.
+        // Fails harmlessly if a crypto provider is already installed.
         let _ = rustls::crypto::ring::default_provider().install_default();
         let auth = auth(image.registry())?;
         let client = |protocol| {
@@ -68,8 +68,10 @@ impl Registry {
         Ok(Self { client: secure, auth })
     }
 
+    /// Fetches an image's manifest.
+    ///
     /// # Errors
-    /// There is none of this name, or the registry refuses.
+    /// The manifest does not exist, or the registry returns an error.
     pub(crate) async fn manifest(&self, image: &Reference) -> Result<Found> {
         match self.client.pull_manifest_raw(image, &self.auth, &TYPES).await {
             Ok((text, digest)) => Ok(Found { text: text.to_vec(), digest }),
@@ -78,10 +80,10 @@ impl Registry {
         }
     }
 
-    /// An image with its platform.
+    /// Fetches an image's manifest and platform as a list entry.
     ///
     /// # Errors
-    /// It stands for several, or the registry refuses.
+    /// The reference is a manifest list, or the registry returns an error.
     pub(crate) async fn entry(&self, image: &Reference) -> Result<Entry> {
         let found = self.manifest(image).await?;
         if found.is_list() {
@@ -94,10 +96,10 @@ impl Registry {
         Entry::new(&image.whole(), &found.text, &found.digest, &serde_json::from_slice(&config)?)
     }
 
-    /// Brings an image into the repository of a list, without sending what the registry has.
+    /// Copies an image into the manifest list's repository, using cross-repository blob mounts instead of uploads.
     ///
     /// # Errors
-    /// The registry refuses.
+    /// The registry returns an error.
     pub(crate) async fn bring(&self, entry: &Entry, from: &Reference, to: &Reference) -> Result<()> {
         self.log_in(to).await?;
         if from.repository() != to.repository() {
@@ -110,8 +112,10 @@ impl Registry {
         self.put(&place, entry.manifest()?, entry.media_type()).await
     }
 
+    /// Pushes a manifest list.
+    ///
     /// # Errors
-    /// The registry refuses.
+    /// The registry returns an error.
     pub(crate) async fn push_list(&self, to: &Reference, list: &str) -> Result<()> {
         self.log_in(to).await?;
         self.put(to, list.as_bytes().to_vec(), super::LIST_TYPE).await
@@ -128,7 +132,7 @@ impl Registry {
     }
 }
 
-/// Whether anybody is there: a refusal is an answer too.
+/// Whether the registry responds at all. An HTTP error counts as a response.
 async fn answers(client: &Client, image: &Reference, auth: &RegistryAuth) -> bool {
     let answer = client.pull_manifest_raw(image, auth, &TYPES).await;
     !matches!(answer, Err(OciDistributionError::RequestError(error)) if error.status().is_none())
@@ -153,7 +157,7 @@ fn auth(registry: &str) -> Result<RegistryAuth> {
     }
 }
 
-/// Authorities that this registry may be known by, beside the system's.
+/// Loads the registry's CA certificates, which are trusted in addition to the system's.
 fn certificates(registry: &str) -> Vec<Certificate> {
     let entries = std::fs::read_dir(Path::new(CERTIFICATES).join(registry)).into_iter().flatten().flatten();
     let authorities = entries.map(|entry| entry.path()).filter(|path| path.extension().is_some_and(|end| end == "crt"));

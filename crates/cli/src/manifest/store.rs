@@ -1,4 +1,4 @@
-//! Lists that are not pushed yet, in files where docker's client has its own: `~/.docker/manifests`.
+//! Stores manifest lists that have not been pushed yet, in the Docker client's `~/.docker/manifests`.
 
 use super::Entry;
 use crate::docker_config;
@@ -13,8 +13,10 @@ pub(crate) struct Store {
 }
 
 impl Store {
+    /// Opens the current user's manifest store.
+    ///
     /// # Errors
-    /// Nothing says where it is.
+    /// The configuration directory cannot be determined.
     pub(crate) fn open() -> Result<Self> {
         Ok(Self { folder: docker_config::folder()?.join("manifests") })
     }
@@ -23,7 +25,7 @@ impl Store {
         self.folder.join(file_name(list))
     }
 
-    /// The images of a list by name; none if there is no such list.
+    /// Returns the entries of a manifest list, sorted by name. Empty if the list does not exist.
     ///
     /// # Errors
     /// A file cannot be read.
@@ -41,8 +43,10 @@ impl Store {
         paths.iter().map(read).collect()
     }
 
+    /// Adds or replaces an image's entry in a manifest list.
+    ///
     /// # Errors
-    /// It cannot be written.
+    /// The file cannot be written.
     pub(crate) fn put(&self, list: &Reference, image: &Reference, entry: &Entry) -> Result<()> {
         let folder = self.place(list);
         fs::create_dir_all(&folder)?;
@@ -50,10 +54,10 @@ impl Store {
         fs::write(&path, entry.0.to_string()).with_context(|| path.display().to_string())
     }
 
-    /// Forgets a list; `false` when there was none.
+    /// Removes a manifest list. Returns `false` if it did not exist.
     ///
     /// # Errors
-    /// It cannot be removed.
+    /// The files cannot be removed.
     pub(crate) fn remove(&self, list: &Reference) -> Result<bool> {
         match fs::remove_dir_all(self.place(list)) {
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(false),
@@ -62,7 +66,7 @@ impl Store {
     }
 }
 
-/// `127.0.0.1:5000/a/b:1` becomes `127.0.0.1-5000_a_b-1`.
+/// Converts a reference to a file name, such as `127.0.0.1:5000/a/b:1` to `127.0.0.1-5000_a_b-1`.
 fn file_name(image: &Reference) -> String {
     image.whole().replace(':', "-").replace('/', "_")
 }

@@ -1,4 +1,4 @@
-//! Two swarms side by side: what one has and the other lacks. Pure.
+//! Plans a swarm import by comparing the objects of two swarms. Does no I/O.
 
 use super::list;
 use super::plan::Plan;
@@ -9,9 +9,9 @@ use serde_json::{Map, Value};
 use skep_json::json;
 use std::collections::BTreeMap;
 
-/// Option by which Docker shows the identifier that it chose for an overlay.
+/// The network option in which Docker reports an overlay's VXLAN ID.
 const VXLAN_OPTION: &str = "com.docker.network.driver.overlay.vxlanid_list";
-/// Log drivers that tasks can have here.
+/// The log drivers that skep supports for tasks.
 const LOG_DRIVERS: [&str; 7] = ["json-file", "local", "syslog", "journald", "gelf", "fluentd", "none"];
 
 /// A swarm's objects, as the API lists them.
@@ -100,7 +100,7 @@ fn configs(plan: &mut Plan, there: &Listing, here: &Listing) {
     }
 }
 
-/// Their content comes later, from a task. It cannot be compared: nobody shows it.
+/// Plans the secrets. Their data is read later through a task, and cannot be compared because neither API returns it.
 fn secrets(plan: &mut Plan, there: &Listing, here: &Listing) {
     let present = by_name(&here.secrets);
     for secret in list(&there.secrets) {
@@ -120,7 +120,7 @@ fn secrets(plan: &mut Plan, there: &Listing, here: &Listing) {
     }
 }
 
-/// Labels that constraints go by, for nodes that are in both swarms by their host names.
+/// Plans the node labels, which placement constraints depend on. Nodes are matched between the swarms by hostname.
 fn node_labels(plan: &mut Plan, there: &Listing, here: &Listing) {
     let host = |node: &Value| text(&node["Description"]["Hostname"]);
     for node in list(&there.nodes) {
@@ -184,14 +184,14 @@ fn tasks(spec: &Value) -> String {
     }
 }
 
-/// A service's spec with names where the two swarms have ids of their own, and without how often it was forced.
+/// Makes a service spec portable between swarms: replaces object IDs with names and removes `ForceUpdate`.
 fn by_names(spec: &Value, networks: &Value) -> Value {
     let mut spec = spec.clone();
     let task = &mut spec["TaskTemplate"];
     if let Some(task) = task.as_object_mut() {
         task.remove("ForceUpdate");
     }
-    // Older services have their networks beside the task's.
+    // Older services list their networks outside the task template.
     if task["Networks"].is_null() && !spec["Networks"].is_null() {
         spec["TaskTemplate"]["Networks"] = spec["Networks"].take();
     }
@@ -211,7 +211,7 @@ fn by_names(spec: &Value, networks: &Value) -> Value {
             }
         }
     }
-    // Looking for what is not there has made fields.
+    // The mutable indexing above inserted null fields.
     normal(&spec)
 }
 

@@ -1,4 +1,4 @@
-//! Waits until a deployed stack runs, and shows how far it is.
+//! Waits until a deployed stack has converged, showing its progress.
 
 use super::objects;
 use crate::cell::text;
@@ -11,11 +11,10 @@ use std::time::{Duration, Instant};
 
 const POLL: Duration = Duration::from_millis(200);
 
-/// Waits until each of the `deployed` services has all its tasks and kept them for its
-/// monitor period.
+/// Waits until each of the `deployed` services has kept all its tasks running for its monitor period.
 ///
 /// # Errors
-/// An update that paused or was rolled back, a task that failed for good, or the daemon's error.
+/// An update was paused or rolled back, a task failed permanently, or the daemon returns an error.
 pub(super) async fn stack(client: &Client, stack: &str, deployed: &[Service], quiet: bool) -> Outcome {
     let mut told: BTreeMap<String, String> = BTreeMap::new();
     let mut stable_since: Option<Instant> = None;
@@ -25,7 +24,7 @@ pub(super) async fn stack(client: &Client, stack: &str, deployed: &[Service], qu
         let (mut reached, mut updating, mut patience) = (true, false, Duration::ZERO);
         for service in &services {
             let name = text(&service["Spec"]["Name"]);
-            // A job with a schedule has nothing to do until its time.
+            // Do not wait for scheduled jobs, which only run when they are due.
             if !deployed.iter().any(|one| one.name == name) || service["Skep"]["Schedule"].is_object() {
                 continue;
             }
@@ -40,7 +39,7 @@ pub(super) async fn stack(client: &Client, stack: &str, deployed: &[Service], qu
             told.insert(name, line);
             reached &= look.reached();
             updating |= look.updating;
-            // What is done stays done: a job needs no time to prove itself.
+            // A completed job needs no monitoring period.
             patience = patience.max(if look.is_job { Duration::ZERO } else { monitor(service) });
         }
         if !reached {

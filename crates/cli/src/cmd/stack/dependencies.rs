@@ -1,4 +1,4 @@
-//! `depends_on`: a service is made only once those before it are as far as it asks.
+//! Implements `depends_on` for stacks: a service is deployed only after its dependencies meet their conditions.
 
 use crate::cmd::service_progress::{self, Look};
 use crate::{Client, Outcome};
@@ -8,10 +8,10 @@ use std::time::Duration;
 
 const POLL: Duration = Duration::from_millis(100);
 
-/// Waits for all that `service` depends on, and says so.
+/// Waits for the dependencies of `service`, printing progress.
 ///
 /// # Errors
-/// A required dependency that ended badly, or the daemon's error.
+/// A required dependency failed, or the daemon returns an error.
 pub(super) async fn wait(client: &Client, service: &Service, all: &[Service], quiet: bool) -> Outcome {
     for dependency in &service.depends_on {
         let Some(needed) = all.iter().find(|other| other.key == dependency.service) else { continue };
@@ -52,12 +52,13 @@ async fn one(client: &Client, service: &Service, needed: &Service, dependency: &
 #[derive(Debug, PartialEq, Eq)]
 enum Verdict {
     Reached,
-    /// `(1/2)`, with the newest error.
+    /// Keep waiting. Holds the progress, such as `(1/2)`, and the newest error.
     Wait(String),
     Failed(String),
 }
 
-/// Pure. A task with a health check is RUNNING only once that passed.
+/// Decides whether a dependency meets `condition`. A task with a health check only becomes RUNNING once the check
+/// passes.
 fn verdict(look: &Look, condition: Condition) -> Verdict {
     let (have, failed) = match condition {
         Condition::Completed => (look.completed, None),
@@ -124,7 +125,7 @@ mod tests {
         check(&once, &ended, Condition::Completed, Verdict::Reached);
         check(&once, &ended, Condition::Started, Verdict::Reached);
         check(&once, &ended, Condition::Healthy, Verdict::Failed("its task ended".into()));
-        // It completed, even if it is started again and again.
+        // The task counts as completed even if it keeps being restarted.
         let again = [task(1, "complete", ""), task(1, "ready", "")];
         check(&replicated(1, "any"), &again, Condition::Completed, Verdict::Reached);
     }

@@ -1,4 +1,4 @@
-//! `stack deploy`: makes what is missing, changes what differs, leaves the rest alone.
+//! `stack deploy`: creates missing objects, updates changed ones and leaves the rest alone.
 
 use super::resolve::{network_ids, spec};
 use super::{by_name, converge, dependencies, diff, files, objects, remove, same, stack_name, writers};
@@ -17,9 +17,9 @@ use skep_compose::{FileObject, Service, Stack};
 
 type Answer = hyper::Response<hyper::body::Incoming>;
 
-/// Attempts to update a service that others change concurrently.
+/// Maximum number of attempts to update a service that is being changed concurrently.
 const UPDATE_ATTEMPTS: usize = 10;
-/// Networks that every node has by itself.
+/// The predefined networks that exist on every node.
 const NODE_LOCAL: [&str; 4] = ["bridge", "default", "host", "none"];
 
 pub(super) async fn deploy(client: &Client, flags: &Deploy) -> Outcome {
@@ -88,15 +88,15 @@ async fn make_networks(client: &Client, name: &str, stack: &Stack) -> Outcome {
     Ok(())
 }
 
-/// Creates secrets or configs, and gives those that are there their labels and content.
+/// Creates secrets or configs, and updates the labels and data of existing ones.
 async fn file_objects(client: &Client, kind: &str, wanted: &[FileObject]) -> Outcome {
     for object in wanted {
         let path = format!("/{kind}s/{}", segment(&object.name));
         match client.get(&path).await {
             Ok(present) if present["Spec"]["Name"] == object.name.as_str() => {
                 let same = same::normal(&present["Spec"]) == same::normal(&object.body);
-                // What a secret holds cannot be read, so only the daemon can compare it; where
-                // it differs, the services that use it are restarted.
+                // Always send secrets, because only the daemon can compare their data. If it differs, the services that
+                // use the secret are restarted.
                 if kind == "secret" || !same {
                     if !same && kind == "config" {
                         println!("Updating config {}", object.name);
@@ -109,7 +109,7 @@ async fn file_objects(client: &Client, kind: &str, wanted: &[FileObject]) -> Out
                 }
                 continue;
             }
-            // A prefix of another one's id is no such object.
+            // The name only matched a prefix of another object's ID.
             Ok(_) => {}
             Err(Failure::Api(error)) if error.status == 404 => {}
             Err(failure) => return Err(failure),
@@ -147,9 +147,8 @@ async fn services(client: &Client, flags: &Deploy, name: &str, stack: &Stack) ->
     Ok(())
 }
 
-/// Whether a service is sent though its spec stays as it is: an update that stopped goes on, a
-/// rollback is no longer the last word, and nodes get the present credentials. A job would run
-/// again.
+/// Whether to update a service even though its spec is unchanged: to resume a paused or rolled-back update, or to
+/// refresh the registry credentials. Jobs are not updated for credentials, because they would run again.
 fn is_sent_anyway(stored: &Value, has_credentials: bool) -> bool {
     stopped_update(stored).is_some() || (has_credentials && !stored["JobStatus"].is_object())
 }
@@ -179,8 +178,8 @@ async fn send(client: &Client, wanted: &Service, old: Option<&Value>, spec: Valu
     Ok(())
 }
 
-/// Asks again when the service changed since it was read: a rolling update notes its progress
-/// in it. What the file says wins either way.
+/// Updates a service, retrying on version conflicts, which a rolling update causes by recording its progress. The
+/// file's spec wins in any case.
 async fn update(client: &Client, old: &Value, mut spec: Value, headers: &[(&str, String)]) -> Outcome<Answer> {
     let id = text(&old["ID"]);
     let mut version = old["Version"]["Index"].to_string();
@@ -199,7 +198,7 @@ async fn update(client: &Client, old: &Value, mut spec: Value, headers: &[(&str,
     client.send(Method::POST, &path, headers, Payload::Json(spec)).await
 }
 
-/// Says what was being done when the daemon refused.
+/// Adds the context `doing` to a daemon error.
 fn explain<T>(result: Outcome<T>, doing: impl FnOnce() -> String) -> Outcome<T> {
     result.map_err(|failure| match failure {
         Failure::Api(error) => Failure::Other(anyhow::Error::from(error).context(doing())),

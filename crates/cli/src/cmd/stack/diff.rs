@@ -1,4 +1,4 @@
-//! `stack deploy --diff`: what a deployment would make, change and remove.
+//! `stack deploy --diff`: shows what a deployment would create, update and remove.
 
 use super::difference::{self, Line};
 use super::{by_name, objects, resolve, same};
@@ -68,7 +68,7 @@ pub(super) async fn show(client: &Client, flags: &Deploy, name: &str, stack: &St
         println!("Nothing would change");
     }
     if !stack.secrets.is_empty() {
-        // Only tasks can read them.
+        // The API does not return secret data, so it cannot be compared here.
         println!("The contents of secrets are compared when they are deployed");
     }
     Ok(())
@@ -80,7 +80,7 @@ async fn file_object(client: &Client, kind: &str, wanted: &FileObject) -> Outcom
     let title = |what: &str| format!("{}{} {name} {what}", kind[..1].to_uppercase(), &kind[1..]);
     let present = match client.get(&format!("/{kind}s/{}", segment(name))).await {
         Ok(present) if text(&present["Spec"]["Name"]) == *name => present,
-        // A prefix of another one's id is no such object.
+        // The name only matched a prefix of another object's ID.
         Ok(_) => return Ok(Some((title("would be created"), Vec::new()))),
         Err(Failure::Api(error)) if error.status == 404 => {
             return Ok(Some((title("would be created"), Vec::new())));

@@ -1,18 +1,18 @@
-//! Two descriptions of an object as lines that a person compares. Pure.
+//! Computes a human-readable diff between two JSON objects. Does no I/O.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::Value;
 use std::collections::BTreeSet;
 
-/// One side of a difference.
+/// A removed or added line of a diff.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Line {
     Gone(String),
     Come(String),
 }
 
-/// Lists the differences from `old` to `new`, a line each, with the path of the field.
+/// Lists the differences from `old` to `new`, one line per value, prefixed with the field's path.
 pub(crate) fn fields(old: &Value, new: &Value) -> Vec<Line> {
     let mut lines = Vec::new();
     compare("", old, new, &mut lines);
@@ -33,7 +33,7 @@ fn compare(path: &str, old: &Value, new: &Value, lines: &mut Vec<Line>) {
             let (old, new) = (items(old), items(new));
             let gone = without(old, new);
             let come = without(new, old);
-            // The order of words of a command, and of name servers, says something.
+            // If only the order differs, show both lists: order matters for commands and name servers.
             let (gone, come) = if gone.is_empty() && come.is_empty() { (list(old), list(new)) } else { (gone, come) };
             lines.extend(gone.iter().map(|item| Line::Gone(line(path, item))));
             lines.extend(come.iter().map(|item| Line::Come(line(path, item))));
@@ -49,7 +49,7 @@ fn items(value: &Value) -> &[Value] {
     value.as_array().map(Vec::as_slice).unwrap_or_default()
 }
 
-/// A whole list as one value.
+/// Wraps a whole list as a single value.
 fn list(items: &[Value]) -> Vec<Value> {
     vec![items.to_vec().into()]
 }
@@ -74,12 +74,12 @@ fn line(path: &str, value: &Value) -> String {
     }
 }
 
-/// A text that moves no cursor and colours nothing.
+/// Escapes text that contains control characters, so that it cannot affect the terminal.
 fn shown(text: &str) -> String {
     if text.chars().any(char::is_control) { Value::from(text).to_string() } else { text.to_owned() }
 }
 
-/// Lines of a config's content; of one that is no text only that it changes.
+/// Diffs two base64-encoded config contents by line. For binary content, only the sizes are shown.
 pub(super) fn content(old: &Value, new: &Value) -> Vec<Line> {
     let read = |value: &Value| STANDARD.decode(value.as_str().unwrap_or_default()).unwrap_or_default();
     let (old, new) = (read(old), read(new));

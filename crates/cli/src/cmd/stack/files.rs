@@ -1,4 +1,4 @@
-//! Reads the compose files that were named, in the surroundings of this process.
+//! Loads the compose files given on the command line, using this process's environment and working directory.
 
 use crate::flags::stack::Files as Flags;
 use anyhow::{Context, Result, anyhow};
@@ -8,7 +8,7 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
-/// The machine's own files.
+/// Reads files from the local filesystem.
 pub(crate) struct Disk;
 
 impl Files for Disk {
@@ -19,7 +19,7 @@ impl Files for Disk {
     }
 }
 
-/// Loads and says, on standard error, what will not be honoured.
+/// Loads the compose files. Warns on stderr about unsupported options.
 ///
 /// # Errors
 /// A file is unreadable or invalid.
@@ -63,7 +63,7 @@ pub(crate) fn standard_input() -> Result<String> {
     String::from_utf8(bytes).map_err(|_| anyhow!("-: not a text in UTF-8"))
 }
 
-/// The folder as the kernel sees it, so that the same stack always gets the same paths.
+/// Canonicalizes a directory path, so that the same stack always gets the same paths.
 fn normal(folder: &Path) -> PathBuf {
     folder.canonicalize().unwrap_or_else(|_| folder.to_path_buf())
 }

@@ -1,5 +1,5 @@
-//! Verbs on stacks. A stack is a label on services, networks, secrets and configs; the
-//! daemon knows no such object.
+//! The `stack` subcommands. A stack is only a label on services, networks, secrets and configs: the daemon has no stack
+//! object.
 
 mod converge;
 mod dependencies;
@@ -77,8 +77,10 @@ async fn services(client: &Client, flags: &Services) -> Outcome {
     service::print(found, &flags.list)
 }
 
+/// Validates a stack name.
+///
 /// # Errors
-/// A name that is empty or blank.
+/// The name is empty or blank.
 fn stack_name(name: &str) -> anyhow::Result<&str> {
     if name.trim_matches(['\'', '"', ' ', '\t']).is_empty() {
         return Err(anyhow!("invalid stack name: \"{name}\""));
@@ -86,7 +88,7 @@ fn stack_name(name: &str) -> anyhow::Result<&str> {
     Ok(name)
 }
 
-/// A list's objects by name.
+/// Indexes API objects by name.
 fn by_name(objects: Vec<Value>) -> BTreeMap<String, Value> {
     let name = |object: &Value| {
         let own = text(&object["Spec"]["Name"]);

@@ -1,15 +1,15 @@
-//! The objects that carry a stack's label.
+//! Lists the objects that have a stack's label.
 
 use crate::client::{filters, query};
 use crate::{Client, Outcome};
 use serde_json::Value;
 use skep_compose::NAMESPACE_LABEL;
 
-/// Objects of one kind (`services`, `tasks`, `networks`, `secrets`, `configs`), services
-/// with their counts.
+/// Lists a stack's objects of one kind (`services`, `tasks`, `networks`, `secrets` or `configs`). Services include
+/// their task counts.
 ///
 /// # Errors
-/// The daemon's, or a malformed filter.
+/// A filter is malformed, or the daemon returns an error.
 pub(super) async fn list(client: &Client, kind: &str, stack: &str, given: &[String]) -> Outcome<Vec<Value>> {
     let mut wanted = given.to_vec();
     wanted.push(format!("label={NAMESPACE_LABEL}={stack}"));

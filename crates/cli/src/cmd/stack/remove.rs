@@ -1,4 +1,4 @@
-//! `stack rm`: asks for everything to go, then waits until it is gone.
+//! `stack rm`: removes all of a stack's objects, then waits until they are gone.
 
 use super::{by_name, objects, stack_name};
 use crate::cell::text;
@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 const POLL: Duration = Duration::from_millis(200);
-/// Objects in the order in which they can go.
+/// The object kinds in removal order.
 const KINDS: [(&str, &str); 4] =
     [("service", "services"), ("secret", "secrets"), ("config", "configs"), ("network", "networks")];
 
@@ -44,7 +44,7 @@ pub(super) async fn remove(client: &Client, flags: &Rm) -> Outcome {
     Err(anyhow!("Failed to remove some resources from stack: {}", failed.join(", ")).into())
 }
 
-/// Removes objects of one kind; true when one was refused.
+/// Removes objects of one kind. Returns `true` if any removal failed.
 pub(super) async fn remove_all(client: &Client, word: &str, list: &[(String, Value)]) -> bool {
     let mut refused = false;
     for (name, object) in list {
@@ -55,7 +55,7 @@ pub(super) async fn remove_all(client: &Client, word: &str, list: &[(String, Val
         };
         match client.delete(&format!("/{word}s/{}", segment(&id))).await {
             Ok(_) => {}
-            // It is on its way out already.
+            // Already removed or being removed.
             Err(Failure::Api(error)) if error.status == 404 => {}
             Err(failure) => {
                 eprintln!("Failed to remove {word} {id}: {failure}");
@@ -66,7 +66,7 @@ pub(super) async fn remove_all(client: &Client, word: &str, list: &[(String, Val
     refused
 }
 
-/// Tasks are stopped and networks freed after their removal was accepted.
+/// Waits until the stack's tasks, services and networks are gone, since the daemon removes them asynchronously.
 async fn wait(client: &Client, stack: &str) -> Outcome {
     let mut told = String::new();
     loop {
@@ -100,7 +100,7 @@ fn number(count: usize, word: &str) -> String {
     format!("{count} {word}{}", if count == 1 { "" } else { "s" })
 }
 
-/// How many tasks cannot say that they stopped, by the name of their node.
+/// Counts the tasks on each down node, by hostname. These tasks cannot report that they have stopped.
 fn on_nodes_that_are_down(tasks: &[Value], nodes: &Value) -> BTreeMap<String, usize> {
     let down = nodes.as_array().into_iter().flatten().filter(|node| node["Status"]["State"] == "down");
     let count = |node: &Value| tasks.iter().filter(|task| task["NodeID"] == node["ID"]).count();

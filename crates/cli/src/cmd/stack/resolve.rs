@@ -1,4 +1,4 @@
-//! Completes a stack's services with the ids and digests that only the daemon knows.
+//! Completes a stack's service specs with the IDs and digests that only the daemon knows.
 
 use crate::cell::text;
 use crate::client::segment;
@@ -10,8 +10,8 @@ use serde_json::Value;
 use skep_compose::{FileObject, IMAGE_LABEL, Service};
 use std::collections::BTreeMap;
 
-/// Returns a service's spec, with the ids and the digest that the file does not know. Secrets and configs `to_come`
-/// need not be there yet.
+/// Returns a service's spec with object IDs and the image digest filled in. The secrets and configs in `to_come` need
+/// not exist yet.
 pub(super) async fn spec(
     client: &Client,
     flags: &Deploy,
@@ -29,7 +29,8 @@ pub(super) async fn spec(
     Ok(spec)
 }
 
-/// Pins the image to the digest its registry knows, or keeps the one an earlier deploy found.
+/// Pins the image to its registry digest, or keeps the digest from an earlier deployment, according to
+/// `--resolve-image`.
 async fn resolve_image(
     client: &Client,
     flags: &Deploy,
@@ -56,8 +57,8 @@ async fn resolve_image(
     }
 }
 
-/// Returns the id of the image that a service would get in place of its own, because its tag was built anew. A
-/// service without a pin gets one only for a worker's build, which its tasks cannot fetch by name.
+/// Returns the ID of the service's new image if its tag has been rebuilt on a node. An unpinned service only gets one
+/// for a worker's build, which its tasks cannot fetch by name.
 pub(super) async fn rebuilt_image(client: &Client, flags: &Deploy, old: &Value, spec: &Value) -> Option<String> {
     let image = text(&spec["TaskTemplate"]["ContainerSpec"]["Image"]);
     if flags.resolve_image != "always" || image.contains('@') {
@@ -68,7 +69,7 @@ pub(super) async fn rebuilt_image(client: &Client, flags: &Deploy, old: &Value, 
     built["ImageID"].as_str().filter(|_| is_new).map(str::to_owned)
 }
 
-/// Puts ids beside the names of secrets or configs.
+/// Sets the IDs in a spec's secret or config references, by looking up their names.
 async fn fill_ids(client: &Client, spec: &mut Value, field: &str, kind: &str, to_come: &[&FileObject]) -> Outcome {
     let (name_field, id_field) = (format!("{kind}Name"), format!("{kind}ID"));
     let word = kind.to_lowercase();

@@ -1,18 +1,17 @@
-//! Whether what is stored is what would be sent. Pure.
+//! Compares a stored spec with the spec that would be deployed. Does no I/O.
 //!
-//! The daemon leaves out what is empty and fills in what it was not told, so both sides are
-//! brought into one form first. When in doubt two specs differ: an update that changes
-//! nothing costs nothing, one that is not sent would be lost.
+//! The daemon omits empty fields and fills in defaults, so both specs are normalized first. In doubt they count as
+//! different: a redundant update is harmless, but a skipped one loses a change.
 
 use serde_json::{Map, Value};
 use skep_json::json;
 use std::collections::BTreeMap;
 
-/// Fields in which zero or false says something that their absence does not.
+/// Fields for which zero or `false` means something different from being absent.
 const ZERO_COUNTS: [&str; 8] =
     ["Replicas", "StopGracePeriod", "Delay", "MaxAttempts", "Parallelism", "Init", "TotalCompletions", "MaxConcurrent"];
 
-/// Both describe the same service.
+/// Whether two service specs are equivalent.
 pub(super) fn specs(stored: &Value, wanted: &Value) -> bool {
     comparable(stored) == comparable(wanted)
 }
@@ -28,7 +27,7 @@ pub(super) fn with_network_ids(spec: &Value, ids: &BTreeMap<String, String>) -> 
     spec
 }
 
-/// Without what is empty.
+/// Recursively removes null, empty and zero fields from a JSON value.
 pub(crate) fn normal(value: &Value) -> Value {
     match value {
         Value::Object(fields) => {
@@ -47,19 +46,19 @@ pub(crate) fn normal(value: &Value) -> Value {
             Value::Object(fields.iter().filter_map(keep).collect())
         }
         Value::Array(list) => list.iter().map(normal).collect(),
-        // A share of failures is stored in single precision.
+        // The maximum failure ratio is stored as an `f32`.
         Value::Number(number) if number.is_f64() => json!(number.as_f64().unwrap_or_default() as f32),
         other => other.clone(),
     }
 }
 
-/// Keys that users choose (labels, options, kernel settings) may have an empty value: they
-/// are no field of the API, whose names begin with a capital.
+/// Whether a key is user-defined (a label, option or sysctl) and may therefore have an empty value. API field names
+/// start with a capital letter.
 fn is_user_text(name: &str) -> bool {
     !name.starts_with(|c: char| c.is_ascii_uppercase())
 }
 
-/// A service's spec in the one form.
+/// Normalizes a service spec for comparison by filling in the daemon's defaults.
 pub(crate) fn comparable(spec: &Value) -> Value {
     let mut spec = normal(spec);
     let task = object(&mut spec, "TaskTemplate");

@@ -1,4 +1,4 @@
-//! Refuses a deploy that would start a second server on a volume by mistake.
+//! Rejects a deployment that would accidentally start a second writer on a volume.
 
 use super::{by_name, objects};
 use crate::cell::text;
@@ -8,13 +8,13 @@ use anyhow::anyhow;
 use serde_json::Value;
 use skep_compose::Stack;
 
-/// Refuses a stack whose volumes a compose project of the same name is using on this node.
+/// Rejects a stack whose volumes are in use by a compose project of the same name on this node.
 pub(super) async fn check_compose_project(client: &Client, name: &str, stack: &Stack) -> Outcome {
     let wanted = filters(&[format!("label=com.docker.compose.project={name}")])?;
     let running = client.get(&format!("/containers/json{}", query(&[("filters", &wanted)]))).await?;
     let mounts = stack.services.iter().filter_map(|one| one.spec["TaskTemplate"]["ContainerSpec"]["Mounts"].as_array());
     let volumes: Vec<&Value> = mounts.flatten().map(|mount| &mount["Source"]).filter(|name| name.is_string()).collect();
-    // An image that compose has built passes the project's label on to the containers of tasks.
+    // Task containers inherit the project label from images built by compose, so skip them.
     let is_task = |container: &Value| container["Labels"][skep_model::task::SERVICE_ID_LABEL].is_string();
     for container in running.as_array().into_iter().flatten().filter(|container| !is_task(container)) {
         let mut used = container["Mounts"].as_array().into_iter().flatten().map(|mount| &mount["Name"]);
@@ -30,8 +30,8 @@ pub(super) async fn check_compose_project(client: &Client, name: &str, stack: &S
     Ok(())
 }
 
-/// Refuses what looks like a renamed service while the old one would stay: a new service that runs the same image and
-/// command on a volume which a service that is not in the file writes to.
+/// Rejects a deployment that looks like a service rename without `--prune`: a new service runs the same image and
+/// command on a volume that is written by a service no longer in the file.
 pub(super) async fn check_renamed(client: &Client, name: &str, stack: &Stack) -> Outcome {
     let present = by_name(objects::list(client, "services", name, &[]).await?);
     let left_out = || present.iter().filter(|(name, _)| stack.services.iter().all(|service| service.name != **name));
@@ -76,7 +76,7 @@ fn twin_volume(old: &Value, new: &Value) -> Option<String> {
     written(after).into_iter().find(is_common).map(|(volume, _)| volume)
 }
 
-/// Strips the tag and the digest.
+/// Strips the tag and digest from an image reference.
 fn repository(image: &str) -> &str {
     let name = image.split('@').next().unwrap_or(image);
     name.rsplit_once(':').filter(|(_, tag)| !tag.contains('/')).map_or(name, |(repository, _)| repository)

@@ -1,4 +1,4 @@
-//! `skep top` without a container: the swarm in a terminal.
+//! `skep top` without a container: a live terminal dashboard of the swarm.
 
 mod tables;
 
@@ -14,13 +14,13 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 
 const LOOK_PERIOD: Duration = Duration::from_secs(2);
-/// Time between the first two looks, which give the first rates.
+/// Delay between the first two samples, which give the initial rates.
 const FIRST_PERIOD: Duration = Duration::from_millis(500);
-/// Keys are polled, because a thread that waits for one would take it from a shell.
+/// Interval for polling the keyboard. A thread that blocked on stdin would steal input from a spawned shell.
 const KEY_PERIOD: Duration = Duration::from_millis(30);
 const KEYS: &str = "tab or 1-3: table   up/down: row   l: logs   s: shell   q: quit";
 
-/// The terminal's second screen, without a cursor, until dropped.
+/// Guard that switches the terminal to the alternate screen and hides the cursor until dropped.
 struct Screen {
     _raw: Option<RawMode>,
 }
@@ -39,16 +39,16 @@ impl Drop for Screen {
 }
 
 fn paint(text: &str) {
-    // A terminal that is gone ends the keys too.
+    // If the terminal is gone, reading keys ends the program anyway.
     let _ = stdout().write_all(text.as_bytes()).and_then(|()| stdout().flush());
 }
 
 struct View {
     tables: [Table; 3],
     tab: usize,
-    /// Id of the chosen row, which stays chosen when the order changes.
+    /// The ID of the selected row, so that the selection survives reordering.
     chosen: String,
-    /// Why the last look failed.
+    /// The error from the last sample or command, if any.
     trouble: String,
 }
 
@@ -69,7 +69,7 @@ pub(super) async fn run(client: &Client, program: &Program) -> Outcome {
             place.send(look(&client).await);
         }
     });
-    // Control-C is for the logs that are being followed.
+    // Catch SIGINT, so that Ctrl-C only stops the logs being followed.
     let (_interrupts, mut ends) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
     let (mut screen, mut shown) = (Screen::enter(), String::new());
     loop {
@@ -113,7 +113,7 @@ async fn look(client: &Client) -> Outcome<Look> {
     Ok(Look { load, nodes, services: client.get("/services?status=true").await?, tasks: client.get(&wanted).await? })
 }
 
-/// Returns what was typed, without waiting; a terminal that is gone types `q`.
+/// Returns pending keyboard input without blocking. Returns `q` if the terminal has closed.
 fn keys() -> std::io::Result<String> {
     let (input, mut typed) = (stdin(), [0; 64]);
     if poll(&mut [PollFd::new(&input, PollFlags::IN)], Some(&Timespec::default())).unwrap_or(0) == 0 {
@@ -133,7 +133,7 @@ impl View {
         self.tables[self.tab].rows.iter().position(|row| row.id == self.chosen).unwrap_or(0)
     }
 
-    /// Returns the command that a key asks for, mostly none; `None` ends.
+    /// Handles a key press. Returns the command to run, which is usually empty, or `None` to quit.
     fn press(&mut self, key: char) -> Option<Vec<String>> {
         let (at, rows) = (self.position(), &self.tables[self.tab].rows);
         let next = if key == 'j' { at + 1 } else { at.saturating_sub(1) };

@@ -1,14 +1,14 @@
-//! Turns two looks at a swarm into the tables of `skep top`, with the rows that hurt first; pure.
+//! Builds the tables of `skep top` from two samples, with problem rows first. Does no I/O.
 
 use crate::cell::text;
 use serde_json::Value;
 use skep_units::size;
 use std::collections::BTreeMap;
 
-/// Share of a limit from which memory or a disk hurts.
+/// The fraction of a memory or disk limit above which usage is flagged as a problem.
 const NEARLY_FULL: f64 = 0.9;
 
-/// The API's answers at one time. Only a manager has more than `load`.
+/// One sample of API responses. Only `load` is set unless the node is a manager.
 #[derive(Default)]
 pub(super) struct Look {
     pub(super) load: Value,
@@ -23,7 +23,7 @@ pub(super) struct Row {
     pub(super) cells: Vec<String>,
     pub(super) hurts: bool,
     cpu: f64,
-    /// The commands behind the keys for logs and a shell; empty where there is none.
+    /// The command that shows this row's logs, or empty if there is none. `shell` is the command that opens a shell.
     pub(super) logs: Vec<String>,
     pub(super) shell: Vec<String>,
 }
@@ -34,7 +34,7 @@ pub(super) struct Table {
     pub(super) rows: Vec<Row>,
 }
 
-/// A container's load: processors in percent of one, and bytes.
+/// A container's resource usage: CPU as a percentage of one core, and memory in bytes.
 #[derive(Default, Clone)]
 struct Load {
     name: String,
@@ -80,11 +80,11 @@ pub(super) fn of(before: &Look, now: &Look) -> [Table; 3] {
         Table { title: "Tasks", head: &["TASK", "NODE", "STATE", "CPU", "MEMORY", "TROUBLE"], rows: tasks },
     ];
     for table in &mut tables {
-        // Whole percents, so that idle rows keep their places.
+        // Compare whole percents, so that idle rows keep their order.
         table.rows.sort_by(|a, b| {
             b.hurts.cmp(&a.hurts).then(b.cpu.floor().total_cmp(&a.cpu.floor())).then(a.cells[0].cmp(&b.cells[0]))
         });
-        // Names and errors are users' text, and must not command the terminal.
+        // Names and errors are user-supplied, so strip terminal control characters.
         table
             .rows
             .iter_mut()
@@ -94,7 +94,7 @@ pub(super) fn of(before: &Look, now: &Look) -> [Table; 3] {
     tables
 }
 
-/// By task, or by container where it is none.
+/// Computes resource usage keyed by task ID, or by container ID if the node is not a manager.
 fn loads(before: &Look, now: &Look) -> BTreeMap<String, Load> {
     let mut loads = BTreeMap::new();
     for node in list(&now.load["Nodes"]) {

@@ -1,42 +1,42 @@
-//! Verbs on containers that are there.
+//! Flags of the compose subcommands that act on existing containers.
 
 use clap::Args;
 
 #[derive(Args, Debug)]
 pub(crate) struct Cp {
-    /// Containers of one-off runs too
+    /// Include containers created by the run command
     #[arg(long)]
     pub(crate) all: bool,
-    /// Keep owners and groups
+    /// Preserve file owners and groups
     #[arg(short, long)]
     pub(crate) archive: bool,
-    /// Copy what a symbolic link at the source leads to
+    /// Follow a symlink in the source path
     #[arg(short = 'L', long)]
     pub(crate) follow_link: bool,
-    /// Number of the container (default: from the first, to all of them)
+    /// Index of the container (default: copy from the first container, or to all of them)
     #[arg(long, default_value_t = 0)]
     pub(crate) index: u64,
-    /// SERVICE:PATH or a path
+    /// Source: SERVICE:PATH or a local path
     pub(crate) source: String,
-    /// SERVICE:PATH or a path
+    /// Destination: SERVICE:PATH or a local path
     pub(crate) destination: String,
 }
 
 #[derive(Args, Debug, Default)]
 pub(crate) struct Down {
-    /// Containers of services that the files no longer name too (also COMPOSE_REMOVE_ORPHANS)
+    /// Also remove containers of services that are not in the compose files (also COMPOSE_REMOVE_ORPHANS)
     #[arg(long)]
     pub(crate) remove_orphans: bool,
-    /// Images too: all, or local for those without a name of their own
+    /// Also remove images: "all", or "local" for those without a custom name
     #[arg(long)]
     pub(crate) rmi: Option<String>,
-    /// Seconds before SIGKILL
+    /// Seconds to wait before sending SIGKILL
     #[arg(short, long)]
     pub(crate) timeout: Option<i64>,
-    /// Volumes too
+    /// Also remove volumes
     #[arg(short, long)]
     pub(crate) volumes: bool,
-    /// Services (default: the whole project)
+    /// Services to remove (default: the whole project)
     #[arg(value_name = "SERVICE")]
     pub(crate) services: Vec<String>,
 }
@@ -49,19 +49,19 @@ pub(crate) struct Exec {
     /// Set an environment variable (repeatable)
     #[arg(short, long)]
     pub(crate) env: Vec<String>,
-    /// Number of the container
+    /// Index of the container if the service has several replicas
     #[arg(long, default_value_t = 0)]
     pub(crate) index: u64,
     /// Keep standard input open (default: true)
     #[arg(short, long, default_value_t = true)]
     pub(crate) interactive: bool,
-    /// No terminal
+    /// Do not allocate a pseudo-TTY
     #[arg(short = 'T', long = "no-tty", visible_alias = "no-TTY")]
     pub(crate) no_tty: bool,
-    /// All capabilities
+    /// Give all capabilities to the process
     #[arg(long)]
     pub(crate) privileged: bool,
-    /// A terminal, where this command has one (default: true)
+    /// Allocate a pseudo-TTY if run from a terminal (default: true)
     #[arg(short, long, default_value_t = true)]
     pub(crate) tty: bool,
     /// User (name|uid[:group|gid])
@@ -77,26 +77,26 @@ pub(crate) struct Exec {
 
 #[derive(Args, Debug)]
 pub(crate) struct Kill {
-    /// Containers of services that the files no longer name too (also COMPOSE_REMOVE_ORPHANS)
+    /// Also remove containers of services that are not in the compose files (also COMPOSE_REMOVE_ORPHANS)
     #[arg(long)]
     pub(crate) remove_orphans: bool,
-    /// Signal
+    /// Signal to send to the containers
     #[arg(short, long, default_value = "SIGKILL")]
     pub(crate) signal: String,
-    /// Services (default: all)
+    /// Services to kill (default: all)
     #[arg(value_name = "SERVICE")]
     pub(crate) services: Vec<String>,
 }
 
 #[derive(Args, Debug)]
 pub(crate) struct Restart {
-    /// Not those that depend on them
+    /// Do not restart dependent services
     #[arg(long)]
     pub(crate) no_deps: bool,
-    /// Seconds before SIGKILL
+    /// Seconds to wait before sending SIGKILL
     #[arg(short, long)]
     pub(crate) timeout: Option<i64>,
-    /// Services (default: all)
+    /// Services to restart (default: all)
     #[arg(value_name = "SERVICE")]
     pub(crate) services: Vec<String>,
 }
@@ -106,36 +106,36 @@ pub(crate) struct Rm {
     /// Include containers of one-off runs (they are always removed)
     #[arg(short, long, hide = true)]
     pub(crate) all: bool,
-    /// Do not ask
+    /// Do not prompt for confirmation
     #[arg(short, long)]
     pub(crate) force: bool,
-    /// Stop them first
+    /// Stop the containers before removing them
     #[arg(short, long)]
     pub(crate) stop: bool,
-    /// Anonymous volumes too
+    /// Also remove anonymous volumes
     #[arg(short, long)]
     pub(crate) volumes: bool,
-    /// Services (default: all)
+    /// Services whose containers to remove (default: all)
     #[arg(value_name = "SERVICE")]
     pub(crate) services: Vec<String>,
 }
 
 #[derive(Args, Debug)]
 pub(crate) struct Stop {
-    /// Seconds before SIGKILL
+    /// Seconds to wait before sending SIGKILL
     #[arg(short, long)]
     pub(crate) timeout: Option<i64>,
-    /// Services (default: all)
+    /// Services to stop (default: all)
     #[arg(value_name = "SERVICE")]
     pub(crate) services: Vec<String>,
 }
 
 #[derive(Args, Debug)]
 pub(crate) struct Wait {
-    /// Take the project away when the first container stops
+    /// Remove the project when the first container stops
     #[arg(long)]
     pub(crate) down_project: bool,
-    /// Services (default: all)
+    /// Services to wait for (default: all)
     #[arg(value_name = "SERVICE")]
     pub(crate) services: Vec<String>,
 }

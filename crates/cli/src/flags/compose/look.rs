@@ -1,22 +1,22 @@
-//! Verbs that look at a project and change nothing.
+//! Flags of the compose subcommands that do not change a project.
 
 use clap::Args;
 
 #[derive(Args, Debug)]
 pub(crate) struct Attach {
-    /// Keys that detach
+    /// Key sequence for detaching from the container
     #[arg(long, default_value = "")]
     pub(crate) detach_keys: String,
-    /// Number of the container
+    /// Index of the container if the service has several replicas
     #[arg(long, default_value_t = 0)]
     pub(crate) index: u64,
-    /// Leave standard input alone
+    /// Do not attach standard input
     #[arg(long)]
     pub(crate) no_stdin: bool,
-    /// Pass signals on to the process (default: true)
+    /// Forward signals to the process (default: true)
     #[arg(long, default_value_t = true)]
     pub(crate) sig_proxy: bool,
-    /// Service by its name in the file
+    /// Name of the service in the compose file
     pub(crate) service: String,
 }
 
@@ -28,256 +28,256 @@ pub(crate) struct Commit {
     /// Apply a Dockerfile instruction (repeatable)
     #[arg(short, long)]
     pub(crate) change: Vec<String>,
-    /// Number of the container
+    /// Index of the container if the service has several replicas
     #[arg(long, default_value_t = 0)]
     pub(crate) index: u64,
     /// Commit message
     #[arg(short, long, default_value = "")]
     pub(crate) message: String,
-    /// Pause the container meanwhile (default: true)
+    /// Pause the container during the commit (default: true)
     #[arg(short, long, default_value_t = true)]
     pub(crate) pause: bool,
-    /// Service by its name in the file
+    /// Name of the service in the compose file
     pub(crate) service: String,
-    /// REPOSITORY[:TAG]
+    /// Name of the new image (REPOSITORY[:TAG])
     pub(crate) reference: Option<String>,
 }
 
 #[derive(Args, Debug, Default)]
 pub(crate) struct Config {
-    /// Only the variables that the files are read with
+    /// Print only the environment used for interpolation
     #[arg(long)]
     pub(crate) environment: bool,
-    /// yaml or json
+    /// Output format: yaml or json
     #[arg(long, default_value = "yaml")]
     pub(crate) format: String,
-    /// The hash of each service, of all with "*"
+    /// Print the config hash of the given services, or of all with "*"
     #[arg(long)]
     pub(crate) hash: Option<String>,
-    /// Only the images' names
+    /// Print only the image names
     #[arg(long)]
     pub(crate) images: bool,
-    /// Print a file that only sets the images' digests, to lay over the others
+    /// Print an override file that pins the images to their digests
     #[arg(long)]
     pub(crate) lock_image_digests: bool,
-    /// Only the models' names
+    /// Print only the model names
     #[arg(long)]
     pub(crate) models: bool,
-    /// Only the networks' names
+    /// Print only the network names
     #[arg(long)]
     pub(crate) networks: bool,
-    /// Take references to what is not defined
+    /// Allow references to undefined services, networks and volumes
     #[arg(long)]
     pub(crate) no_consistency: bool,
-    /// Leave files of variables of services as they are
+    /// Do not resolve the services' env files
     #[arg(long)]
     pub(crate) no_env_resolution: bool,
-    /// Leave variables as they are
+    /// Do not interpolate environment variables
     #[arg(long)]
     pub(crate) no_interpolate: bool,
-    /// Leave out what the files do not say
+    /// Do not add defaults that the files omit
     #[arg(long)]
     pub(crate) no_normalize: bool,
-    /// Leave relative paths as they are
+    /// Do not resolve relative paths
     #[arg(long)]
     pub(crate) no_path_resolution: bool,
     /// Write to this file
     #[arg(short, long)]
     pub(crate) output: Option<String>,
-    /// Only the profiles' names
+    /// Print only the profile names
     #[arg(long)]
     pub(crate) profiles: bool,
-    /// Only check
+    /// Only validate the configuration, without printing it
     #[arg(short, long)]
     pub(crate) quiet: bool,
-    /// Name images by their digests
+    /// Pin image tags to digests
     #[arg(long)]
     pub(crate) resolve_image_digests: bool,
-    /// Only the services' names
+    /// Print only the service names
     #[arg(long)]
     pub(crate) services: bool,
-    /// Only the variables that the files use, and what stands for them
+    /// Print only the variables that the files use, with their defaults
     #[arg(long)]
     pub(crate) variables: bool,
-    /// Only the volumes' names
+    /// Print only the volume names
     #[arg(long)]
     pub(crate) volumes: bool,
-    /// Services (default: all)
+    /// Services to show (default: all)
     #[arg(value_name = "SERVICE")]
     pub(crate) names: Vec<String>,
 }
 
 #[derive(Args, Debug)]
 pub(crate) struct Events {
-    /// One JSON object a line
+    /// Print one JSON object per event
     #[arg(long)]
     pub(crate) json: bool,
-    /// Since (a time, or a span such as 10m)
+    /// Show events since a timestamp, or a duration such as 10m
     #[arg(long, default_value = "")]
     pub(crate) since: String,
-    /// Until
+    /// Stream events until this timestamp
     #[arg(long, default_value = "")]
     pub(crate) until: String,
-    /// Services (default: all)
+    /// Services to show events for (default: all)
     #[arg(value_name = "SERVICE")]
     pub(crate) services: Vec<String>,
 }
 
 #[derive(Args, Debug)]
 pub(crate) struct Export {
-    /// Number of the container
+    /// Index of the container if the service has several replicas
     #[arg(long, default_value_t = 0)]
     pub(crate) index: u64,
     /// File to write instead of standard output
     #[arg(short, long)]
     pub(crate) output: Option<String>,
-    /// Service by its name in the file
+    /// Name of the service in the compose file
     pub(crate) service: String,
 }
 
 #[derive(Args, Debug)]
 pub(crate) struct Images {
-    /// table or json
+    /// Output format: table or json
     #[arg(long, default_value = "")]
     pub(crate) format: String,
-    /// Only ids
+    /// Only show image IDs
     #[arg(short, long)]
     pub(crate) quiet: bool,
-    /// Services (default: all)
+    /// Services whose images to list (default: all)
     #[arg(value_name = "SERVICE")]
     pub(crate) services: Vec<String>,
 }
 
 #[derive(Args, Debug)]
 pub(crate) struct Logs {
-    /// Go on as lines are written
+    /// Follow the log output
     #[arg(short, long)]
     pub(crate) follow: bool,
-    /// Number of the container
+    /// Index of the container if the service has several replicas
     #[arg(long, default_value_t = 0)]
     pub(crate) index: u64,
-    /// No colours
+    /// Do not colour the output
     #[arg(long)]
     pub(crate) no_color: bool,
-    /// No names before the lines
+    /// Do not prefix lines with the container name
     #[arg(long)]
     pub(crate) no_log_prefix: bool,
-    /// Only since (a time, or a span such as 10m)
+    /// Show logs since a timestamp, or a duration such as 10m
     #[arg(long, default_value = "")]
     pub(crate) since: String,
-    /// Last lines only, or "all"
+    /// Number of lines to show from the end of the logs, or "all"
     #[arg(short = 'n', long, default_value = "all")]
     pub(crate) tail: String,
-    /// Show times
+    /// Show timestamps
     #[arg(short, long)]
     pub(crate) timestamps: bool,
-    /// Only until
+    /// Show logs before this timestamp
     #[arg(long, default_value = "")]
     pub(crate) until: String,
-    /// Services (default: all)
+    /// Services to show logs for (default: all)
     #[arg(value_name = "SERVICE")]
     pub(crate) services: Vec<String>,
 }
 
 #[derive(Args, Debug)]
 pub(crate) struct Ls {
-    /// Stopped ones too
+    /// Include stopped projects
     #[arg(short, long)]
     pub(crate) all: bool,
-    /// Only name=PATTERN (repeatable)
+    /// Filter by name=PATTERN (repeatable)
     #[arg(long)]
     pub(crate) filter: Vec<String>,
-    /// table or json
+    /// Output format: table or json
     #[arg(long, default_value = "")]
     pub(crate) format: String,
-    /// Only names
+    /// Only show project names
     #[arg(short, long)]
     pub(crate) quiet: bool,
 }
 
 #[derive(Args, Debug)]
 pub(crate) struct Port {
-    /// Number of the container
+    /// Index of the container if the service has several replicas
     #[arg(long, default_value_t = 0)]
     pub(crate) index: u64,
-    /// tcp or udp
+    /// Protocol of the port: tcp or udp
     #[arg(long, default_value = "tcp")]
     pub(crate) protocol: String,
-    /// Service by its name in the file
+    /// Name of the service in the compose file
     pub(crate) service: String,
-    /// Port inside of its container
+    /// Port inside the container
     pub(crate) private_port: u16,
 }
 
 #[derive(Args, Debug)]
 pub(crate) struct Ps {
-    /// Stopped ones and one-off runs too
+    /// Include stopped containers and those created by the run command
     #[arg(short, long)]
     pub(crate) all: bool,
-    /// Only status=STATE
+    /// Filter by status=STATE
     #[arg(long)]
     pub(crate) filter: Option<String>,
-    /// table, json or a Go template
+    /// Output format: table, json or a Go template
     #[arg(long, default_value = "")]
     pub(crate) format: String,
-    /// Do not shorten
+    /// Do not truncate the output
     #[arg(long)]
     pub(crate) no_trunc: bool,
     /// Include containers of services that the files do not define (default: true)
     #[arg(long, default_value_t = true)]
     pub(crate) orphans: bool,
-    /// Only ids
+    /// Only show container IDs
     #[arg(short, long)]
     pub(crate) quiet: bool,
-    /// Only the services' names
+    /// Only show service names
     #[arg(long)]
     pub(crate) services: bool,
-    /// Only those in this state (repeatable)
+    /// Only show containers in this state (repeatable)
     #[arg(long)]
     pub(crate) status: Vec<String>,
-    /// Services (default: all)
+    /// Services whose containers to list (default: all)
     #[arg(value_name = "SERVICE")]
     pub(crate) names: Vec<String>,
 }
 
 #[derive(Args, Debug)]
 pub(crate) struct Stats {
-    /// Stopped containers too
+    /// Include stopped containers
     #[arg(short, long)]
     pub(crate) all: bool,
-    /// "table", "table TEMPLATE", "json" or a Go template
+    /// Output format: "table", "table TEMPLATE", "json" or a Go template
     #[arg(long, default_value = "")]
     pub(crate) format: String,
-    /// One reading only
+    /// Print one sample instead of streaming
     #[arg(long)]
     pub(crate) no_stream: bool,
-    /// Do not shorten ids
+    /// Do not truncate IDs
     #[arg(long)]
     pub(crate) no_trunc: bool,
-    /// Services (default: all)
+    /// Services to show statistics for (default: all)
     #[arg(value_name = "SERVICE")]
     pub(crate) services: Vec<String>,
 }
 
 #[derive(Args, Debug)]
 pub(crate) struct Version {
-    /// pretty or json
+    /// Output format: pretty or json
     #[arg(short, long, default_value = "pretty")]
     pub(crate) format: String,
-    /// Only the number
+    /// Only show the version number
     #[arg(long)]
     pub(crate) short: bool,
 }
 
 #[derive(Args, Debug)]
 pub(crate) struct Volumes {
-    /// "table", "table TEMPLATE", "json" or a Go template
+    /// Output format: "table", "table TEMPLATE", "json" or a Go template
     #[arg(long, default_value = "")]
     pub(crate) format: String,
-    /// Only names
+    /// Only show volume names
     #[arg(short, long)]
     pub(crate) quiet: bool,
-    /// Services (default: all)
+    /// Services whose volumes to list (default: all)
     #[arg(value_name = "SERVICE")]
     pub(crate) services: Vec<String>,
 }

@@ -1,99 +1,99 @@
-//! Verbs that build images and make or replace containers.
+//! Flags of the compose subcommands that build images and create or replace containers.
 
 use clap::Args;
 
 #[derive(Args, Debug, Default)]
 pub(crate) struct Build {
-    /// Value of an ARG (repeatable)
+    /// Set a build argument (repeatable)
     #[arg(long)]
     pub(crate) build_arg: Vec<String>,
-    /// Builder to use; there is one, the daemon's own
+    /// Builder to use (only the daemon's own builder exists)
     #[arg(long, default_value = "")]
     pub(crate) builder: String,
-    /// Say what could be better in the Dockerfiles, and build nothing
+    /// Lint the Dockerfiles instead of building
     #[arg(long)]
     pub(crate) check: bool,
-    /// Compress the contexts on their way, which a daemon on the same machine does not need
+    /// Compress the build contexts in transit (unnecessary for a local daemon)
     #[arg(long, hide = true)]
     pub(crate) compress: bool,
-    /// Remove the containers of steps that failed, which are never kept
+    /// Remove the containers of failed steps (no effect: they are never kept)
     #[arg(long, hide = true)]
     pub(crate) force_rm: bool,
     /// Memory limit of RUN steps
     #[arg(short, long)]
     pub(crate) memory: Option<String>,
-    /// Run every step again
+    /// Do not use the build cache
     #[arg(long)]
     pub(crate) no_cache: bool,
-    /// Keep the containers of steps, which are never kept
+    /// Keep intermediate containers (no effect: they are never kept)
     #[arg(long, hide = true)]
     pub(crate) no_rm: bool,
-    /// Build several at once, which the daemon decides
+    /// Build images in parallel (no effect: the daemon decides)
     #[arg(long, hide = true, default_value_t = true)]
     pub(crate) parallel: bool,
-    /// Print what would be built, as a file of "docker buildx bake"
+    /// Print the equivalent "docker buildx bake" file instead of building
     #[arg(long)]
     pub(crate) print: bool,
-    /// How steps are shown: auto, plain or tty
+    /// Progress output: auto, plain or tty
     #[arg(long, hide = true, default_value = "")]
     pub(crate) progress: String,
-    /// Say in the image how it was made, which its history does
+    /// Add build provenance (no effect: the image history records it)
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value = "")]
     pub(crate) provenance: String,
-    /// Pull base images even when they are here
+    /// Always pull base images, even if they exist locally
     #[arg(long)]
     pub(crate) pull: bool,
-    /// Push the images afterwards
+    /// Push the images after building
     #[arg(long)]
     pub(crate) push: bool,
-    /// Only errors
+    /// Only print errors
     #[arg(short, long)]
     pub(crate) quiet: bool,
-    /// List the image's packages in it (not supported)
+    /// Add a software bill of materials to the image (not supported)
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value = "")]
     pub(crate) sbom: String,
     /// SSH agent for RUN --mount=type=ssh (default, or ID=SOCKET; repeatable)
     #[arg(long)]
     pub(crate) ssh: Vec<String>,
-    /// Images of the services they depend on too
+    /// Also build the images of dependencies
     #[arg(long)]
     pub(crate) with_dependencies: bool,
-    /// Services (default: all)
+    /// Services to build (default: all)
     #[arg(value_name = "SERVICE")]
     pub(crate) services: Vec<String>,
 }
 
-/// How containers are made and replaced.
+/// Flags that control how containers are created and replaced.
 #[derive(Args, Debug, Default, Clone)]
 pub(crate) struct Making {
     /// Build images first
     #[arg(long)]
     pub(crate) build: bool,
-    /// Replace containers even when nothing changed
+    /// Recreate containers even if their configuration is unchanged
     #[arg(long, conflicts_with = "no_recreate")]
     pub(crate) force_recreate: bool,
     /// Never build images
     #[arg(long, conflicts_with = "build")]
     pub(crate) no_build: bool,
-    /// Leave containers as they are even when something changed
+    /// Do not recreate existing containers, even if their configuration changed
     #[arg(long)]
     pub(crate) no_recreate: bool,
-    /// Pull first: always, missing or never
+    /// Image pull policy: always, missing or never
     #[arg(long)]
     pub(crate) pull: Option<String>,
-    /// No output of builds
+    /// Suppress build output
     #[arg(long)]
     pub(crate) quiet_build: bool,
-    /// No progress of pulls
+    /// Suppress pull progress
     #[arg(long)]
     pub(crate) quiet_pull: bool,
-    /// Remove containers of services that the files no longer name (also COMPOSE_REMOVE_ORPHANS)
+    /// Remove containers of services that are not in the compose files (also COMPOSE_REMOVE_ORPHANS)
     #[arg(long)]
     pub(crate) remove_orphans: bool,
-    /// SERVICE=NUMBER of containers (repeatable)
+    /// Scale SERVICE to NUMBER containers (repeatable)
     #[arg(long, value_name = "SERVICE=NUMBER")]
     pub(crate) scale: Vec<String>,
-    /// Answer every question with yes, also whether the data of a changed volume may be lost
+    /// Answer yes to all prompts, including recreating a changed volume and losing its data
     #[arg(short, long)]
     pub(crate) yes: bool,
 }
@@ -102,7 +102,7 @@ pub(crate) struct Making {
 pub(crate) struct Create {
     #[command(flatten)]
     pub(crate) making: Making,
-    /// Services (default: all)
+    /// Services to create (default: all)
     #[arg(value_name = "SERVICE")]
     pub(crate) services: Vec<String>,
 }
@@ -111,87 +111,87 @@ pub(crate) struct Create {
 pub(crate) struct Up {
     #[command(flatten)]
     pub(crate) making: Making,
-    /// Stop all when one container stops
+    /// Stop all containers when any container stops
     #[arg(long, conflicts_with = "detach")]
     pub(crate) abort_on_container_exit: bool,
-    /// Stop all when one container fails
+    /// Stop all containers when any container fails
     #[arg(long, conflicts_with_all = ["detach", "abort_on_container_exit"])]
     pub(crate) abort_on_container_failure: bool,
-    /// Replace what others depend on even when nothing changed
+    /// Recreate dependencies even if they are unchanged
     #[arg(long, conflicts_with = "no_recreate")]
     pub(crate) always_recreate_deps: bool,
     /// Show only the output of this service (repeatable)
     #[arg(long, conflicts_with_all = ["detach", "attach_dependencies"])]
     pub(crate) attach: Vec<String>,
-    /// Show the output of what the services depend on too
+    /// Also show the output of dependencies
     #[arg(long, conflicts_with = "detach")]
     pub(crate) attach_dependencies: bool,
     /// Run in the background
     #[arg(short, long)]
     pub(crate) detach: bool,
-    /// End with this service's exit code; implies --abort-on-container-exit
+    /// Exit with this service's exit code; implies --abort-on-container-exit
     #[arg(long, value_name = "SERVICE", conflicts_with = "detach")]
     pub(crate) exit_code_from: Option<String>,
-    /// Show keys that do something while it runs, of which there are none but Ctrl-C
+    /// Show keyboard shortcuts (no effect: only Ctrl-C is supported)
     #[arg(long)]
     pub(crate) menu: bool,
     /// Do not show the output of this service (repeatable)
     #[arg(long, conflicts_with = "detach")]
     pub(crate) no_attach: Vec<String>,
-    /// No colours
+    /// Do not colour the output
     #[arg(long)]
     pub(crate) no_color: bool,
-    /// Leave alone what the services depend on
+    /// Do not create or start dependencies
     #[arg(long)]
     pub(crate) no_deps: bool,
-    /// No names before the lines
+    /// Do not prefix lines with the container name
     #[arg(long)]
     pub(crate) no_log_prefix: bool,
-    /// Make without starting
+    /// Create the containers without starting them
     #[arg(long)]
     pub(crate) no_start: bool,
-    /// New anonymous volumes instead of those of the containers before
+    /// Recreate anonymous volumes instead of reusing those of the previous containers
     #[arg(short = 'V', long)]
     pub(crate) renew_anon_volumes: bool,
-    /// Seconds before SIGKILL when containers are stopped
+    /// Seconds to wait before sending SIGKILL when stopping containers
     #[arg(short, long)]
     pub(crate) timeout: Option<i64>,
-    /// Show times
+    /// Show timestamps
     #[arg(long)]
     pub(crate) timestamps: bool,
-    /// Wait until services run and are healthy; implies --detach
+    /// Wait until the services are running and healthy; implies --detach
     #[arg(long)]
     pub(crate) wait: bool,
-    /// Seconds to wait at most
+    /// Maximum number of seconds for --wait
     #[arg(long)]
     pub(crate) wait_timeout: Option<u64>,
-    /// Copy, build and restart as files change
+    /// Watch files, and sync, rebuild or restart services when they change
     #[arg(short, long, conflicts_with_all = ["detach", "wait"])]
     pub(crate) watch: bool,
-    /// Services, with those they depend on (default: all)
+    /// Services to start, with their dependencies (default: all)
     #[arg(value_name = "SERVICE")]
     pub(crate) services: Vec<String>,
 }
 
 #[derive(Args, Debug)]
 pub(crate) struct Start {
-    /// Wait until services run and are healthy
+    /// Wait until the services are running and healthy
     #[arg(long)]
     pub(crate) wait: bool,
-    /// Seconds to wait at most
+    /// Maximum number of seconds for --wait
     #[arg(long)]
     pub(crate) wait_timeout: Option<u64>,
-    /// Services (default: all)
+    /// Services to start (default: all)
     #[arg(value_name = "SERVICE")]
     pub(crate) services: Vec<String>,
 }
 
 #[derive(Args, Debug)]
 pub(crate) struct Scale {
-    /// Leave alone what the services depend on
+    /// Do not create or start dependencies
     #[arg(long)]
     pub(crate) no_deps: bool,
-    /// Services, each with the number of its containers
+    /// Services to scale, each with its number of containers
     #[arg(required = true, value_name = "SERVICE=NUMBER")]
     pub(crate) numbers: Vec<String>,
 }
@@ -201,57 +201,57 @@ pub(crate) struct Watch {
     /// Do not build and start the services first
     #[arg(long)]
     pub(crate) no_up: bool,
-    /// Remove images that a new build leaves without a name (default: true)
+    /// Remove dangling images after a rebuild (default: true)
     #[arg(long, default_value_t = true)]
     pub(crate) prune: bool,
-    /// No output of builds
+    /// Suppress build output
     #[arg(long)]
     pub(crate) quiet: bool,
-    /// Services (default: all)
+    /// Services to watch (default: all)
     #[arg(value_name = "SERVICE")]
     pub(crate) services: Vec<String>,
 }
 
 #[derive(Args, Debug)]
 pub(crate) struct Pull {
-    /// Go on when one cannot be pulled
+    /// Continue if an image cannot be pulled
     #[arg(long)]
     pub(crate) ignore_pull_failures: bool,
-    /// Not those that can be built
+    /// Skip images that can be built
     #[arg(long)]
     pub(crate) ignore_buildable: bool,
-    /// Images of the services they depend on too
+    /// Also pull the images of dependencies
     #[arg(long)]
     pub(crate) include_deps: bool,
-    /// Pull one after the other, which is always so
+    /// Pull images one at a time (no effect: they always are)
     #[arg(long, hide = true)]
     pub(crate) no_parallel: bool,
-    /// Pull several at once, which the daemon decides
+    /// Pull images in parallel (no effect: the daemon decides)
     #[arg(long, hide = true, default_value_t = true)]
     pub(crate) parallel: bool,
-    /// missing or always
+    /// Image pull policy: missing or always
     #[arg(long, default_value = "always")]
     pub(crate) policy: String,
-    /// No progress
+    /// Suppress progress output
     #[arg(short, long)]
     pub(crate) quiet: bool,
-    /// Services (default: all)
+    /// Services whose images to pull (default: all)
     #[arg(value_name = "SERVICE")]
     pub(crate) services: Vec<String>,
 }
 
 #[derive(Args, Debug)]
 pub(crate) struct Push {
-    /// Go on when one cannot be pushed
+    /// Continue if an image cannot be pushed
     #[arg(long)]
     pub(crate) ignore_push_failures: bool,
-    /// Images of the services they depend on too
+    /// Also push the images of dependencies
     #[arg(long)]
     pub(crate) include_deps: bool,
-    /// No progress
+    /// Suppress progress output
     #[arg(short, long)]
     pub(crate) quiet: bool,
-    /// Services (default: all)
+    /// Services whose images to push (default: all)
     #[arg(value_name = "SERVICE")]
     pub(crate) services: Vec<String>,
 }
@@ -288,28 +288,28 @@ pub(crate) struct Run {
     /// Name of the container
     #[arg(long)]
     pub(crate) name: Option<String>,
-    /// No terminal
+    /// Do not allocate a pseudo-TTY
     #[arg(short = 'T', long = "no-tty", visible_alias = "no-TTY")]
     pub(crate) no_tty: bool,
-    /// Do not start what the service depends on
+    /// Do not start the service's dependencies
     #[arg(long)]
     pub(crate) no_deps: bool,
     /// Publish a port (repeatable)
     #[arg(short, long)]
     pub(crate) publish: Vec<String>,
-    /// Pull first: always, missing or never
+    /// Image pull policy: always, missing or never
     #[arg(long)]
     pub(crate) pull: Option<String>,
-    /// Say nothing but what the command says
+    /// Only print the command's own output
     #[arg(short, long)]
     pub(crate) quiet: bool,
-    /// No output of builds
+    /// Suppress build output
     #[arg(long)]
     pub(crate) quiet_build: bool,
-    /// No progress of pulls
+    /// Suppress pull progress
     #[arg(long)]
     pub(crate) quiet_pull: bool,
-    /// Remove containers of services that the files no longer name
+    /// Remove containers of services that are not in the compose files
     #[arg(long)]
     pub(crate) remove_orphans: bool,
     /// Remove the container when it exits
@@ -318,16 +318,16 @@ pub(crate) struct Run {
     /// Publish the service's ports
     #[arg(short = 'P', long)]
     pub(crate) service_ports: bool,
-    /// A terminal, where this command has one (default: true)
+    /// Allocate a pseudo-TTY if run from a terminal (default: true)
     #[arg(short, long, default_value_t = true)]
     pub(crate) tty: bool,
-    /// Use the service's names on its networks
+    /// Use the service's network aliases
     #[arg(long)]
     pub(crate) use_aliases: bool,
     /// User (name|uid[:group|gid])
     #[arg(short, long)]
     pub(crate) user: Option<String>,
-    /// Mount a volume or a folder (repeatable)
+    /// Mount a volume or a host directory (repeatable)
     #[arg(short, long)]
     pub(crate) volume: Vec<String>,
     /// Working directory

@@ -1,4 +1,4 @@
-//! Verbs on projects: the containers, networks and volumes of compose files on one machine.
+//! Flags of `compose`, which manages the containers, networks and volumes of compose files on one host.
 
 mod change;
 mod look;
@@ -21,72 +21,72 @@ pub(crate) struct Compose {
     pub(crate) verb: Verb,
 }
 
-/// Which project.
+/// Flags that select the compose project.
 #[derive(Args, Debug, Clone, Default)]
 pub(crate) struct Files {
     /// Compose file, or - for standard input (repeatable; later ones win)
     #[arg(short, long, value_name = "FILE")]
     pub(crate) file: Vec<String>,
-    /// Name of the project (default: the folder's)
+    /// Project name (default: the directory name)
     #[arg(short, long, value_name = "NAME")]
     pub(crate) project_name: Option<String>,
-    /// Folder in which relative paths begin (default: the first file's)
+    /// Base directory for relative paths (default: that of the first compose file)
     #[arg(long, visible_alias = "workdir", value_name = "FOLDER")]
     pub(crate) project_directory: Option<String>,
-    /// Services of this profile too (repeatable; also COMPOSE_PROFILES)
+    /// Enable the services of this profile (repeatable; also COMPOSE_PROFILES)
     #[arg(long)]
     pub(crate) profile: Vec<String>,
-    /// File of variables instead of .env (repeatable; also COMPOSE_ENV_FILES)
+    /// Env file to use instead of .env (repeatable; also COMPOSE_ENV_FILES)
     #[arg(long, value_name = "FILE")]
     pub(crate) env_file: Vec<String>,
 }
 
-/// How a command goes about its work and tells of it.
+/// Flags that control the execution and progress output of all compose subcommands.
 #[derive(Args, Debug, Clone, Default)]
 pub(crate) struct Manner {
-    /// Say what would be done, and change nothing
+    /// Print what would be done without changing anything
     #[arg(long, global = true)]
     pub(crate) dry_run: bool,
-    /// Colours and lines that change: auto, always or never (also COMPOSE_ANSI)
+    /// When to use ANSI colours and live updates: auto, always or never (also COMPOSE_ANSI)
     #[arg(long, default_value = "", value_name = "WHEN")]
     pub(crate) ansi: String,
-    /// The same as --ansi never
+    /// Alias of --ansi never
     #[arg(long, hide = true)]
     pub(crate) no_ansi: bool,
-    /// Progress: auto, tty, plain, json or quiet (also COMPOSE_PROGRESS)
+    /// Progress output: auto, tty, plain, json or quiet (also COMPOSE_PROGRESS)
     #[arg(long, default_value = "", value_name = "TYPE")]
     pub(crate) progress: String,
-    /// How much is done at once at most, which the daemon decides
+    /// Maximum parallelism (no effect: the daemon decides)
     #[arg(long, default_value_t = -1, value_name = "NUMBER")]
     pub(crate) parallel: i64,
-    /// Underscores in the names of containers, as docker-compose 1 had them (also COMPOSE_COMPATIBILITY)
+    /// Use underscores in container names, like docker-compose 1 (also COMPOSE_COMPATIBILITY)
     #[arg(long)]
     pub(crate) compatibility: bool,
-    /// Networks and volumes that no service uses too (not supported)
+    /// Include networks and volumes that no service uses (not supported)
     #[arg(long)]
     pub(crate) all_resources: bool,
-    /// More messages, of which there are none
+    /// Show more output (no effect)
     #[arg(long)]
     pub(crate) verbose: bool,
 }
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum Verb {
-    /// Connect with the process of a service's container
+    /// Attach to a service's running container
     Attach(Attach),
-    /// Turn a project into files of other programs (not supported)
+    /// Convert a project to another orchestrator's format (not supported)
     #[command(disable_help_flag = true)]
     Bridge(super::Refused),
     /// Build the services' images
     Build(Build),
-    /// Make an image of what changed in a service's container
+    /// Create an image from the changes in a service's container
     Commit(Commit),
-    /// Print the files as they are understood
+    /// Print the resolved compose configuration
     #[command(visible_alias = "convert")]
     Config(Config),
-    /// Copy files between a service's container and this machine
+    /// Copy files between a service's container and the local filesystem
     Cp(Cp),
-    /// Make containers without starting them
+    /// Create containers without starting them
     Create(Create),
     /// Stop and remove containers and networks
     Down(Down),
@@ -106,11 +106,11 @@ pub(crate) enum Verb {
     Ls(Ls),
     /// Pause services
     Pause(Services),
-    /// Show where a port of a service is published
+    /// Print the public port for a service's port
     Port(Port),
     /// List containers
     Ps(Ps),
-    /// Upload the files themselves to a registry (not supported)
+    /// Publish the compose files to a registry (not supported)
     #[command(disable_help_flag = true)]
     Publish(super::Refused),
     /// Download the services' images
@@ -123,34 +123,34 @@ pub(crate) enum Verb {
     Rm(Rm),
     /// Run a command in a new container of a service
     Run(Box<Run>),
-    /// Change how many containers services have
+    /// Set the number of containers of services
     Scale(Scale),
     /// Start services
     Start(Start),
-    /// Show what the containers use, as it changes
+    /// Show live resource usage of containers
     Stats(Stats),
     /// Stop services
     Stop(Stop),
     /// Show the processes of services
     Top(Services),
-    /// Continue paused services
+    /// Unpause services
     Unpause(Services),
-    /// Make and start everything
+    /// Create and start the project's containers
     Up(Box<Up>),
-    /// Show the version
+    /// Show the compose version
     Version(Version),
     /// List the project's volumes
     Volumes(Volumes),
     /// Wait until a container of the services stops
     Wait(Wait),
-    /// Copy, build and restart as files change
+    /// Watch files, and sync, rebuild or restart services when they change
     Watch(Watch),
 }
 
-/// Services; all when none is named.
+/// A list of service names. Empty means all services.
 #[derive(Args, Debug)]
 pub(crate) struct Services {
-    /// Services (default: all)
+    /// Services to act on (default: all)
     #[arg(value_name = "SERVICE")]
     pub(crate) services: Vec<String>,
 }

@@ -1,9 +1,10 @@
-//! Everything that people type for docker compose 5 is taken. A letter stands before a flag that has a short form.
+//! Checks that every command and flag of docker compose 5 is accepted. In the tables, `f/file` denotes a flag with the
+//! short form `-f`.
 
 use crate::flags::Skep;
 use clap::{Arg, Command};
 
-/// Commands with their flags, as `docker compose COMMAND --help` lists them; `--dry-run`, which all have, is left out.
+/// The commands and their flags as listed by `docker compose COMMAND --help`, without the global `--dry-run`.
 const LISTED: &[(&str, &str)] = &[
     ("", "all-resources ansi compatibility env-file f/file parallel profile progress project-directory p/project-name"),
     ("attach", "detach-keys index no-stdin sig-proxy"),
@@ -55,7 +56,7 @@ const LISTED: &[(&str, &str)] = &[
     ("watch", "no-up prune quiet"),
 ];
 
-/// Flags that the reference accepts but does not list.
+/// Flags that docker compose accepts but does not list.
 const HIDDEN: &[(&str, &str)] = &[
     ("", "verbose workdir no-ansi"),
     ("build", "compress force-rm no-rm parallel progress"),
@@ -84,7 +85,7 @@ fn every_command_and_flag_of_the_reference_is_taken() {
             missing.push((*name).to_owned());
             continue;
         };
-        // What is only refused takes all there is.
+        // Unsupported commands accept any arguments.
         let is_refused = matches!(*name, "bridge" | "publish");
         let flags = flags.split_whitespace().chain(["dry-run"]).filter(|_| !is_refused);
         missing.extend(flags.filter(|flag| !has(command, flag)).map(|flag| format!("{name} {flag}")));
@@ -110,7 +111,7 @@ fn what_people_type_every_day_is_read() {
         let words = ["skep", "compose"].into_iter().chain(line.split_whitespace());
         assert!(Skep::read(words).is_ok(), "{line}");
     }
-    // Behind the command all belongs to the command.
+    // All arguments after the container's command belong to that command.
     let crate::flags::Verb::Compose(flags) =
         Skep::read("skep compose exec web tool --dry-run".split_whitespace()).unwrap().verb
     else {

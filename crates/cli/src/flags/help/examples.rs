@@ -1,4 +1,4 @@
-//! One example for every command, as people type it: the commands that take it, and what stands behind them.
+//! One usage example per command, as pairs of command names and arguments.
 
 pub(super) const EXAMPLES: &[(&[&str], &str)] = &[
     // containers

@@ -1,4 +1,4 @@
-//! The keys of `--filter`, by command. The daemon refuses other keys.
+//! The supported `--filter` keys of each command. The daemon rejects other keys.
 
 pub(super) const FILTERS: &[(&[&str], &str)] = &[
     (
