@@ -1,4 +1,4 @@
-//! Flag values with a syntax of their own: sizes, durations, ports, mounts. Pure.
+//! Parsers for flag values with their own syntax: sizes, durations, ports and mounts.
 
 mod constraint;
 mod modes;
@@ -17,20 +17,20 @@ use serde_json::Value;
 use skep_json::json;
 use skep_units::{duration, size};
 
-/// `64m`, `1.5g`, `512` bytes; binary units as in docker.
+/// Parses a size such as `64m`, `1.5g` or `512` into bytes, with binary units as in Docker.
 ///
 /// # Errors
-/// For anything else.
+/// The text is not a valid size.
 pub fn bytes(text: &str) -> Result<i64> {
     size::parse(text).ok_or_else(|| anyhow!("invalid size: '{text}'"))
 }
 
-/// Memory plus swap: a size, or `-1` for no limit.
+/// Parses a memory plus swap limit: a size, or `-1` for unlimited.
 pub(crate) fn swap_bytes(text: &str) -> Result<i64> {
     if text.trim() == "-1" { Ok(-1) } else { bytes(text) }
 }
 
-/// Go's durations, `1h2m3.5s`, `100ms`; nanoseconds.
+/// Parses a Go duration such as `1h2m3.5s` or `100ms` into nanoseconds.
 pub(crate) fn duration_ns(text: &str) -> Result<i64> {
     duration::parse_ns(text).ok_or_else(|| anyhow!("time: invalid duration \"{text}\""))
 }
@@ -38,7 +38,7 @@ pub(crate) fn duration_ns(text: &str) -> Result<i64> {
 /// Tolerance for floating-point rounding.
 const NANO_CPUS_ERROR_MAX: f64 = 1e-3;
 
-/// `0.5` or `1/2` CPUs in billionths.
+/// Parses a CPU count such as `0.5` or `1/2` into billionths of a CPU.
 pub(crate) fn nano_cpus(text: &str) -> Result<i64> {
     let bad = || anyhow!("failed to parse {text} as a rational number");
     let (above, below) = text.split_once('/').unwrap_or((text, "1"));
@@ -47,14 +47,14 @@ pub(crate) fn nano_cpus(text: &str) -> Result<i64> {
         return Err(bad());
     }
     let nano = cpus * 1e9;
-    // Rounded, the least would be none: no limit at all.
+    // Do not round: a tiny value would become zero, which means unlimited.
     if (nano - nano.round()).abs() > NANO_CPUS_ERROR_MAX {
         bail!("{text}: value is too precise");
     }
     Ok(nano.round() as i64)
 }
 
-/// `NAME:ADDRESS` or `NAME=ADDRESS` of `--add-host`.
+/// Parses an `--add-host` value: `NAME:ADDRESS` or `NAME=ADDRESS`.
 pub(crate) fn extra_host(text: &str) -> Result<(&str, &str)> {
     let separator = if text.contains('=') { '=' } else { ':' };
     let (name, address) = text
@@ -68,7 +68,7 @@ pub(crate) fn extra_host(text: &str) -> Result<(&str, &str)> {
     Ok((name, bare))
 }
 
-/// `NAME=VALUE` of `--sysctl`; the daemon knows which names there are.
+/// Parses `--sysctl NAME=VALUE` flags. The daemon validates the names.
 pub(crate) fn sysctls(given: &[String]) -> Result<Value> {
     if let Some(bad) = given.iter().find(|text| !text.contains('=')) {
         bail!("sysctl '{bad}' is not allowed: give NAME=VALUE");
@@ -76,7 +76,7 @@ pub(crate) fn sysctls(given: &[String]) -> Result<Value> {
     Ok(options(given))
 }
 
-/// Six bytes in hexadecimal, separated by colons or dashes.
+/// Checks that a MAC address is empty or six hexadecimal bytes separated by colons or dashes.
 pub(crate) fn mac_address(text: &str) -> Result<()> {
     let bytes: Vec<&str> = text.split([':', '-']).collect();
     let is_byte = |byte: &&str| byte.len() == 2 && byte.chars().all(|c| c.is_ascii_hexdigit());
@@ -86,17 +86,17 @@ pub(crate) fn mac_address(text: &str) -> Result<()> {
     bail!("{text} is not a valid mac address")
 }
 
-/// One `-p` of `run`: what is exposed and where it is bound, port by port.
+/// One port mapping from the `-p` flag of `run`.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Published {
     pub(crate) host_ip: String,
-    /// Empty lets the daemon choose; may be a range when the container side is one port.
+    /// The host port, or empty to let the daemon choose. May be a range if the container side is a single port.
     pub(crate) host_port: String,
-    /// `80/tcp`
+    /// The container port and protocol, such as `80/tcp`.
     pub(crate) container: String,
 }
 
-/// `[[ip:]host:]container[/protocol]` with ranges.
+/// Parses `[[ip:]host:]container[/protocol]`, expanding port ranges.
 pub(crate) fn publish(text: &str) -> Result<Vec<Published>> {
     if text.contains('=') {
         return long_publish(text);
@@ -136,7 +136,7 @@ pub(crate) fn publish(text: &str) -> Result<Vec<Published>> {
     Ok((0..=last - first).map(entry).collect())
 }
 
-/// `published=8080,target=80`, as services have it.
+/// Parses the long form that services use, such as `published=8080,target=80`.
 fn long_publish(text: &str) -> Result<Vec<Published>> {
     let port = |port: &Value| Published {
         host_ip: String::new(),
@@ -160,7 +160,7 @@ fn range(text: &str) -> Result<(u16, u16)> {
     Ok((first, last))
 }
 
-/// One `-p` of `service create`, short or long form, as PortConfig objects.
+/// Parses a `-p` value of `service create`, in short or long form, into `PortConfig` objects.
 pub(crate) fn service_publish(text: &str) -> Result<Vec<Value>> {
     if !text.contains('=') {
         let list = publish(text)?;
@@ -171,7 +171,7 @@ pub(crate) fn service_publish(text: &str) -> Result<Vec<Value>> {
         for p in list {
             let (port, protocol) = p.container.split_once('/').context("publish always gives a protocol")?;
             let target: u16 = port.parse()?;
-            // Several may lead to one.
+            // A range of published ports may map to one target port.
             let (first, last) = if p.host_port.is_empty() { (0, 0) } else { range(&p.host_port)? };
             ports.extend((first..=last).map(|published| {
                 json!({"Protocol": protocol, "TargetPort": target, "PublishedPort": published, "PublishMode": "ingress"})
@@ -195,7 +195,7 @@ pub(crate) fn service_publish(text: &str) -> Result<Vec<Value>> {
     Ok(vec![json!({"Protocol": protocol, "TargetPort": target, "PublishedPort": published, "PublishMode": mode})])
 }
 
-/// `a=b,c,d=e` with quotes around values that hold commas.
+/// Splits `a=b,c,d=e` into key-value pairs. Values that contain commas must be quoted.
 pub(crate) fn fields(text: &str) -> Result<Vec<(String, String)>> {
     let mut found = Vec::new();
     let mut field = String::new();
@@ -220,7 +220,7 @@ pub(crate) fn fields(text: &str) -> Result<Vec<(String, String)>> {
     Ok(found)
 }
 
-/// The words that Go, and so docker, takes for a boolean.
+/// Parses a boolean with the spellings that Go, and thus Docker, accepts.
 pub(crate) fn boolean(text: &str) -> Result<bool> {
     match text {
         "1" | "t" | "T" | "true" | "TRUE" | "True" => Ok(true),
@@ -229,10 +229,10 @@ pub(crate) fn boolean(text: &str) -> Result<bool> {
     }
 }
 
-/// `nofile=1024:2048` as a Ulimit object.
+/// Parses `nofile=1024:2048` into a `Ulimit` object.
 ///
 /// # Errors
-/// For anything else.
+/// The text has another format.
 pub fn ulimit(text: &str) -> Result<Value> {
     let (name, values) = text.split_once('=').ok_or_else(|| anyhow!("invalid ulimit argument: {text}"))?;
     let (soft, hard) = values.split_once(':').unwrap_or((values, values));
@@ -240,7 +240,7 @@ pub fn ulimit(text: &str) -> Result<Value> {
     Ok(json!({"Name": name, "Soft": number(soft)?, "Hard": number(hard)?}))
 }
 
-/// `/dev/a[:/dev/b[:rwm]]` as a DeviceMapping object.
+/// Parses `/dev/a[:/dev/b[:rwm]]` into a `DeviceMapping` object.
 pub(crate) fn device(text: &str) -> Value {
     let mut parts = text.split(':');
     let host = parts.next().unwrap_or_default();
@@ -254,14 +254,14 @@ pub(crate) fn device(text: &str) -> Value {
     json!({"PathOnHost": host, "PathInContainer": inside, "CgroupPermissions": permissions})
 }
 
-/// `/dev/sda:1mb` as a ThrottleDevice object.
+/// Parses `/dev/sda:1mb` into a `ThrottleDevice` object.
 pub(crate) fn device_rate(text: &str) -> Result<Value> {
     let bad = || anyhow!("bad format for path {text:?}: use /dev/NAME:RATE");
     let (path, rate) = text.rsplit_once(':').filter(|(path, _)| path.starts_with("/dev/")).ok_or_else(bad)?;
     Ok(json!({"Path": path, "Rate": bytes(rate).map_err(|_| bad())?}))
 }
 
-/// `/dev/sda:200` as a WeightDevice object.
+/// Parses `/dev/sda:200` into a `WeightDevice` object.
 pub(crate) fn device_weight(text: &str) -> Result<Value> {
     let bad = || anyhow!("bad format for path {text:?}: use /dev/NAME:WEIGHT with a weight from 10 to 1000");
     let (path, weight) = text.rsplit_once(':').filter(|(path, _)| path.starts_with("/dev/")).ok_or_else(bad)?;
@@ -269,7 +269,7 @@ pub(crate) fn device_weight(text: &str) -> Result<Value> {
     Ok(json!({"Path": path, "Weight": weight.ok_or_else(bad)?}))
 }
 
-/// `all`, `2`, `device=0,1` or `count=2,driver=nvidia` as a DeviceRequest object.
+/// Parses a `--gpus` value (`all`, `2`, `device=0,1` or `count=2,driver=nvidia`) into a `DeviceRequest` object.
 pub(crate) fn gpus(text: &str) -> Result<Value> {
     let mut request = json!({"Driver": "", "Count": 0, "DeviceIDs": [], "Capabilities": [["gpu"]], "Options": {}});
     let count = |text: &str| match text {
@@ -291,7 +291,7 @@ pub(crate) fn gpus(text: &str) -> Result<Value> {
     Ok(request)
 }
 
-/// `no`, `always`, `unless-stopped`, `on-failure[:N]`.
+/// Parses a restart policy: `no`, `always`, `unless-stopped` or `on-failure[:N]`.
 pub(crate) fn restart_policy(text: &str) -> Result<Value> {
     let (name, count) = text.split_once(':').unwrap_or((text, "0"));
     let count: u32 = count.parse().map_err(|_| anyhow!("maximum retry count must be an integer"))?;

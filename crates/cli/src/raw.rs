@@ -1,13 +1,12 @@
-//! Each list's formats besides its table: `--format raw`, and the setting in `config.json` that holds somebody's
-//! own format.
+//! The `--format raw` template of each list, and the `config.json` setting for the user's default format.
 
-/// The formats of one list.
+/// The non-table formats of one list command.
 pub(crate) struct Formats {
-    /// `--format raw`
+    /// The template for `--format raw`.
     raw: &'static str,
-    /// The same with `--quiet`.
+    /// The template for `--format raw` with `--quiet`.
     raw_quiet: &'static str,
-    /// The name of the setting.
+    /// The `config.json` setting that holds the user's default format.
     pub(crate) setting: &'static str,
 }
 
@@ -18,7 +17,7 @@ impl Formats {
     }
 }
 
-/// A list without formats of its own: there `raw` is a text like any other.
+/// Formats for a list that has none, where `raw` is printed as a literal template.
 pub(crate) const NONE: Formats = Formats { raw: "raw", raw_quiet: "raw", setting: "" };
 
 pub(crate) const CONTAINERS: Formats = Formats {
@@ -29,7 +28,7 @@ pub(crate) const CONTAINERS: Formats = Formats {
     setting: "psFormat",
 };
 
-/// With `ps --size`.
+/// The formats of `ps --size`.
 pub(crate) const CONTAINERS_WITH_SIZE: Formats = Formats {
     raw: "container_id: {{.ID}}\nimage: {{.Image}}\ncommand: {{.Command}}\ncreated_at: {{.CreatedAt}}\n\
           state: {{- pad .State 1 0}}\nstatus: {{- pad .Status 1 0}}\nnames: {{.Names}}\n\
@@ -44,7 +43,7 @@ pub(crate) const IMAGES: Formats = Formats {
     setting: "imagesFormat",
 };
 
-/// With `images --digests`.
+/// The formats of `images --digests`.
 pub(crate) const IMAGES_WITH_DIGEST: Formats = Formats {
     raw: "repository: {{.Repository}}\ntag: {{.Tag}}\ndigest: {{.Digest}}\nimage_id: {{.ID}}\n\
           created_at: {{.CreatedAt}}\nvirtual_size: {{.Size}}\n",

@@ -1,4 +1,4 @@
-//! Two-way and line streams: attached processes, logs, progress.
+//! Client-side streaming: attached processes, logs and progress messages.
 
 use crate::Outcome;
 use crate::client::{ApiError, Client, query};
@@ -17,37 +17,37 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 use tokio_util::io::SyncIoBridge;
 
-/// Pieces of standard input under way at most.
+/// Maximum number of queued stdin chunks.
 const INPUT_QUEUE: usize = 16;
 const CHUNK_BYTES: usize = 32 * 1024;
 /// Size of the buffer between a connection and the thread that reads its body.
 const PIPE_BYTES: usize = 512 * 1024;
-/// Larger frames than this are no frames of ours.
+/// Maximum frame size. A larger length means that the stream is not multiplexed output.
 const FRAME_BYTES_MAX: usize = 64 * 1024 * 1024;
 const LINE_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 /// The input for an attached process.
 pub(crate) enum Input {
     Nothing,
-    /// All of standard input.
+    /// Forward all of stdin.
     Piped,
-    /// Terminal input, up to the detach keys.
+    /// Forward terminal input until the detach keys are typed.
     Typed(DetachKeys),
 }
 
-/// How a connection with a process ended.
+/// How an attach session ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum End {
-    /// Its output ended.
+    /// The process's output ended.
     Output,
-    /// Somebody detached from it, and it goes on.
+    /// The user detached, and the process keeps running.
     Detached,
 }
 
-/// Connects this process's standard streams with an attached one until its output ends, or it is detached.
+/// Connects the standard streams to an attached process until its output ends or the user detaches.
 ///
 /// # Errors
-/// The connection broke, or our own output did.
+/// The connection or the local output fails.
 pub(crate) async fn connect<T>(stream: TokioIo<T>, multiplexed: bool, input: Input) -> Outcome<End>
 where
     T: hyper::rt::Read + hyper::rt::Write + Send + Unpin + 'static,
@@ -66,7 +66,7 @@ where
     }
 }
 
-/// Sends standard input; returns only when the keys to detach were typed.
+/// Forwards stdin to the process. Returns only when the detach keys are typed.
 async fn send_input(mut writer: impl AsyncWrite + Unpin, mut keys: Option<DetachKeys>) {
     let mut pieces = standard_input();
     while let Some(piece) = pieces.recv().await {
@@ -85,12 +85,12 @@ async fn send_input(mut writer: impl AsyncWrite + Unpin, mut keys: Option<Detach
             return std::future::pending().await;
         }
     }
-    // End of our input is end of the process's.
+    // Pass EOF on to the process.
     let _ = writer.shutdown().await;
     std::future::pending().await
 }
 
-/// Standard input read by a thread, since a terminal cannot be read without blocking.
+/// Reads stdin on a dedicated thread, because terminal reads block.
 fn standard_input() -> mpsc::Receiver<Vec<u8>> {
     let (sender, receiver) = mpsc::channel(INPUT_QUEUE);
     std::thread::spawn(move || {
@@ -105,10 +105,10 @@ fn standard_input() -> mpsc::Receiver<Vec<u8>> {
     receiver
 }
 
-/// Writes a raw or multiplexed stream to standard output and error.
+/// Copies a raw or multiplexed stream to stdout and stderr.
 ///
 /// # Errors
-/// The stream broke off inside a frame, or our output failed.
+/// The stream ends inside a frame, or writing the output fails.
 pub(crate) async fn copy_output(mut reader: impl AsyncRead + Unpin, multiplexed: bool) -> Outcome {
     let mut buffer = vec![0; CHUNK_BYTES];
     if !multiplexed {
@@ -139,7 +139,7 @@ pub(crate) async fn copy_output(mut reader: impl AsyncRead + Unpin, multiplexed:
     Ok(())
 }
 
-/// A multiplexed stream, frame by frame.
+/// Reads Docker's multiplexed stream frame by frame.
 pub(crate) struct Frames<R> {
     reader: R,
 }
@@ -149,10 +149,10 @@ impl<R: AsyncRead + Unpin> Frames<R> {
         Self { reader }
     }
 
-    /// The next frame with the number of its stream; `None` at the end.
+    /// Returns the next frame's stream number and payload, or `None` at the end.
     ///
     /// # Errors
-    /// The stream broke off inside a frame, or is none.
+    /// The stream ends inside a frame, or is not multiplexed.
     pub(crate) async fn next(&mut self) -> Outcome<Option<(u8, Vec<u8>)>> {
         let mut header = [0; 8];
         if self.reader.read_exact(&mut header).await.is_err() {
@@ -168,7 +168,7 @@ impl<R: AsyncRead + Unpin> Frames<R> {
     }
 }
 
-/// The body of an answer as a reader.
+/// Adapts a response body to an async reader.
 pub(crate) fn body_reader(response: Response<Incoming>) -> impl AsyncBufRead + Send + Unpin + 'static {
     let data = http_body_util::BodyDataStream::new(response.into_body());
     let data = futures_util::StreamExt::map(data, |chunk| chunk.map_err(std::io::Error::other));
@@ -201,7 +201,7 @@ pub(crate) async fn json_lines(response: Response<Incoming>, mut each: impl FnMu
     each(serde_json::from_slice(&pending).context("a malformed progress line")?)
 }
 
-/// An `error` field of a progress line, as the error it is.
+/// Returns an error if a progress message has an `error` field.
 pub(crate) fn progress_error(line: &Value) -> Outcome {
     match line["errorDetail"]["message"].as_str().or_else(|| line["error"].as_str()) {
         Some(message) => Err(ProgressError(message.to_owned()).into()),
@@ -209,7 +209,7 @@ pub(crate) fn progress_error(line: &Value) -> Outcome {
     }
 }
 
-/// A failure told in a progress stream, where the status was already sent.
+/// An error reported inside a progress stream, after the HTTP status was sent.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 struct ProgressError(String);
@@ -220,14 +220,14 @@ impl From<ProgressError> for crate::Failure {
     }
 }
 
-/// Keeps the remote terminal as large as ours until aborted.
+/// Spawns a task that keeps the remote TTY the same size as the local terminal, until aborted.
 pub(crate) fn follow_size(client: Client, path: String) -> tokio::task::JoinHandle<()> {
     tokio::spawn(async move {
         let Ok(mut changed) = signal(SignalKind::window_change()) else { return };
         loop {
             if let Some((height, width)) = terminal::size() {
                 let query = query(&[("h", &height.to_string()), ("w", &width.to_string())]);
-                // A process that ended has no terminal to resize.
+                // This fails harmlessly if the process has exited.
                 let _ = client.post(&format!("{path}/resize{query}"), Value::Null).await;
             }
             if changed.recv().await.is_none() {
@@ -237,7 +237,7 @@ pub(crate) fn follow_size(client: Client, path: String) -> tokio::task::JoinHand
     })
 }
 
-/// Forwards the signals we get to a container until aborted.
+/// Spawns a task that forwards this process's signals to a container, until aborted.
 pub(crate) fn forward_signals(client: Client, id: String) -> tokio::task::JoinHandle<()> {
     tokio::spawn(async move {
         let kinds =
@@ -258,18 +258,18 @@ pub(crate) fn forward_signals(client: Client, id: String) -> tokio::task::JoinHa
     })
 }
 
-/// A GET whose answer is an output stream.
+/// Sends a GET request and returns the streaming response.
 ///
 /// # Errors
-/// The daemon refused the request.
+/// The daemon returns an error.
 pub(crate) async fn get_stream(client: &Client, path: &str) -> Outcome<Response<Incoming>> {
     client.send(Method::GET, path, &[], crate::client::Payload::Empty).await
 }
 
-/// Prints a body as it is.
+/// Copies a response body to stdout.
 ///
 /// # Errors
-/// The body broke off, or our output failed.
+/// The body is cut off, or writing fails.
 pub(crate) async fn print_body(response: Response<Incoming>) -> Outcome {
     let mut body = response.into_body();
     while let Some(frame) = body.frame().await {
@@ -279,10 +279,10 @@ pub(crate) async fn print_body(response: Response<Incoming>) -> Outcome {
     Ok(())
 }
 
-/// Reads a whole stream into a writer.
+/// Copies a response body to a writer and returns its size.
 ///
 /// # Errors
-/// Either side failed.
+/// Reading or writing fails.
 pub(crate) async fn download(response: Response<Incoming>, mut to: impl AsyncWrite + Unpin) -> Outcome<u64> {
     let mut reader = body_reader(response);
     let count = tokio::io::copy_buf(&mut reader, &mut to).await?;
@@ -290,25 +290,25 @@ pub(crate) async fn download(response: Response<Incoming>, mut to: impl AsyncWri
     Ok(count)
 }
 
-/// Writes a body to the file that a user has named.
+/// Saves a response body to a file.
 ///
 /// # Errors
-/// The file cannot be written, or the body broke off.
+/// The file cannot be written, or the body is cut off.
 pub(crate) async fn save(response: Response<Incoming>, path: &str) -> Outcome {
     let mut output = crate::output_file::OutputFile::create(path, 0o666).await?;
     download(response, &mut output.file).await?;
     Ok(output.finish(false).await?)
 }
 
-/// Gives a body to a blocking function on a thread of its own; returns how long the body was.
+/// Passes a response body to a blocking reader function on another thread, and returns the body's size.
 ///
 /// # Errors
-/// `read` failed, or the body broke off, even after the part that `read` took.
+/// `read` fails, or the body is cut off, even after the part that `read` consumed.
 pub(crate) async fn read_blocking(
     response: Response<Incoming>,
     read: impl FnOnce(&mut dyn Read) -> anyhow::Result<()> + Send + 'static,
 ) -> Outcome<u64> {
-    // The pipe keeps either side from waiting for the other at every piece.
+    // The pipe buffers data, so that the two sides do not wait for each other on every chunk.
     let (writer, reader) = tokio::io::duplex(PIPE_BYTES);
     let reader = SyncIoBridge::new(reader);
     let reading = tokio::task::spawn_blocking(move || {

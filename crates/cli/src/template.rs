@@ -11,6 +11,8 @@ pub(crate) struct Format {
 }
 
 impl Format {
+    /// Parses a Go template.
+    ///
     /// # Errors
     /// The template is malformed.
     pub(crate) fn parse(text: &str) -> Result<Self> {
@@ -18,7 +20,7 @@ impl Format {
         Ok(Self { template: template.map_err(|error| anyhow!("template parsing error: {error}"))? })
     }
 
-    /// A template for the rows of a list, where `\t` and `\n` may be written out.
+    /// Parses a template for list rows, converting literal `\t` and `\n` to tabs and newlines.
     ///
     /// # Errors
     /// The template is malformed.
@@ -26,17 +28,17 @@ impl Format {
         Self::parse(&text.replace("\\t", "\t").replace("\\n", "\n"))
     }
 
-    /// Whether the template shows a field, by its name or with everything else.
+    /// Whether the template uses `field`, by name or through the whole row (`.`).
     pub(crate) fn shows(&self, field: &str) -> bool {
         let fields = self.template.fields();
         fields.contains(field) || fields.contains(".")
     }
 
-    /// Fills in an object of the API, with the type that docker's client gives it. What the type does not know
-    /// is looked for in the daemon's answer, under the names that it has there.
+    /// Renders an API object as the Docker client's Go type `kind`. If that fails, falls back to the raw JSON with its
+    /// field names.
     ///
     /// # Errors
-    /// The template names a field that is in neither.
+    /// The template uses a field that exists in neither.
     pub(crate) fn render(&self, kind: &str, object: &Value) -> Result<String> {
         let typed = self.template.render(&types::typed(kind, object));
         typed
@@ -44,18 +46,18 @@ impl Format {
             .map_err(|error| anyhow!("template parsing error: {error}"))
     }
 
-    /// Fills in a row of a list.
+    /// Renders one row of a list.
     ///
     /// # Errors
-    /// The template names a field that the row does not have.
+    /// The template uses a field that the row lacks.
     pub(crate) fn render_row(&self, row: &Value) -> Result<String> {
         self.template.render(&types::row(row)).map_err(|error| anyhow!("template parsing error: {error}"))
     }
 
-    /// The first line of a table: titles of its columns by field. `title` words a field that has none.
+    /// Renders a table's header line from the column titles. `title` generates the title of a field that has none.
     ///
     /// # Errors
-    /// The template uses a title as if it were more than text.
+    /// The template applies an operation that a plain string does not support.
     pub(crate) fn render_titles(&self, columns: &[(&str, &str)], title: impl Fn(&str) -> String) -> Result<String> {
         let given = columns.iter().map(|(field, title)| ((*field).to_owned(), (*title).to_owned()));
         let fields = self.template.fields();

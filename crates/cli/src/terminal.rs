@@ -1,4 +1,4 @@
-//! The user's terminal: raw mode that is always undone, and its size.
+//! Terminal helpers: raw mode guards and the terminal size.
 
 use nix::sys::termios::{self, SetArg, Termios};
 use std::io::{IsTerminal, stdin, stdout};
@@ -7,7 +7,7 @@ use std::io::{IsTerminal, stdin, stdout};
 pub(crate) struct RawMode(Termios);
 
 impl RawMode {
-    /// `None` when standard input is no terminal.
+    /// Enables raw mode. Returns `None` if stdin is not a terminal.
     pub(crate) fn enter() -> Option<Self> {
         if !stdin().is_terminal() {
             return None;
@@ -22,16 +22,16 @@ impl RawMode {
 
 impl Drop for RawMode {
     fn drop(&mut self) {
-        // Nothing better can be done for a terminal that is gone.
+        // Nothing can be done if the terminal is gone.
         let _ = termios::tcsetattr(stdin(), SetArg::TCSANOW, &self.0);
     }
 }
 
-/// Keeps the terminal from showing what is typed until dropped.
+/// Disables terminal echo until dropped.
 pub(crate) struct Hidden(Termios);
 
 impl Hidden {
-    /// `None` when standard input is no terminal.
+    /// Disables echo. Returns `None` if stdin is not a terminal.
     pub(crate) fn enter() -> Option<Self> {
         if !stdin().is_terminal() {
             return None;
@@ -46,7 +46,7 @@ impl Hidden {
 
 impl Drop for Hidden {
     fn drop(&mut self) {
-        // As above.
+        // Nothing can be done if the terminal is gone.
         let _ = termios::tcsetattr(stdin(), SetArg::TCSANOW, &self.0);
     }
 }
@@ -56,12 +56,12 @@ pub(crate) fn size() -> Option<(u16, u16)> {
     console::Term::stdout().size_checked()
 }
 
-/// Standard input is a terminal.
+/// Whether stdin is a terminal.
 pub(crate) fn input_is_terminal() -> bool {
     stdin().is_terminal()
 }
 
-/// Standard output is a terminal.
+/// Whether stdout is a terminal.
 pub(crate) fn output_is_terminal() -> bool {
     stdout().is_terminal()
 }

@@ -1,4 +1,4 @@
-//! The Engine API's objects with the types that docker's client gives them, for templates.
+//! Maps API objects to the Docker client's Go types, for templates.
 
 use serde_json::Value as Json;
 use skep_gotemplate::{Shapes, Value};
@@ -6,12 +6,12 @@ use std::sync::{Arc, LazyLock};
 
 static SHAPES: LazyLock<Shapes> = LazyLock::new(|| Shapes::read(include_str!("types.txt")));
 
-/// An object of the API with its type, such as `container.InspectResponse`.
+/// Converts an API object to a template value of the named Go type, such as `container.InspectResponse`.
 pub(crate) fn typed(name: &str, json: &Json) -> Value {
     SHAPES.fill(name, json)
 }
 
-/// A row of a list. Its field `Label` holds labels by name, and is a method: `{{.Label "a"}}`.
+/// Converts a list row to a template value. Its `Label` map becomes a method, as in `{{.Label "a"}}`.
 pub(crate) fn row(json: &Json) -> Value {
     let field = |(name, value): (&String, &Json)| {
         let value = match (name.as_str(), value) {
@@ -28,7 +28,7 @@ fn label_method(labels: serde_json::Map<String, Json>) -> Value {
     method(move |name| labels.get(name).map(crate::cell::text).unwrap_or_default())
 }
 
-/// The title of a column with a label: the last part of its name, in words.
+/// Returns the `Label` method for header rows, which titles a column with the last part of the label's name.
 pub(crate) fn label_title() -> Value {
     method(|name| name.rsplit('.').next().unwrap_or(name).replace(['-', '_'], " "))
 }

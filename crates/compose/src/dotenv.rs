@@ -1,9 +1,9 @@
-//! Files of variables: `.env` beside the compose file, and a service's `env_file`.
+//! Parses env files: `.env` next to the compose file, and a service's `env_file`.
 
 use crate::interpolate::substitute;
 use std::collections::BTreeMap;
 
-/// Backslash escapes in double quotes.
+/// The backslash escapes that are recognized in double quotes.
 const ESCAPES: [(char, char); 9] = [
     ('a', '\x07'),
     ('b', '\x08'),
@@ -16,22 +16,22 @@ const ESCAPES: [(char, char); 9] = [
     ('"', '"'),
 ];
 
-/// Why a file of variables cannot be read: the line's number and what is wrong with it.
+/// The result of parsing an env file. The error is a line number and a message.
 type Result<T> = std::result::Result<T, (usize, String)>;
 
-/// Variables of a `.env` file: quotes, also around several lines, comments, `export`, and
-/// references to variables given before or outside.
+/// Parses a `.env` file. Supports quoted and multi-line values, comments, `export`, and references to earlier variables
+/// or to `outside`.
 ///
 /// # Errors
-/// The line's number and what is wrong with it.
+/// Returns the line number and a message.
 pub fn variables(text: &str, outside: &BTreeMap<String, String>) -> Result<BTreeMap<String, String>> {
     over(text, outside, &BTreeMap::new())
 }
 
-/// The same where references may also lead to variables of files `below`, after the file's own.
+/// Like [`variables`], but references also fall back to `below`, the variables of earlier files.
 ///
 /// # Errors
-/// The line's number and what is wrong with it.
+/// Returns the line number and a message.
 pub(crate) fn over(
     text: &str,
     outside: &BTreeMap<String, String>,
@@ -50,17 +50,17 @@ pub(crate) fn over(
         }
         let exported = rest.strip_prefix("export").filter(|rest| rest.starts_with([' ', '\t']));
         let statement = exported.unwrap_or(rest).trim_start_matches([' ', '\t']);
-        // A colon serves too, as in YAML.
+        // A colon is accepted as the separator too, as in YAML.
         let end = statement.find(['=', ':', '\n']).unwrap_or(statement.len());
         let name = statement[..end].trim();
         check_name(name).map_err(|message| at(rest, message))?;
         if !statement[end..].starts_with(['=', ':']) {
-            // A name alone takes its value from outside.
+            // A bare name takes its value from the environment.
             found.extend(outside.get(name).map(|value| (name.to_owned(), value.clone())));
             rest = statement[end..].trim_start();
             continue;
         }
-        // A value in quotes may go on in the lines below.
+        // A quoted value may span several lines.
         let (value, after) = value(&statement[end + 1..], &known).map_err(|message| at(rest, message))?;
         if !outside.contains_key(name) {
             known.insert(name.to_owned(), value.clone());
@@ -75,7 +75,7 @@ fn next_line(text: &str) -> &str {
     text.split_once('\n').map_or("", |(_, below)| below.trim_start())
 }
 
-/// The name itself is not shown: it may be a line of a key or a password that lacks its quotes.
+/// Validates a variable name. The error omits the name, which could be a line of an unquoted key or password.
 fn check_name(name: &str) -> std::result::Result<(), String> {
     let known = |c: &char| c.is_alphanumeric() || matches!(c, '_' | '.' | '-' | '[' | ']');
     match name.chars().find(|c| !known(c)) {
@@ -88,7 +88,7 @@ fn check_name(name: &str) -> std::result::Result<(), String> {
     }
 }
 
-/// The value that a text begins with, and what comes after it.
+/// Parses the value at the start of `text`, and returns it with the remaining text.
 fn value<'t>(text: &'t str, known: &BTreeMap<String, String>) -> std::result::Result<(String, &'t str), String> {
     let text = text.trim_start_matches([' ', '\t']);
     let quote = text.chars().next().filter(|c| matches!(c, '"' | '\''));
@@ -110,7 +110,7 @@ fn value<'t>(text: &'t str, known: &BTreeMap<String, String>) -> std::result::Re
                 Some('0') if quote == '"' => octal(&mut letters, &mut value),
                 Some(c) => match ESCAPES.iter().find(|(letter, _)| *letter == c && quote == '"') {
                     Some((_, meant)) => value.push(*meant),
-                    // Before any other letter it is a backslash.
+                    // Before any other character, the backslash is literal.
                     None => value.extend(['\\', c]),
                 },
             },
@@ -123,7 +123,7 @@ fn value<'t>(text: &'t str, known: &BTreeMap<String, String>) -> std::result::Re
     Ok((value, letters.as_str()))
 }
 
-/// Three digits after `\0`; fewer mean nothing.
+/// Parses three octal digits after `\0`. With fewer digits, the escape is kept literally.
 fn octal(letters: &mut std::str::Chars<'_>, value: &mut String) {
     let digits = letters.as_str().get(..3).filter(|digits| digits.bytes().all(|digit| matches!(digit, b'0'..=b'7')));
     match digits.and_then(|digits| u8::from_str_radix(digits, 8).ok()) {
@@ -135,11 +135,10 @@ fn octal(letters: &mut std::str::Chars<'_>, value: &mut String) {
     }
 }
 
-/// Lines of a service's `env_file`, taken literally as `docker stack` takes them: a name
-/// alone has no value of its own.
+/// Parses an `env_file` literally, like `docker stack`. A bare name maps to `None`.
 ///
 /// # Errors
-/// The line's number and what is wrong with it.
+/// Returns the line number and a message.
 pub(crate) fn literal(text: &str) -> Result<BTreeMap<String, Option<String>>> {
     let mut found = BTreeMap::new();
     for (number, line) in lines(text) {
@@ -158,7 +157,7 @@ pub(crate) fn literal(text: &str) -> Result<BTreeMap<String, Option<String>>> {
     Ok(found)
 }
 
-/// Lines that say something, without their indentation, counted from 1.
+/// Yields the non-blank, non-comment lines without indentation, with 1-based line numbers.
 fn lines(text: &str) -> impl Iterator<Item = (usize, &str)> {
     let text = text.trim_start_matches('\u{feff}');
     let numbered = text.lines().enumerate().map(|(index, line)| (index + 1, line.trim_start()));

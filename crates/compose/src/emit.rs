@@ -1,10 +1,10 @@
-//! A tree as YAML that our own parser, and every other, reads back as the same tree.
+//! Serializes a tree as YAML that any parser reads back as the same tree.
 
 use crate::tree::plain;
 use crate::tree::{Node, Value};
 use std::fmt::Write as _;
 
-/// The whole document, keys sorted, two spaces a level.
+/// Serializes a document with sorted keys and two-space indentation.
 pub(crate) fn yaml(root: &Node) -> String {
     let mut text = String::new();
     block(root, 0, &mut text);
@@ -26,7 +26,7 @@ fn block(node: &Node, level: usize, text: &mut String) {
                 indent(level, text);
                 text.push('-');
                 if item.map().is_some_and(|map| !map.is_empty()) {
-                    // The first key stands beside the dash.
+                    // The first key goes on the same line as the dash.
                     let mut inner = String::new();
                     block(item, level + 1, &mut inner);
                     text.push(' ');
@@ -44,7 +44,7 @@ fn block(node: &Node, level: usize, text: &mut String) {
     }
 }
 
-/// A value behind its key or dash: on the same line, or as a block below.
+/// Writes the value after a key or dash, either inline or as an indented block.
 fn below(node: &Node, level: usize, text: &mut String) {
     match &node.value {
         Value::Map(map) if !map.is_empty() => {
@@ -75,14 +75,14 @@ fn flow(node: &Node) -> String {
     }
 }
 
-/// Plain where that reads back as the same text, else in double quotes.
+/// Formats a string as a plain scalar if that is unambiguous, otherwise in double quotes.
 fn quoted(text: &str) -> String {
     let safe = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '/' | '.' | '-' | '@' | '=' | '+' | '$');
-    // What begins with a digit, a point or a sign may be a number, a date or an infinity to other parsers.
+    // Other parsers may read text that starts with a digit, dot or sign as a number, date or infinity.
     let plain_word = (text.starts_with(|c: char| c.is_ascii_alphabetic() || matches!(c, '_' | '/')) || text.starts_with("./"))
         && text.chars().all(safe)
         && matches!(plain(text), Value::Text(_))
-        // Older parsers take these for truth values.
+        // YAML 1.1 parsers read these as booleans.
         && !matches!(text.to_ascii_lowercase().as_str(), "yes" | "no" | "on" | "off" | "y" | "n");
     if plain_word {
         return text.to_owned();

@@ -3,10 +3,10 @@
 use std::fmt;
 use std::sync::Arc;
 
-/// Longer messages are cut.
+/// Error messages longer than this are truncated.
 const MESSAGE_LETTERS_MAX: usize = 500;
 
-/// A point in a file; lines and columns count from 1.
+/// A position in a file, with 1-based line and column.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Position {
     pub file: Arc<str>,
@@ -23,18 +23,18 @@ impl fmt::Display for Position {
 /// Why a compose file cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    // No `source`: whoever prints that too would say it twice.
+    // Not marked as `source`, or error chains would print the cause twice.
     #[error("open {path}: {}", reason(cause))]
     Read { path: String, cause: std::io::Error },
     #[error("{path}: the file is larger than {limit} bytes")]
     TooLarge { path: String, limit: usize },
-    /// Wrong at one point: syntax, an unknown key, a value of the wrong kind.
+    /// An error at a specific position: bad syntax, an unknown key or a value of the wrong type.
     #[error("{position}: {message}")]
     At { position: Position, message: String },
-    /// `extends`, `include` or `depends_on` that come back to where they began.
+    /// A cycle in `extends`, `include` or `depends_on`.
     #[error("{what} goes in a circle: {}", chain.join(" -> "))]
     Loop { what: &'static str, chain: Vec<String> },
-    /// Wrong as a whole, with no one line to blame.
+    /// An error without a specific position.
     #[error("{0}")]
     Whole(String),
 }
@@ -54,7 +54,7 @@ impl Error {
     }
 }
 
-/// The kernel's words without the number that Rust adds to them.
+/// Describes an I/O error without Rust's `(os error N)` suffix.
 fn reason(error: &std::io::Error) -> String {
     match error.kind() {
         std::io::ErrorKind::NotFound => "no such file or directory".into(),

@@ -4,16 +4,16 @@ use crate::error::{Error, Result};
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// The one way to the outside: reading files.
+/// Reads files. This is the crate's only access to the outside world.
 pub trait Files {
-    /// At most `limit` + 1 bytes of a file, so that the caller sees that it is larger.
+    /// Reads at most `limit` + 1 bytes of a file, so that the caller can detect an oversized file.
     ///
     /// # Errors
     /// The file cannot be read.
     fn read(&self, path: &Path, limit: usize) -> io::Result<Vec<u8>>;
 }
 
-/// For callers that read none.
+/// A [`Files`] implementation without any files.
 pub(crate) struct NoFiles;
 
 impl Files for NoFiles {
@@ -22,18 +22,18 @@ impl Files for NoFiles {
     }
 }
 
-/// One `-c`.
+/// One compose file given on the command line.
 pub struct Input {
-    /// Shown in errors; read from unless there is `text`.
+    /// The file's path, shown in errors. The file is read unless `text` is set.
     pub path: PathBuf,
-    /// The text from standard input.
+    /// The content, if it came from standard input.
     pub text: Option<String>,
 }
 
-/// A file that must be text; its comments may be in an old encoding, and the whole in UTF-16 with a byte order mark.
+/// Reads a text file in UTF-8, or in UTF-16 with a byte order mark. Invalid UTF-8 is tolerated in comments.
 ///
 /// # Errors
-/// It cannot be read, is too large, or says something that is not UTF-8.
+/// The file cannot be read, is too large, or has invalid text outside comments.
 pub(crate) fn read_text(files: &dyn Files, path: &Path, limit: usize) -> Result<String> {
     let bytes = read_bytes(files, path, limit)?;
     let wide =
@@ -61,10 +61,10 @@ fn utf8(bytes: Vec<u8>, path: &Path) -> Result<String> {
     }
 }
 
-/// A whole file.
+/// Reads a whole file.
 ///
 /// # Errors
-/// It cannot be read or is too large.
+/// The file cannot be read or is too large.
 pub(crate) fn read_bytes(files: &dyn Files, path: &Path, limit: usize) -> Result<Vec<u8>> {
     let shown = || path.display().to_string();
     let bytes = files.read(path, limit).map_err(|cause| Error::Read { path: shown(), cause })?;

@@ -7,13 +7,13 @@ use crate::tree::{Entry, Map, Node, Value};
 use std::collections::BTreeMap;
 use std::path::Path;
 
-/// Bytes of one `env_file` or `label_file`.
+/// Maximum size of an `env_file` or `label_file` in bytes.
 const FILE_BYTES_MAX: usize = 1 << 20;
 
-/// Reads a service's `label_file`; labels of the compose file itself win.
+/// Merges a service's `label_file` into its labels. Labels in the compose file take precedence.
 ///
 /// # Errors
-/// A file that cannot be read or understood.
+/// A file cannot be read or parsed.
 pub(crate) fn labels(service: &mut Node, files: &dyn Files) -> Result<()> {
     let mut labels = Map::new();
     for file in service.get("label_file").map_or(&[][..], Node::items) {
@@ -36,14 +36,14 @@ pub(crate) fn labels(service: &mut Node, files: &dyn Files) -> Result<()> {
     Ok(())
 }
 
-/// Variables with the place that gave them.
+/// Environment variables, each with the position that defined it.
 type Variables = BTreeMap<String, (Position, Option<String>)>;
 
-/// Reads a service's `env_file` and gives bare names their values from outside. On one machine `taken` says whether the
-/// files are read.
+/// Merges a service's `env_file` into its environment, and fills in bare names from `outside`. `taken` is `None` for a
+/// stack. For a local project it says whether to read the env files.
 ///
 /// # Errors
-/// A file that cannot be read or understood.
+/// A file cannot be read or parsed.
 pub(crate) fn environment(
     service: &mut Node,
     files: &dyn Files,
@@ -60,7 +60,7 @@ pub(crate) fn environment(
         all.extend(given.entries().map(|(name, node)| (name.clone(), (node.at.clone(), node.as_text()))));
     }
     let fill = |(name, (at, value)): (String, (Position, Option<String>))| {
-        // The outside wins over an empty value too, as it does for `docker stack`.
+        // In a stack, the environment also overrides an empty value, as in `docker stack`.
         let empty = value.as_deref().is_none_or(|value| value.is_empty() && !local);
         let value = if empty { outside.get(&name).cloned().or(value) } else { value };
         let node = Node::new(&at, value.map_or(Value::Null, Value::Text));
@@ -80,7 +80,7 @@ pub(crate) fn environment(
     Ok(())
 }
 
-/// Variables of one file; `before` are those of the files above it.
+/// Reads the variables of one env file. `before` holds those of the files listed earlier.
 fn env_file(
     service: &Node,
     file: &Node,
@@ -108,7 +108,7 @@ fn env_file(
         dotenv::literal(&text)
     };
     let found = found.map_err(|(line, message)| broken(&path, line, &message))?;
-    // A name alone passes on what is outside, and says nothing where that is nothing.
+    // A bare name takes its value from the environment, and is dropped if it is unset there.
     let passed = |(name, value): (String, Option<String>)| {
         let value = value.or_else(|| outside.get(&name).cloned())?;
         Some((name, (file.at.clone(), Some(value))))

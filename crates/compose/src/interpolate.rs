@@ -1,32 +1,32 @@
-//! `$V`, `${V}`, `${V-default}`, `${V:-default}`, `${V?error}`, `${V:?error}`,
+//! Variable interpolation: `$V`, `${V}`, `${V-default}`, `${V:-default}`, `${V?error}`, `${V:?error}`,
 //! `${V+alternative}`, `${V:+alternative}` and `$$`.
 
 use crate::error::{Error, Result};
 use crate::tree::{Node, Value};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Braces inside each other.
+/// Maximum nesting depth of `${...}` references.
 const DEPTH_MAX: usize = 16;
-/// Bytes of one text after substitution.
+/// Maximum size of one string after substitution, in bytes.
 const TEXT_BYTES_MAX: usize = 1 << 20;
-/// Bytes of all substituted texts of one deployment.
+/// Maximum total size of all substituted strings, in bytes.
 const TOTAL_BYTES_MAX: usize = 16 << 20;
 
-/// Letters of a malformed reference that are shown.
+/// Maximum number of characters of a malformed reference shown in an error.
 const SHOWN_LETTERS_MAX: usize = 40;
 
 /// A variable that a file uses.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Variable {
     pub name: String,
-    /// Whether the file refuses to do without it.
+    /// Whether the variable is required, as in `${V?error}`.
     pub required: bool,
     pub default: String,
     /// The replacement to use when the variable is set.
     pub alternate: String,
 }
 
-/// Facts collected during interpolation.
+/// Information about variables, collected during interpolation.
 #[derive(Default)]
 pub(crate) struct Findings {
     /// Variables that were used.
@@ -36,21 +36,21 @@ pub(crate) struct Findings {
     bytes: usize,
 }
 
-/// The treatment of a file's variables.
+/// How variable references are handled.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Mode {
-    /// Their values take their places.
+    /// Substitute the variables' values.
     Replace,
-    /// The same, and every `$` belongs to one or to another `$`, as `docker stack` has it.
+    /// Substitute, and reject a `$` that is neither a reference nor `$$`, as `docker stack` does.
     ReplaceStrictly,
-    /// They are found, and stay as they are written.
+    /// Only collect the variables, leaving the text unchanged.
     Find,
 }
 
-/// Substitutes in every text of a tree, keys excepted.
+/// Interpolates every string value in a tree, but not the keys.
 ///
 /// # Errors
-/// A malformed reference or a required variable that is missing, with its place.
+/// A reference is malformed, or a required variable is missing. The error has its position.
 pub(crate) fn apply(
     node: &mut Node,
     variables: &BTreeMap<String, String>,
@@ -88,19 +88,20 @@ pub(crate) fn apply(
     Ok(())
 }
 
-/// One text, where a `$` that begins no variable is itself.
+/// Interpolates one string. A `$` that does not start a reference is kept literally.
 ///
 /// # Errors
-/// The reason, for people.
+/// Returns a human-readable message.
 pub(crate) fn substitute(text: &str, variables: &BTreeMap<String, String>) -> std::result::Result<String, String> {
     Scope::new(variables, false).whole(text)
 }
 
 struct Scope<'a> {
     variables: &'a BTreeMap<String, String>,
-    /// A `$` that begins no variable is an error.
+    /// Whether a `$` that does not start a reference is an error.
     strict: bool,
-    /// Words around this point that are not used: nothing in them is missing.
+    /// The number of enclosing default or alternative values that are not used. Missing variables inside them are not
+    /// reported.
     unused: usize,
     unset: BTreeSet<String>,
     used: BTreeSet<Variable>,
@@ -117,7 +118,8 @@ impl<'a> Scope<'a> {
         Ok(result)
     }
 
-    /// Reads to the end, or to the closing brace; gives the rest, which begins with that brace.
+    /// Expands text up to its end, or up to the closing brace if `braced`. Returns the result and the remaining text,
+    /// which starts with that brace.
     fn run<'t>(&mut self, text: &'t str, braced: bool, depth: usize) -> std::result::Result<(String, &'t str), String> {
         if depth > DEPTH_MAX {
             return Err(format!("more than {DEPTH_MAX} variables inside each other"));
@@ -176,7 +178,7 @@ impl<'a> Scope<'a> {
             return Err(whole());
         };
         let present = self.variables.get(name).filter(|value| !(or_empty && value.is_empty())).cloned();
-        // What is not used must not be complained about.
+        // Do not report missing variables in a branch that is not taken.
         let unused = usize::from((operator == '+') != present.is_some());
         self.unused += unused;
         let (word, after) = self.run(rest, true, depth + 1)?;
@@ -214,7 +216,8 @@ impl<'a> Scope<'a> {
     }
 }
 
-/// Names the reference alone, since what stands around it may be a password.
+/// Builds the error for a malformed reference. It shows only the reference, because the surrounding text may be a
+/// password.
 fn malformed(behind_dollar: &str) -> String {
     let mut shown: String = behind_dollar.chars().take(SHOWN_LETTERS_MAX).collect();
     if shown.len() < behind_dollar.len() {

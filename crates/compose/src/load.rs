@@ -1,4 +1,4 @@
-//! Several files, with what they include and extend, as one project.
+//! Loads several compose files, with their `include` and `extends` references, into one project.
 
 mod extends;
 
@@ -16,46 +16,46 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// Files that one deployment may read by `include` and `extends`.
+/// Maximum number of files that one project may read, including those named by `include` and `extends`.
 const FILES_MAX: usize = 256;
-/// Bytes of a file of variables.
+/// Maximum size of an env file in bytes.
 const VARIABLES_BYTES_MAX: usize = 1 << 20;
 
-/// The files to load, and their environment.
+/// The compose files to load and the environment to load them in.
 pub struct Request {
     pub inputs: Vec<Input>,
-    /// The base of relative paths: the absolute folder of the first file.
+    /// The base of relative paths: the absolute directory of the first file.
     pub folder: PathBuf,
     pub environment: BTreeMap<String, String>,
-    /// Enabled profiles; a stack adds those of `COMPOSE_PROFILES`.
+    /// Enabled profiles. A stack also enables those in `COMPOSE_PROFILES`.
     pub profiles: Vec<String>,
-    /// `false` leaves `$V` as it is.
+    /// Whether to substitute variables. `false` leaves `$V` unchanged.
     pub interpolate: bool,
-    /// For containers on this machine instead of a stack.
+    /// Set to load the project for containers on this host instead of a swarm stack.
     pub local: Option<LocalRequest>,
 }
 
 /// Options that only a local project has.
 #[derive(Debug, Clone, Default)]
 pub struct LocalRequest {
-    /// The project's name, before what the environment, the files and the folder say.
+    /// The project name. Takes precedence over the environment, the files and the directory name.
     pub name: Option<String>,
-    /// Files of variables in the place of `.env`; of two values the last one counts.
+    /// Env files to read instead of `.env`. Later files override earlier ones.
     pub variables: Vec<PathBuf>,
-    /// Services that are wanted whatever their profiles say.
+    /// Services to enable regardless of their profiles.
     pub enabled: Vec<String>,
-    /// Leaves relative paths as they are written.
+    /// Leaves relative paths unresolved.
     pub keep_paths: bool,
-    /// Leaves `env_file` as it is written.
+    /// Leaves `env_file` entries unresolved.
     pub keep_env_files: bool,
-    /// Takes references to what is not defined.
+    /// Accepts references to undefined objects.
     pub unchecked: bool,
 }
 
-/// Reads, checks and merges.
+/// Reads, validates and merges the requested compose files.
 ///
 /// # Errors
-/// The first thing that is wrong, with its place where it has one.
+/// The first problem found, with its file position if it has one.
 pub fn load(request: &Request, files: &dyn Files) -> Result<Project> {
     let purpose = if request.local.is_some() { Purpose::Local } else { Purpose::Stack };
     let mut loader = Loader {
@@ -103,7 +103,8 @@ pub fn load(request: &Request, files: &dyn Files) -> Result<Project> {
     Ok(project)
 }
 
-/// Chooses services, and gives them what other files and the surroundings say of them.
+/// Selects services by profile, fills in their labels and environment from external files and variables, and validates
+/// the project.
 fn complete(project: &mut Project, name: String, request: &Request, files: &dyn Files) -> Result<()> {
     if let Some(local) = &request.local {
         project.make_local(Surroundings {
@@ -124,7 +125,7 @@ fn complete(project: &mut Project, name: String, request: &Request, files: &dyn 
         project.choose_profiles(&asked);
         project.note_absent();
     }
-    // A file that keeps its variables keeps its files of variables, too.
+    // Without interpolation, `env_file` entries stay unresolved too.
     if request.interpolate || request.local.is_none() {
         let outside = project.environment().clone();
         let taken = request.local.as_ref().map(|local| !local.keep_env_files);
@@ -149,14 +150,14 @@ pub(crate) struct Loader<'a> {
     ignored: BTreeSet<String>,
     opened: usize,
     ports: usize,
-    /// Values that `extends` copied.
+    /// Number of values that `extends` has copied so far.
     pub(crate) copied: usize,
-    /// Files that `extends` named, in canonical form.
+    /// Cache of the files that `extends` refers to, in canonical form.
     documents: BTreeMap<PathBuf, Node>,
 }
 
 impl Loader<'_> {
-    /// One file with all it includes and extends.
+    /// Loads one file and resolves its `include` and `extends` references.
     fn file(&mut self, path: &Path, text: &str, scope: &Scope<'_>, chain: &mut Vec<String>) -> Result<Node> {
         let shown = path.to_string_lossy().into_owned();
         if chain.contains(&shown) {
@@ -167,7 +168,7 @@ impl Loader<'_> {
         let mut root = self.document(path, text, scope)?;
         extends::resolve(&mut root, self, path, &mut |loader, file| loader.extended(file, scope.environment))?;
         let included = root.map_mut().and_then(|map| map.remove("include"));
-        // This file changes what it includes, and of included files the first ones count.
+        // This file overrides the files that it includes. Among those, earlier files take precedence.
         let mut below: Option<Node> = None;
         for item in included.iter().flat_map(|list| list.node.items()) {
             let node = self.include(item, scope, chain)?;
@@ -183,7 +184,7 @@ impl Loader<'_> {
         }
     }
 
-    /// Parsed, substituted, checked and in canonical form.
+    /// Parses a file, substitutes its variables, validates it and converts it to canonical form.
     fn document(&mut self, path: &Path, text: &str, scope: &Scope<'_>) -> Result<Node> {
         let shown = path.to_string_lossy();
         let home = self.home.clone();
@@ -210,7 +211,7 @@ impl Loader<'_> {
         whole.ok_or_else(|| Error::Whole(format!("{shown}: empty compose file")))
     }
 
-    /// The services of another file, for `extends`.
+    /// Loads and caches a file that `extends` refers to.
     fn extended(&mut self, path: &Path, environment: &BTreeMap<String, String>) -> Result<Node> {
         if let Some(known) = self.documents.get(path) {
             return Ok(known.clone());
@@ -264,7 +265,8 @@ impl Loader<'_> {
         Ok(included)
     }
 
-    /// Variables from outside over those of files, the last file's over the others'.
+    /// Merges env files with the variables in `outside`. Later files override earlier ones, and `outside` overrides
+    /// them all.
     fn surroundings(
         &mut self,
         outside: &BTreeMap<String, String>,

@@ -1,26 +1,26 @@
-//! One file over another, by the compose specification's rules.
+//! Merges compose files according to the Compose Specification.
 
 use crate::error::{Error, Result};
 use crate::tree::{Map, Merge, Node, Value};
 use std::collections::{BTreeMap, BTreeSet, btree_map};
 
-/// Lays `over` on `base`, both in canonical form.
+/// Merges `over` onto `base`. Both must be in canonical form.
 ///
 /// # Errors
-/// A value that meets one of another kind.
+/// A value overrides one of a different kind (scalar, list or mapping).
 pub(crate) fn merge(base: Node, over: Node) -> Result<Node> {
     lay(base, over, &mut Vec::new())
 }
 
-/// Lays one service on another (`extends`).
+/// Merges the service `over` onto the service `base`, for `extends`.
 ///
 /// # Errors
-/// A value that meets one of another kind.
+/// A value overrides one of a different kind (scalar, list or mapping).
 pub(crate) fn merge_service(base: Node, over: Node) -> Result<Node> {
     lay(base, over, &mut vec!["services".into(), "*".into()])
 }
 
-/// Takes away what `!reset` names where there was nothing to take away.
+/// Removes the `!reset` entries that remain after merging because they had no earlier value to reset.
 pub(crate) fn settle(node: &mut Node) {
     match &mut node.value {
         Value::Map(map) => {
@@ -34,7 +34,7 @@ pub(crate) fn settle(node: &mut Node) {
 
 fn lay(base: Node, over: Node, path: &mut Vec<String>) -> Result<Node> {
     if over.merge != Merge::Together || over.is_null() && !takes_null(path) {
-        // A null says nothing, but for a mapping key it may be all there is.
+        // A null does not override the base value, but it may be the only value that a mapping key has.
         return Ok(if over.is_null() && over.merge == Merge::Together { base } else { over });
     }
     let at = over.at.clone();
@@ -68,7 +68,7 @@ fn maps(mut below: Map, above: Map, path: &mut Vec<String>) -> Result<Map> {
             continue;
         }
         match below.remove(&key) {
-            // Extensions may be anything in each file.
+            // An `x-` extension may have a different kind of value in each file.
             Some(old) if !key.starts_with("x-") || kind(&old.node.value) == kind(&entry.node.value) => {
                 path.push(key.clone());
                 entry.node = lay(old.node, entry.node, path)?;
@@ -104,12 +104,12 @@ fn lists(below: Vec<Node>, above: Vec<Node>, path: &[String]) -> Vec<Node> {
     merged
 }
 
-/// Entries of a service's list, each thing once.
+/// Removes duplicates from the service list `key`. The last entry with a given identity wins.
 pub(crate) fn once(key: &str, items: Vec<Node>) -> Vec<Node> {
     lists(Vec::new(), items, &[key.to_owned()])
 }
 
-/// The first entry of a service's list that is for the same thing as one before it.
+/// Returns the first entry of the service list `key` that has the same identity as an earlier entry.
 pub(crate) fn first_double<'n>(key: &str, items: &'n [Node]) -> Option<&'n Node> {
     let identity = identity(key);
     let mut seen = BTreeSet::new();
@@ -129,12 +129,13 @@ fn identity(key: &str) -> fn(&Node) -> String {
     }
 }
 
-/// A number is the same as its text.
+/// Uses a node's whole value as its identity. A number equals its string form.
 fn whole(node: &Node) -> String {
     node.as_text().unwrap_or_else(|| node.to_json().to_string())
 }
 
-/// A short form is left as it is where its variables have no values yet, or where it makes no sense.
+/// Applies `identity` to a long-form entry, and uses the whole value of a short-form entry. An entry stays in short
+/// form if it is invalid or its variables are not substituted yet.
 fn or_whole(node: &Node, identity: fn(&Node) -> String) -> String {
     if node.is_scalar() { whole(node) } else { identity(node) }
 }
@@ -146,7 +147,7 @@ fn port(node: &Node) -> String {
     format!("{address}:{}:{}/{protocol}", part("published", ""), part("target", ""))
 }
 
-/// Where a secret or config appears: a name without a folder is below `folder`.
+/// Returns the mount path of a secret or config. A relative name is resolved against `folder`.
 fn file(node: &Node, folder: &str) -> String {
     let target = node.text_of("target");
     let name = if target.is_empty() { node.text_of("source") } else { target };
@@ -158,7 +159,7 @@ fn clean(path: &str) -> String {
     if trimmed.is_empty() { path.to_owned() } else { trimmed.to_owned() }
 }
 
-/// Commands are not made of two files' words.
+/// Returns whether the value at `path` is a command, which is replaced rather than merged.
 fn is_replaced(path: &[String]) -> bool {
     let within: Vec<&str> = path.iter().skip(2).map(String::as_str).collect();
     matches!(within.as_slice(), ["command" | "entrypoint"] | ["healthcheck", "test"])
@@ -168,7 +169,8 @@ fn is_subnets(path: &[String]) -> bool {
     path.len() == 4 && path[0] == "networks" && path[2] == "ipam" && path[3] == "config"
 }
 
-/// The later file says which subnets there are, and each keeps what the earlier one says of it.
+/// Merges IPAM subnet lists. The later file determines the set of subnets, and each subnet inherits its settings from
+/// the earlier file.
 fn subnets(below: &[Node], above: Vec<Node>, path: &mut Vec<String>) -> Result<Vec<Node>> {
     let mut known: BTreeMap<String, &Node> = below.iter().map(|node| (node.text_of("subnet"), node)).collect();
     let one = |node: Node| match known.remove(&node.text_of("subnet")) {
@@ -178,7 +180,7 @@ fn subnets(below: &[Node], above: Vec<Node>, path: &mut Vec<String>) -> Result<V
     above.into_iter().map(one).collect()
 }
 
-/// Options of one log driver mean nothing to another.
+/// Returns whether `path` is a `logging` section. Its options are not merged across different log drivers.
 fn is_logging(path: &[String]) -> bool {
     path.len() == 3 && path[2] == "logging"
 }
@@ -190,7 +192,8 @@ fn differ(below: &Map, above: &Map) -> bool {
     }
 }
 
-/// `environment: {A:}` takes the value from outside, whatever stood there before.
+/// Returns whether a null at `path` overrides the earlier value. `environment: {A:}` always takes the value from the
+/// caller's environment.
 fn takes_null(path: &[String]) -> bool {
     path.len() == 4 && path[2] == "environment"
 }

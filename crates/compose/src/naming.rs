@@ -1,4 +1,4 @@
-//! How a project of one machine gets its name.
+//! Chooses the name of a local compose project.
 
 use crate::error::{Error, Result};
 use crate::files::Input;
@@ -7,13 +7,14 @@ use crate::yaml;
 use std::collections::BTreeMap;
 use std::path::Path;
 
-/// The variable that names a project, and that files may use.
+/// The environment variable that sets the project name. Compose files may also refer to it.
 pub(crate) const VARIABLE: &str = "COMPOSE_PROJECT_NAME";
 
-/// The user's word, else the environment's, else the last file's `name`, else the folder's name.
+/// Chooses the project name from, in order of precedence: `given`, the environment, the last file's `name`, and the
+/// directory name.
 ///
 /// # Errors
-/// A name that the user or the environment gave and that has letters a name cannot have, or no name at all.
+/// The name from `given` or the environment contains invalid characters, or the result is empty.
 pub(crate) fn choose(
     given: Option<&str>,
     inputs: &[Input],
@@ -36,7 +37,7 @@ pub(crate) fn choose(
         }
     }
     let folder = folder.file_name().unwrap_or_default().to_string_lossy();
-    // What is no name yet becomes one.
+    // Names from a file or a directory are normalized instead of rejected.
     let name = normal(if named.is_empty() { &folder } else { &named });
     if name.is_empty() {
         return Err(Error::Whole("project name must not be empty: name it with -p".into()));

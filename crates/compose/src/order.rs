@@ -1,19 +1,21 @@
-//! The order in which services start: each after what it depends on.
+//! Sorts services topologically, so that each one starts after its dependencies.
 
 use crate::error::{Error, Result};
 use crate::project::Project;
 use std::collections::{BTreeMap, BTreeSet};
 
+/// Checks that the dependencies have no cycle.
+///
 /// # Errors
-/// Services that wait for each other in a circle, all of them named.
+/// Services depend on each other in a cycle. The error names all of them.
 pub(crate) fn check(project: &Project) -> Result<()> {
     names(project).map(drop)
 }
 
-/// The services' keys, dependencies first, otherwise by name.
+/// Returns the service keys with dependencies first, and otherwise sorted by name.
 ///
 /// # Errors
-/// A circle.
+/// The dependencies form a cycle.
 pub(crate) fn names(project: &Project) -> Result<Vec<String>> {
     let mut waiting: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
     for (name, _) in project.section("services") {
@@ -48,7 +50,8 @@ fn sort(mut waiting: BTreeMap<String, BTreeSet<String>>) -> Result<Vec<String>> 
     if waiting.is_empty() { Ok(sorted) } else { Err(circle(&waiting)) }
 }
 
-/// Every service left waits for another one left, so following them comes around.
+/// Builds the error for a dependency cycle. Every remaining service waits for another remaining one, so following the
+/// dependencies finds a cycle.
 fn circle(waiting: &BTreeMap<String, BTreeSet<String>>) -> Error {
     let mut chain: Vec<String> = Vec::new();
     let mut next = waiting.keys().next().cloned();

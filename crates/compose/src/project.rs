@@ -1,4 +1,4 @@
-//! A loaded project: everything merged, substituted and in canonical form.
+//! A loaded compose project: merged, interpolated and in canonical form.
 
 use crate::emit;
 use crate::error::{Error, Result};
@@ -10,27 +10,28 @@ use std::path::{Path, PathBuf};
 /// The condition of a `depends_on` entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Condition {
-    /// Its tasks run.
+    /// The dependency's tasks are running.
     Started,
-    /// Its tasks run and their health checks pass.
+    /// The dependency's tasks are running and pass their health checks.
     Healthy,
-    /// Its tasks ended well.
+    /// The dependency's tasks have exited successfully.
     Completed,
 }
 
-/// One line of `depends_on`.
+/// One entry of `depends_on`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Dependency {
     /// The service's key in the file.
     pub service: String,
     pub condition: Condition,
-    /// Whether the dependent restarts with it.
+    /// Whether the dependent service restarts when this dependency does.
     pub restart: bool,
-    /// Whether the dependent cannot do without it.
+    /// `false` if the dependent service can start without this dependency.
     pub required: bool,
 }
 
-/// A compose project, ready to become a stack. Not `Debug`: its variables may be secrets.
+/// A loaded compose project, ready for conversion to a stack. Does not implement `Debug`, because its variables may
+/// hold secrets.
 pub struct Project {
     root: Node,
     environment: BTreeMap<String, String>,
@@ -38,19 +39,19 @@ pub struct Project {
     unset: BTreeSet<String>,
     used: BTreeSet<Variable>,
     local: Option<Surroundings>,
-    /// Services that no chosen profile has.
+    /// Services that are disabled because none of their profiles is enabled.
     left_out: BTreeSet<String>,
-    /// Why services of one machine can be neither made nor built, by their keys.
+    /// Error messages of local services that can be neither created nor built, by service key.
     refused: BTreeMap<String, String>,
 }
 
-/// A local project's name, base folder and loading options.
+/// A local project's name, base directory and loading options.
 pub(crate) struct Surroundings {
     pub(crate) name: String,
     pub(crate) folder: PathBuf,
-    /// References to what is not defined are taken.
+    /// Whether references to undefined objects are accepted.
     pub(crate) unchecked: bool,
-    /// Variables have their values.
+    /// Whether variables have been substituted.
     pub(crate) interpolated: bool,
 }
 
@@ -74,20 +75,20 @@ impl Project {
         self.local.is_some()
     }
 
-    /// References to what is not defined are taken.
+    /// Returns whether references to undefined objects are accepted.
     pub(crate) fn is_unchecked(&self) -> bool {
         self.local.as_ref().is_some_and(|local| local.unchecked)
     }
 
-    /// Variables have their values.
+    /// Returns whether variables have been substituted.
     pub(crate) fn is_interpolated(&self) -> bool {
         self.local.as_ref().is_none_or(|local| local.interpolated)
     }
 
-    /// Does something to every service. What goes wrong stops a stack, and on one machine only the service.
+    /// Applies `work` to every service. In a local project, an error is recorded for that service alone.
     ///
     /// # Errors
-    /// The first of a stack.
+    /// For a stack, the first error that `work` returns.
     pub(crate) fn for_services(&mut self, mut work: impl FnMut(&mut Node) -> Result<()>) -> Result<()> {
         let services = self.root.map_mut().and_then(|map| map.get_mut("services")).and_then(|all| all.node.map_mut());
         for (name, entry) in services.into_iter().flatten() {
@@ -102,8 +103,10 @@ impl Project {
         Ok(())
     }
 
+    /// Checks that no error was recorded for `service` during loading.
+    ///
     /// # Errors
-    /// Why a service cannot be made.
+    /// The recorded reason why the service cannot be created.
     pub(crate) fn refuse_known(&self, service: &str) -> Result<()> {
         self.refused.get(service).map_or(Ok(()), |reason| Err(Error::Whole(reason.clone())))
     }
@@ -114,7 +117,7 @@ impl Project {
         self.local.as_ref().map(|local| local.name.as_str()).unwrap_or_default()
     }
 
-    /// Services of the files that are left out since no chosen profile has them.
+    /// Returns the services that are disabled because none of their profiles is enabled.
     pub fn left_out(&self) -> impl Iterator<Item = &str> {
         self.left_out.iter().map(String::as_str)
     }
@@ -127,17 +130,17 @@ impl Project {
         &self.root
     }
 
-    /// A variable of the surroundings, `.env` included.
+    /// Looks up a variable in the project's environment, which includes `.env`.
     pub(crate) fn variable(&self, name: &str) -> Option<&String> {
         self.environment.get(name)
     }
 
-    /// Keys that are there and that a stack does not honour.
+    /// Returns the keys in the files that this kind of deployment ignores.
     pub fn ignored(&self) -> impl Iterator<Item = &str> {
         self.ignored.iter().map(String::as_str)
     }
 
-    /// Variables that were used and are not set.
+    /// Returns the variables that the files use but that are not set.
     pub fn unset(&self) -> impl Iterator<Item = &str> {
         self.unset.iter().map(String::as_str)
     }
@@ -147,7 +150,7 @@ impl Project {
         self.used.iter()
     }
 
-    /// Variables of the surroundings, `.env` included.
+    /// Returns the project's environment, which includes `.env`.
     #[must_use]
     pub fn environment(&self) -> &BTreeMap<String, String> {
         &self.environment
@@ -164,14 +167,15 @@ impl Project {
     }
 
     pub(crate) fn object(&self, section: &str, name: &str) -> Option<&Node> {
-        // A network or volume may be defined by its name alone, so null counts.
+        // A network or volume may be defined by its name alone, so a null value counts as a definition.
         self.root.get(section)?.map()?.get(name).map(|entry| &entry.node)
     }
 
-    /// A network, volume, secret or config that a service names; `None` where it needs no definition.
+    /// Looks up a network, volume, secret or config that a service refers to. Returns `None` if it is undefined and the
+    /// project is unchecked.
     ///
     /// # Errors
-    /// Nobody defines it.
+    /// The object is not defined.
     pub(crate) fn defined(&self, section: &str, name: &str, user: &Node) -> Result<Option<&Node>> {
         let found = self.object(section, name);
         if found.is_none() && !self.is_unchecked() {
@@ -182,21 +186,21 @@ impl Project {
         Ok(found)
     }
 
-    /// The profiles asked for, and those of services that are wanted by name.
+    /// Returns the `asked` profiles plus the profiles of the explicitly `enabled` services.
     pub(crate) fn profiles_with(&self, asked: &[String], enabled: &[String]) -> Vec<String> {
         let named = self.section("services").filter(|(name, _)| enabled.contains(name));
         let theirs = named.flat_map(|(_, service)| service.get("profiles").map_or(&[][..], Node::items));
         asked.iter().cloned().chain(theirs.filter_map(Node::as_text)).collect()
     }
 
-    /// All profiles that services name, once each.
+    /// Returns all profiles that the services declare.
     #[must_use]
     pub fn profiles(&self) -> BTreeSet<String> {
         let all = self.section("services").flat_map(|(_, node)| node.get("profiles").map_or(&[][..], Node::items));
         all.filter_map(Node::as_text).collect()
     }
 
-    /// Leaves out services whose profiles are not asked for.
+    /// Removes the services that have profiles, none of which is in `asked`.
     pub(crate) fn choose_profiles(&mut self, asked: &[String]) {
         let wanted = |node: &Node| {
             let profiles = node.get("profiles").map_or(&[][..], Node::items);
@@ -211,7 +215,8 @@ impl Project {
         self.left_out = left_out;
     }
 
-    /// Notes what a stack's services wait for and nobody defines: they start without it.
+    /// Records required `depends_on` entries that name undefined services as ignored keys. A stack's services start
+    /// without them.
     pub(crate) fn note_absent(&mut self) {
         let is_absent = |name: &String, node: &Node| {
             self.object("services", name).is_none()
@@ -235,15 +240,15 @@ impl Project {
         Ok(())
     }
 
-    /// Returns a service's dependencies; optional dependencies that are not there are left out.
+    /// Returns a service's dependencies, omitting optional ones that are undefined.
     ///
     /// # Errors
-    /// A service that is not there, or an unknown condition.
+    /// A required service is undefined, or a condition is unknown.
     pub(crate) fn dependencies(&self, name: &str) -> Result<Vec<Dependency>> {
         self.each_dependency(name).into_iter().collect()
     }
 
-    /// The same without those that make no sense.
+    /// Returns a service's valid dependencies and skips the invalid ones.
     pub(crate) fn known_dependencies(&self, name: &str) -> Vec<Dependency> {
         self.each_dependency(name).into_iter().flatten().collect()
     }
@@ -303,8 +308,8 @@ fn dependency(service: &str, node: &Node) -> Result<Dependency> {
     Ok(Dependency { service: service.to_owned(), condition, restart: node.flag("restart")?, required })
 }
 
-/// Services whose namespaces, volumes or names a service uses, which must be there before it, and whether it
-/// restarts with them: volumes outlive their container.
+/// Returns a service's implicit dependencies: the services whose namespaces, volumes or link names it uses. The flag
+/// tells whether it restarts with them, and is `false` for `volumes_from` because volumes outlive their container.
 fn sharing(service: &Node) -> Vec<(String, bool)> {
     let spaces = ["network_mode", "ipc", "pid"].into_iter().filter_map(|key| {
         let text = service.text_of(key);

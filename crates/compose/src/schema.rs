@@ -1,5 +1,5 @@
-//! The keys a compose file may have, what kind of value each takes, and who honours it.
-//! An unknown key is an error with its place and a guess at what was meant.
+//! Validates a compose file against the schema: the allowed keys, their value types, and the deployments that support
+//! them. An unknown key is reported with its position and a spelling suggestion.
 
 use crate::error::{Error, Result};
 use crate::schema_keys::ROOT;
@@ -7,17 +7,17 @@ use crate::shape::{Key, Purpose, Shape, Use};
 use crate::tree::{Node, Value};
 use std::collections::BTreeSet;
 
-/// Guesses below this likeness are no help.
+/// Minimum Jaro-Winkler similarity for a spelling suggestion.
 const LIKENESS_MIN: f64 = 0.75;
 
-/// Longer keys are no slip of the fingers, and comparing them takes long.
+/// Maximum length of a key that gets a spelling suggestion. Longer keys are not typos, and comparing them is slow.
 const GUESSED_BYTES_MAX: usize = 64;
 
-/// Checks a whole file and collects the keys that are ignored, as users write them
-/// (`build`, `deploy.resources.reservations.devices`).
+/// Validates a whole file and collects the ignored keys as dotted paths (`build`,
+/// `deploy.resources.reservations.devices`).
 ///
 /// # Errors
-/// The first unknown key or value of the wrong kind.
+/// The first unknown key or value of the wrong type.
 pub(crate) fn check(root: &Node, purpose: Purpose, ignored: &mut BTreeSet<String>) -> Result<()> {
     if root.map().is_none() {
         return Err(Error::at(&root.at, format!("top-level object must be a mapping, not {}", root.kind())));
@@ -76,7 +76,7 @@ fn table(node: &Node, keys: &[Key], path: &mut Vec<String>, found: &mut Found<'_
         if known.used.ignored_by(found.purpose) && !entry.node.is_null() {
             found.ignored.insert(shown(path));
             if known.used != Use::Unread {
-                // What is below an ignored key is not named on its own.
+                // Keys nested under an ignored key are not reported separately.
                 let mut below = Found { purpose: found.purpose, ignored: &mut BTreeSet::new() };
                 walk(&entry.node, &known.shape, path, &mut below)?;
             }
@@ -88,7 +88,7 @@ fn table(node: &Node, keys: &[Key], path: &mut Vec<String>, found: &mut Found<'_
     Ok(())
 }
 
-/// The path as users write it: below a service its own name says nothing.
+/// Formats a key path for the user, without the `services.NAME` prefix.
 fn shown(path: &[String]) -> String {
     let from = if path.first().is_some_and(|first| first == "services") { 2 } else { 0 };
     path.get(from..).unwrap_or_default().join(".")

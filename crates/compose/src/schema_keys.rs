@@ -1,4 +1,4 @@
-//! The compose specification's keys.
+//! The keys of the Compose Specification.
 
 use crate::shape::{Key, Shape, Type, Use};
 
@@ -6,7 +6,7 @@ const fn yes(name: &'static str, shape: Shape) -> Key {
     Key { name, shape, used: Use::Both }
 }
 
-/// A swarm has no use for it.
+/// Declares a key that local projects support and swarm stacks ignore.
 const fn no(name: &'static str, shape: Shape) -> Key {
     Key { name, shape, used: Use::Local }
 }

@@ -1,26 +1,26 @@
-//! The terms in which the schema describes a key.
+//! Types that describe the keys of the compose schema.
 
 /// The kind of value that a key takes.
 #[derive(Clone, Copy)]
 pub(crate) enum Shape {
     Any,
     Scalar,
-    /// A scalar that means something else than a text.
+    /// A scalar of a type other than string.
     Typed(Type),
-    /// A text or a list of texts.
+    /// A string or a list of strings.
     Words,
     List(&'static Shape),
     /// A list of `key=value` or a mapping of scalars.
     Pairs,
-    /// A mapping with these keys.
+    /// A mapping with a fixed set of keys.
     Table(&'static [Key]),
-    /// A mapping whose keys the user chooses.
+    /// A mapping with user-defined keys.
     Names(&'static Shape),
-    /// The first whose kind fits.
+    /// One of several shapes. The first that matches the value's kind applies.
     Either(&'static [Shape]),
 }
 
-/// The type of a scalar, however it is written.
+/// The schema type of a scalar, regardless of how it is written.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Type {
     Flag,
@@ -28,19 +28,19 @@ pub(crate) enum Type {
     Number,
     /// A size: `64m`.
     Bytes,
-    /// `1m30s`
+    /// A duration: `1m30s`.
     Duration,
     /// A file's mode: `0440`.
     Mode,
 }
 
-/// The kinds of deployment that honour a key.
+/// The kinds of deployment that support a key.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Use {
     Both,
-    /// Only what runs on one machine without a swarm.
+    /// Only local projects, which run on one host without a swarm.
     Local,
-    /// The same, and a stack does not even check what stands there, as the stock client.
+    /// Only local projects. Like the Docker CLI, a stack does not even validate the value.
     Unread,
     Nobody,
 }

@@ -1,16 +1,16 @@
-//! The short forms of ports, mounts and hosts, turned into the long ones.
+//! Expands the short syntax of ports, mounts and hosts into the long syntax.
 
 use crate::error::{Position, Result};
 use crate::shape::Purpose;
 use crate::tree::{Entry, Map, Node, Value};
 
-/// Ports that one short form may stand for.
+/// Number of port numbers, which bounds the range that one short-syntax entry can expand to.
 const PORTS_MAX: u32 = 65_536;
 
-/// `[[ip:]published:]target[/protocol]`, with ranges on both sides; or `host[/path]:target/https`.
+/// Expands `[[ip:]published:]target[/protocol]`, where both ports may be ranges, or `host[/path]:target/https`.
 ///
 /// # Errors
-/// Not a port.
+/// The port specification is invalid.
 pub(crate) fn ports(node: &Node, purpose: Purpose) -> Result<Vec<Node>> {
     let text = node.as_text().unwrap_or_default();
     let invalid = |why: &str| node.wrong(&format!("invalid port \"{text}\": {why}"));
@@ -33,11 +33,11 @@ pub(crate) fn ports(node: &Node, purpose: Purpose) -> Result<Vec<Node>> {
         return Err(invalid(&format!("Invalid proto: {protocol}")));
     }
     let (head, target) = ports.rsplit_once(':').unwrap_or(("", ports));
-    // What stands before the last colon of the head is an address.
+    // Everything before the last colon of `head` is the IP address.
     let (address, published) = head.rsplit_once(':').unwrap_or(("", head));
     let (first, last) = range(target).ok_or_else(|| invalid("Invalid containerPort"))?;
     let published = match published {
-        // Any port that is free.
+        // Any free port.
         "" | "0" => None,
         text => Some(range(text).ok_or_else(|| invalid("Invalid hostPort"))?),
     };
@@ -45,7 +45,7 @@ pub(crate) fn ports(node: &Node, purpose: Purpose) -> Result<Vec<Node>> {
     let mut free_choice = None;
     match published {
         None => pairs.extend((first..=last).map(|target| (target, 0))),
-        // One of them, whichever is free when the container starts.
+        // Uses whichever port of the range is free when the container starts.
         Some((from, to)) if first == last && from < to && purpose == Purpose::Local => {
             pairs.push((first, 0));
             free_choice = Some(format!("{from}-{to}"));
@@ -75,7 +75,7 @@ pub(crate) fn ports(node: &Node, purpose: Purpose) -> Result<Vec<Node>> {
     Ok(pairs.into_iter().map(long).collect())
 }
 
-/// A port, or the first and the last one of a range.
+/// Parses a port or a port range into its first and last port.
 pub(crate) fn range(text: &str) -> Option<(u32, u32)> {
     let (first, last) = text.split_once('-').unwrap_or((text, text));
     let port = |text: &str| text.parse::<u32>().ok().filter(|port| *port > 0 && *port < PORTS_MAX);
@@ -83,10 +83,10 @@ pub(crate) fn range(text: &str) -> Option<(u32, u32)> {
     (first <= last).then_some((first, last))
 }
 
-/// A port in the long form, once for each port of a published range.
+/// Expands a long-syntax port into one entry for each port of its published range.
 ///
 /// # Errors
-/// Not a port or a range.
+/// The value is not a port or a range.
 pub(crate) fn published_range(node: &Node) -> Result<Vec<Node>> {
     let Some(published) = node.get("published") else { return Ok(vec![node.clone()]) };
     let text = published.as_text().unwrap_or_default();
@@ -101,10 +101,10 @@ pub(crate) fn published_range(node: &Node) -> Result<Vec<Node>> {
     Ok((from..=to).map(one).collect())
 }
 
-/// `[source:]target[:options]`.
+/// Expands the mount syntax `[source:]target[:options]`.
 ///
 /// # Errors
-/// Empty parts or too many of them.
+/// A part is empty, or there are too many parts.
 pub(crate) fn mount(node: &Node) -> Result<Node> {
     let text = node.as_text().unwrap_or_default();
     let invalid = |why: &str| node.wrong(&format!("invalid spec: {text}: {why}"));
@@ -135,7 +135,7 @@ pub(crate) fn mount(node: &Node) -> Result<Node> {
             "shared" | "rshared" | "slave" | "rslave" | "private" | "rprivate" => {
                 bind.push(("propagation", Value::Text(option.into())));
             }
-            // The reference lets all others pass too, `rw` and `cached` among them.
+            // Docker also accepts all other options, including `rw` and `cached`.
             _ => {}
         }
     }
@@ -145,7 +145,7 @@ pub(crate) fn mount(node: &Node) -> Result<Node> {
     Ok(table(&node.at, fields))
 }
 
-/// `host[:container[:permissions]]`, where the container's part may be left out.
+/// Expands the device syntax `host[:container[:permissions]]`. The container path may be omitted.
 pub(crate) fn device(node: &Node) -> Node {
     let text = node.as_text().unwrap_or_default();
     let parts: Vec<&str> = text.split(':').collect();
@@ -160,7 +160,7 @@ pub(crate) fn device(node: &Node) -> Node {
     table(&node.at, fields.map(|(key, value)| (key, Value::Text(value.to_owned()))).into())
 }
 
-/// Hosts in any form as `name:address` texts, one for each address.
+/// Normalizes `extra_hosts` in any syntax to `name:address` strings, one per address.
 pub(crate) fn hosts(node: &Node) -> Vec<Node> {
     match &node.value {
         Value::List(items) => items
@@ -172,7 +172,7 @@ pub(crate) fn hosts(node: &Node) -> Vec<Node> {
                     _ => text.split_once(':'),
                 };
                 let Some((name, addresses)) = split else { return vec![item.clone()] };
-                // A variable that still has its name may have a comma in its default.
+                // An unsubstituted variable may have a comma in its default value.
                 let one = |address: &str| Node::text(&item.at, format!("{name}:{}", address.trim_matches(['[', ']'])));
                 if text.contains('$') { vec![one(addresses)] } else { addresses.split(',').map(one).collect() }
             })
@@ -188,7 +188,7 @@ pub(crate) fn hosts(node: &Node) -> Vec<Node> {
     }
 }
 
-/// A mapping of fixed keys.
+/// Builds a mapping node from key-value pairs.
 pub(crate) fn table(at: &Position, fields: Vec<(&str, Value)>) -> Node {
     let entry = |value| Entry { key_at: at.clone(), node: Node::new(at, value) };
     let map: Map = fields.into_iter().map(|(key, value)| (key.to_owned(), entry(value))).collect();

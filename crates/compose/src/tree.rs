@@ -1,10 +1,10 @@
-//! A YAML document as a tree in which every value knows where it was written.
+//! A YAML document tree in which every value records its source position.
 
 use crate::error::{Error, Position, Result};
 use serde_json::Value as Json;
 use std::collections::BTreeMap;
 
-/// Keys sorted, so that the same file always gives the same objects.
+/// A YAML mapping. Keys are sorted, so the same file always produces the same objects.
 pub(crate) type Map = BTreeMap<String, Entry>;
 
 /// One key of a mapping with its value.
@@ -21,14 +21,14 @@ pub(crate) struct Node {
     pub(crate) merge: Merge,
 }
 
-/// How a value acts on the one it meets in an earlier file.
+/// How a value is merged with the corresponding value of an earlier file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) enum Merge {
     #[default]
     Together,
-    /// `!override`: takes its place.
+    /// `!override`: replaces the earlier value.
     Replace,
-    /// `!reset`: takes it away.
+    /// `!reset`: removes the earlier value.
     Reset,
 }
 
@@ -65,7 +65,7 @@ impl Node {
         Self::new(at, Value::Text(text.into()))
     }
 
-    /// The value of a key, unless it is null.
+    /// Returns the value of a key, or `None` if it is missing or null.
     pub(crate) fn get(&self, key: &str) -> Option<&Node> {
         self.map().and_then(|map| map.get(key)).map(|entry| &entry.node).filter(|node| !node.is_null())
     }
@@ -84,7 +84,7 @@ impl Node {
         }
     }
 
-    /// The items of a list; nothing for everything else.
+    /// Returns the items of a list. Empty for any other kind of value.
     pub(crate) fn items(&self) -> &[Node] {
         match &self.value {
             Value::List(items) => items,
@@ -92,7 +92,7 @@ impl Node {
         }
     }
 
-    /// The keys and values of a mapping; nothing for everything else.
+    /// Returns the keys and values of a mapping. Empty for any other kind of value.
     pub(crate) fn entries(&self) -> impl Iterator<Item = (&String, &Node)> {
         self.map().into_iter().flatten().map(|(key, entry)| (key, &entry.node))
     }
@@ -105,7 +105,7 @@ impl Node {
         !matches!(self.value, Value::List(_) | Value::Map(_))
     }
 
-    /// A scalar as text; `None` for null, lists and mappings.
+    /// Returns a scalar as a string, or `None` for null, lists and mappings.
     pub(crate) fn as_text(&self) -> Option<String> {
         match &self.value {
             Value::Bool(flag) => Some(flag.to_string()),
@@ -116,13 +116,15 @@ impl Node {
         }
     }
 
-    /// Text of a key, empty when it is missing.
+    /// Returns the value of a key as a string, which is empty if the key is missing.
     pub(crate) fn text_of(&self, key: &str) -> String {
         self.get(key).and_then(Node::as_text).unwrap_or_default()
     }
 
+    /// Returns the value as an integer.
+    ///
     /// # Errors
-    /// Not a whole number.
+    /// The value is not an integer.
     pub(crate) fn as_int(&self) -> Result<i64> {
         match &self.value {
             Value::Int(number) => Ok(*number),
@@ -135,14 +137,18 @@ impl Node {
         }
     }
 
+    /// Returns the value as an unsigned integer.
+    ///
     /// # Errors
-    /// Not a whole number from 0 up.
+    /// The value is negative or not an integer.
     pub(crate) fn as_count(&self) -> Result<u64> {
         u64::try_from(self.as_int()?).map_err(|_| self.wrong("a number below zero makes no sense here"))
     }
 
+    /// Returns the value as a float.
+    ///
     /// # Errors
-    /// Not a number.
+    /// The value is not a finite number.
     pub(crate) fn as_float(&self) -> Result<f64> {
         let number = match &self.value {
             Value::Int(number) => Some(*number as f64),
@@ -153,8 +159,10 @@ impl Node {
         number.filter(|n: &f64| n.is_finite()).ok_or_else(|| self.wrong("a number is expected here"))
     }
 
+    /// Returns the value as a boolean.
+    ///
     /// # Errors
-    /// Neither true nor false in any of YAML's words.
+    /// The value is not one of YAML's spellings of true or false.
     pub(crate) fn as_bool(&self) -> Result<bool> {
         let word = self.as_text().unwrap_or_default().to_ascii_lowercase();
         match word.as_str() {
@@ -164,7 +172,7 @@ impl Node {
         }
     }
 
-    /// A key's flag; false when it is missing.
+    /// Returns the boolean value of a key, or `false` if the key is missing.
     pub(crate) fn flag(&self, key: &str) -> Result<bool> {
         self.get(key).map_or(Ok(false), Node::as_bool)
     }
@@ -173,7 +181,7 @@ impl Node {
         Error::at(&self.at, message)
     }
 
-    /// A word for error messages.
+    /// Names the kind of value, for error messages.
     pub(crate) fn kind(&self) -> &'static str {
         match &self.value {
             Value::Null => "nothing",
@@ -198,7 +206,7 @@ impl Node {
     }
 }
 
-/// As Go prints it, since that is what the same file gives elsewhere.
+/// Formats a float as Go does, so that a file gives the same result as with Docker.
 fn float_text(number: f64) -> String {
     let size = number.abs();
     if size != 0.0 && !(1e-4..1e21).contains(&size) {
@@ -210,8 +218,7 @@ fn float_text(number: f64) -> String {
     number.to_string()
 }
 
-/// Parses an unquoted scalar. Octal with a leading zero is a number, as modes are written (`0440`); `yes` and `no`
-/// are texts.
+/// Parses an unquoted scalar. A leading zero means octal, as in file modes (`0440`). `yes` and `no` stay strings.
 pub(crate) fn plain(text: &str) -> Value {
     match text {
         "" | "~" | "null" | "Null" | "NULL" => return Value::Null,

@@ -1,12 +1,12 @@
-//! Values in the types that the specification gives them, however they were written: `"true"` and `true`, `64m` and
-//! `67108864` are one value for who compares services, and one type for programs that read what is printed.
+//! Converts values to the types that the Compose Specification gives them. `"true"` and `true`, or `64m` and
+//! `67108864`, then compare equal and are printed with one type.
 
 use crate::schema::fits;
 use crate::shape::{Shape, Type};
 use crate::tree::{Node, Value};
 use crate::units;
 
-/// Gives every value of a canonical tree its type. What makes no sense stays as it is written.
+/// Converts every value of a canonical tree to its schema type. Invalid values stay as written.
 pub(crate) fn settle(node: &mut Node, shape: &Shape) {
     match shape {
         Shape::Any => {}

@@ -1,32 +1,32 @@
-//! Durations, sizes and CPUs as users write them.
+//! Parses the durations, sizes and CPU counts of compose files.
 
 use crate::error::Result;
 use crate::tree::{Node, Value};
 use skep_units::{duration, size};
 
-/// `1h30m`, `100ms`, `2d`: nanoseconds.
+/// Parses a duration such as `1h30m`, `100ms` or `2d` into nanoseconds.
 ///
 /// # Errors
-/// Not a duration.
+/// The value is not a duration.
 pub(crate) fn duration_ns(node: &Node) -> Result<i64> {
     let text = node.as_text().unwrap_or_default();
     duration::parse_ns_with_days(&text)
         .ok_or_else(|| node.wrong(&format!("\"{text}\" is not a duration such as 10s or 1m30s")))
 }
 
-/// `64m`, `1.5g`, `512`: bytes, in binary units.
+/// Parses a size such as `64m`, `1.5g` or `512` into bytes, using binary units.
 ///
 /// # Errors
-/// Not a size.
+/// The value is not a size.
 pub(crate) fn bytes(node: &Node) -> Result<i64> {
     let text = node.as_text().unwrap_or_default();
     size::parse(&text).ok_or_else(|| node.wrong(&format!("\"{text}\" is not a size such as 64m or 1.5g")))
 }
 
-/// `0.5` CPUs in billionths.
+/// Parses a CPU count such as `0.5` into billionths of a CPU.
 ///
 /// # Errors
-/// Not a number, or below zero.
+/// The value is negative or not a number.
 pub(crate) fn nano_cpus(node: &Node) -> Result<i64> {
     let cpus = node.as_float()?;
     if !(0.0..1e9).contains(&cpus) {
@@ -35,10 +35,10 @@ pub(crate) fn nano_cpus(node: &Node) -> Result<i64> {
     Ok((cpus * 1e9).round() as i64)
 }
 
-/// A file mode: octal when quoted (`"0440"`), a number otherwise (YAML reads `0440` as octal).
+/// Parses a file mode. A quoted value (`"0440"`) is octal; an unquoted one is a YAML number, so `0440` is octal too.
 ///
 /// # Errors
-/// Not a mode.
+/// The value is not a file mode.
 pub(crate) fn file_mode(node: &Node) -> Result<u32> {
     let mode = match &node.value {
         Value::Text(text) => i64::from_str_radix(text.trim_start_matches("0o"), 8).ok(),

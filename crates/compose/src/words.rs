@@ -1,5 +1,5 @@
-//! Words of a command that is given as one text, as `docker compose` takes it apart: a `#` is a letter like others,
-//! and the words end where a shell would begin something else. Shells, and `docker stack` with them, have other rules.
+//! Splits a command string into words as `docker compose` does: `#` is an ordinary character, and splitting stops at
+//! the first shell operator. Shells and `docker stack` follow different rules.
 
 /// The quoting around a character.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -7,11 +7,11 @@ enum Within {
     Nothing,
     SingleQuotes,
     DoubleQuotes,
-    /// Kept as it is, with its spaces, up to this letter.
+    /// Inside a command substitution, which is kept verbatim, including spaces, up to this closing character.
     Substitution(char),
 }
 
-/// `None` where a quote or a parenthesis has no other half.
+/// Splits a command line into words. Returns `None` if a quote or parenthesis is unbalanced.
 pub(crate) fn split(line: &str) -> Option<Vec<String>> {
     let mut words = Vec::new();
     let mut word: Option<String> = None;
@@ -46,7 +46,7 @@ pub(crate) fn split(line: &str) -> Option<Vec<String>> {
                 begin
             }
             (Within::Nothing, operator @ (';' | '&' | '|' | '<' | '>')) => {
-                // The number of what would be redirected is no word.
+                // The file descriptor number of a redirection is not a word.
                 let is_number = |word: &String| operator == '>' && word.starts_with(|c: char| c.is_ascii_digit());
                 words.extend(word.filter(|word| !is_number(word)));
                 return Some(words);

@@ -1,5 +1,5 @@
-//! Text to trees, within limits: depth, number of values and bytes are counted after
-//! aliases are expanded, so that a small file cannot become a large one.
+//! Parses YAML into trees. The limits on depth, value count and size apply after aliases are expanded, so a small file
+//! cannot expand into a huge one.
 
 use crate::error::{Error, Position, Result};
 use crate::tree::{Entry, Map, Merge, Node, Value, plain};
@@ -8,25 +8,25 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Bytes of one compose file.
+/// Maximum size of one compose file in bytes.
 pub const FILE_BYTES_MAX: usize = 4 << 20;
-/// Bytes that are read again at most because of tabs between brackets.
+/// Maximum total bytes to parse again after replacing tabs in flow collections.
 const READ_BYTES_MAX: usize = FILE_BYTES_MAX;
-/// A tag more like `!reset` or `!override` than this was meant to be one of them.
+/// An unknown tag at least this similar to `!reset` or `!override` is rejected as a typo.
 const TAG_LIKENESS_MIN: f64 = 0.85;
-/// Longer tags are no slip of the fingers.
+/// Maximum length of a tag that is checked for typos.
 const TAG_BYTES_MAX: usize = 16;
-/// Mappings and lists inside each other.
+/// Maximum nesting depth of mappings and lists.
 const DEPTH_MAX: usize = 64;
-/// Values of one file, those behind aliases counted each time.
+/// Maximum number of values in one file, counting every use of an alias.
 const VALUES_MAX: usize = 200_000;
-/// Bytes of all texts of one file, those behind aliases counted each time.
+/// Maximum total bytes of the strings in one file, counting every use of an alias.
 const TEXT_BYTES_MAX: usize = 16 << 20;
 
-/// The documents of a file.
+/// Parses the YAML documents of a file.
 ///
 /// # Errors
-/// Malformed or too large, with file, line and column.
+/// The file is malformed or too large. The error gives the file, line and column.
 pub(crate) fn parse(file: &str, text: &str) -> Result<Vec<Node>> {
     if text.len() > FILE_BYTES_MAX {
         return Err(Error::TooLarge { path: file.to_owned(), limit: FILE_BYTES_MAX });
@@ -44,8 +44,8 @@ pub(crate) fn parse(file: &str, text: &str) -> Result<Vec<Node>> {
     }
 }
 
-/// Between brackets lines may begin with tabs, as in other parsers; there they mean no more than a space. `None` where
-/// the line is not between brackets. Columns stay.
+/// Replaces leading tabs with spaces in the flow collection (`[...]` or `{...}`) at `line`, because other parsers
+/// accept tabs there. Column numbers are preserved. Returns `None` if the line is not in a flow collection.
 fn without_tabs(text: &str, line: usize) -> Option<String> {
     let lines: Vec<&str> = text.split_inclusive('\n').collect();
     let (before, rest) = lines.split_at_checked(line.checked_sub(1)?)?;
@@ -69,7 +69,7 @@ fn without_tabs(text: &str, line: usize) -> Option<String> {
         done += 1;
     }
     spaced.extend(rest[done..].iter().copied());
-    // The same text would be read again and again.
+    // Unchanged text would be parsed again in an endless loop.
     (spaced != text).then_some(spaced)
 }
 
@@ -91,7 +91,7 @@ struct Builder {
     bytes: usize,
 }
 
-/// A list or mapping whose end has not come yet.
+/// A list or mapping that is still being parsed.
 struct Open {
     at: Position,
     anchor: usize,
@@ -106,7 +106,7 @@ enum Content {
 }
 
 impl Builder {
-    /// Takes a whole text. With the error comes its place where it is a tab that begins a line.
+    /// Parses a whole text. If a tab in the indentation caused the error, its position is returned too.
     fn read(&mut self, text: &str) -> std::result::Result<(), (Error, Option<Marker>)> {
         for event in Parser::new_from_str(text) {
             let (event, span) = event.map_err(|error| {
@@ -140,7 +140,7 @@ impl Builder {
                     return Err(Error::at(&at, "this alias stands inside the value it repeats"));
                 };
                 let size = *size;
-                // Counted before it is copied.
+                // Check the limits before copying the value.
                 self.count(size, &at)?;
                 match self.anchors.get(&anchor).cloned() {
                     Some((node, size)) => self.finish(node, size, 0, false),
@@ -187,14 +187,14 @@ impl Builder {
         self.finish(Node { at: open.at, value, merge: open.merge }, open.size, open.anchor, false)
     }
 
-    /// Hands a value to what is open around it.
+    /// Adds a finished value to the enclosing list or mapping, or to the documents if there is none.
     fn finish(&mut self, node: Node, size: Size, anchor: usize, count: bool) -> Result<()> {
         if count {
             self.count(size, &node.at)?;
         }
         if anchor > 0 {
             self.anchors.insert(anchor, (node.clone(), size));
-            // The copy under the anchor is memory too.
+            // The copy stored for the anchor also uses memory.
             self.count(size, &node.at)?;
         }
         let Some(open) = self.open.last_mut() else {
@@ -240,7 +240,7 @@ impl Builder {
 
     fn syntax(&self, error: &ScanError, text: &str) -> Error {
         let position = self.position(error.marker());
-        // The scanner may notice it only one line later, or stop one line before it.
+        // The scanner may report a tab one line late or one line early.
         let near = || text.lines().enumerate().skip(position.line.saturating_sub(2)).take(3);
         let tab = near().find_map(|(index, line)| {
             let indentation = &line[..line.len() - line.trim_start().len()];
@@ -273,7 +273,7 @@ fn insert(map: &mut Map, name: String, key_at: Position, node: Node) -> Result<(
     Ok(())
 }
 
-/// The mappings that `<<` names; the first one wins.
+/// Returns the mappings that a `<<` merge key refers to. Earlier ones take precedence.
 fn merge_sources(node: Node) -> Result<Vec<Node>> {
     let at = node.at.clone();
     let sources = match node.value {
@@ -286,7 +286,7 @@ fn merge_sources(node: Node) -> Result<Vec<Node>> {
     }
 }
 
-/// Tags of other programs say nothing here.
+/// Returns the merge mode for a tag. Unknown tags are ignored unless they look like a typo of `!reset` or `!override`.
 fn merge_tag(tag: &Tag, at: &Position) -> Result<Merge> {
     let resembles = |known: &str| strsim::jaro_winkler(&tag.suffix().to_ascii_lowercase(), known) >= TAG_LIKENESS_MIN;
     match (tag.handle(), tag.suffix()) {

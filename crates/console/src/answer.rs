@@ -1,4 +1,4 @@
-//! Answers, and refusals as the API words them.
+//! Helpers for HTTP responses, and errors in the Docker API's JSON format.
 
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
@@ -11,7 +11,7 @@ use skep_json::json;
 use std::io;
 use std::time::Duration;
 
-/// Time for a body that is read whole.
+/// Timeout for reading a whole body.
 const BODY_MAX: Duration = Duration::from_secs(60);
 
 pub(crate) type Body = UnsyncBoxBody<Bytes, io::Error>;
@@ -26,7 +26,7 @@ pub(crate) fn refuse<T>(status: StatusCode, message: &str) -> Reply<T> {
 }
 
 impl Refusal {
-    /// The daemon, or a command, could not be asked.
+    /// Creates a 502 error for a failure to reach the daemon or to run a command.
     pub(crate) fn gateway(error: impl std::fmt::Display) -> Self {
         Self(StatusCode::BAD_GATEWAY, format!("{error:#}"))
     }

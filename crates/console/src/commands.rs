@@ -1,4 +1,4 @@
-//! Runs the few commands whose work is the client's and not the API's, so that the console does as they do.
+//! Runs the few CLI commands whose logic lives in the client rather than the API, so the console behaves like the CLI.
 
 use crate::answer::{Refusal, Reply, refuse};
 use crate::users::Role;
@@ -11,19 +11,19 @@ use std::process::Stdio;
 use std::time::Duration;
 use tokio::sync::Semaphore;
 
-/// A deployment waits for the services that others depend on.
+/// Timeout for a command. It is long because a deployment waits for the services that others depend on.
 const COMMAND_MAX: Duration = Duration::from_secs(900);
 static RUNNING: Semaphore = Semaphore::const_new(4);
 
-/// This program, with the flags that choose its daemon.
+/// The path of the skep binary, and the flags that select its daemon.
 #[derive(Debug, Clone)]
 pub struct Program {
     pub path: PathBuf,
     pub flags: Vec<OsString>,
 }
 
-/// Returns a verb's words, and the role that it needs. A compose file can read the machine's files, so comparing
-/// one is not mere looking.
+/// Returns the CLI arguments for a verb and the role that it requires. `diff` is not treated as read-only, because a
+/// compose file can read files on the host.
 fn words(verb: &str, given: &Value) -> Option<(Vec<String>, Role)> {
     let text = |key: &str| given[key].as_str().unwrap_or_default();
     let image = format!("--image={}", text("image"));
@@ -40,7 +40,8 @@ fn words(verb: &str, given: &Value) -> Option<(Vec<String>, Role)> {
 }
 
 impl Program {
-    /// Runs in a folder that has nothing but the dropped file. It goes on when the browser leaves.
+    /// Runs a command in a temporary directory that holds only the uploaded compose file. The command continues if the
+    /// browser disconnects.
     pub(crate) async fn run(&self, verb: &str, given: &Value, role: Role) -> Reply<Value> {
         let Some((words, needed)) = words(verb, given) else { return refuse(StatusCode::NOT_FOUND, "no such command") };
         if needed == Role::Change && role != Role::Change {
@@ -49,7 +50,7 @@ impl Program {
         let Ok(place) = RUNNING.try_acquire() else {
             return refuse(StatusCode::TOO_MANY_REQUESTS, "four commands are running: try again when one has ended");
         };
-        // In memory where there is such a place: the file may have passwords in it.
+        // Prefer a tmpfs, because the file may contain passwords.
         let folder = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).map_err(Refusal::gateway)?;
         let file = tempfile::NamedTempFile::new_in(&folder).map_err(Refusal::gateway)?;
         std::fs::write(&file, given["file"].as_str().unwrap_or_default()).map_err(Refusal::gateway)?;

@@ -10,9 +10,9 @@ use serde_json::Value;
 use std::sync::{Mutex, PoisonError};
 use tokio::io::{AsyncRead, AsyncWrite};
 
-/// Connections that are kept: over SSH a new one takes a second.
+/// Maximum number of pooled connections. Opening a new one over SSH takes a second.
 const KEPT_MAX: usize = 16;
-/// The tasks of a large swarm.
+/// Maximum size of a buffered response, enough for the task list of a large swarm.
 const ANSWER_BYTES_MAX: usize = 256 << 20;
 
 pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
@@ -31,7 +31,8 @@ impl Daemon {
         Self { dial, kept: Mutex::default() }
     }
 
-    /// Sends a request with none of the browser's headers. With `upgrades` it asks for a two-way stream.
+    /// Sends a request to the daemon without any of the browser's headers. With `upgrades`, requests a bidirectional
+    /// stream.
     pub(crate) async fn send(
         &self,
         method: Method,
@@ -50,7 +51,7 @@ impl Daemon {
             None => {
                 let stream = TokioIo::new((self.dial)().await.map_err(Refusal::gateway)?);
                 let (sender, connection) = handshake(stream).await.map_err(Refusal::gateway)?;
-                // Its failure reaches the request that it breaks.
+                // A connection error is reported through the request that it affects.
                 tokio::spawn(connection.with_upgrades());
                 sender
             }
@@ -74,7 +75,7 @@ impl Daemon {
     }
 }
 
-/// Reads an answer; the daemon's refusal becomes ours.
+/// Reads a JSON response. An error status from the daemon becomes a console error.
 pub(crate) async fn json(answer: Response<Incoming>) -> Reply<Value> {
     let status = own_status(answer.status());
     let value: Value =
@@ -86,7 +87,7 @@ pub(crate) async fn json(answer: Response<Incoming>) -> Reply<Value> {
     }
 }
 
-/// The page takes 401 for the end of its session.
+/// Maps the daemon's 401 to 403, because the page treats 401 as the end of its session.
 pub(crate) fn own_status(status: StatusCode) -> StatusCode {
     if status == StatusCode::UNAUTHORIZED { StatusCode::FORBIDDEN } else { status }
 }

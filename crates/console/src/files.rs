@@ -1,10 +1,10 @@
-//! The console's own files, from inside the program.
+//! The console's static files, embedded in the binary.
 
 use crate::answer::{Answer, full, typed};
 use crate::sessions::random_text;
 use http::{HeaderValue, header};
 
-/// By path, compressed by gzip, which every browser takes.
+/// The embedded files by path. They are compressed with gzip, which every browser accepts.
 const FILES: &[(&str, &[u8])] = include!(concat!(env!("OUT_DIR"), "/files.rs"));
 const INDEX: &str = include_str!("../web/index.html");
 
@@ -24,7 +24,8 @@ pub(crate) fn find(path: &str) -> Option<Answer> {
     Some(answer)
 }
 
-/// The nonce is for the style sheets that the terminal writes. Trusted types make it an error to use text as markup.
+/// Returns the index page with its content security policy. The nonce allows the style sheets that the terminal
+/// generates, and Trusted Types prevent text from being used as markup.
 fn index() -> Option<Answer> {
     let nonce = random_text();
     let policy = format!(

@@ -1,7 +1,7 @@
-//! The web console: the pages in `web/`, and logins and roles in front of a daemon's API.
+//! The web console: serves the pages in `web/` and puts logins and roles in front of a daemon's API.
 //!
-//! A session is a token that the page sends in a header. There is no cookie, so no other site can make a browser
-//! act, and no other port of the same host learns the token.
+//! A session is a token that the page sends in a header. Without a cookie, cross-site request forgery is impossible and
+//! other ports of the same host never see the token.
 
 mod answer;
 mod commands;

@@ -1,4 +1,4 @@
-//! Listens: on the loopback for whoever has the link, or anywhere with TLS for named users.
+//! The console's listener: either on loopback with a one-time link, or on any address with TLS and named users.
 
 use crate::commands::Program;
 use crate::daemon::{Daemon, Dial, Stream};
@@ -22,18 +22,18 @@ use tokio::sync::Semaphore;
 use tokio_rustls::TlsAcceptor;
 
 const CONNECTIONS_MAX: usize = 512;
-/// Time for a connection to show a session; a browser opens another when it needs one.
+/// Time within which a connection must present a session token, or it is closed. A browser reconnects when it needs to.
 const STRANGER_MAX: Duration = Duration::from_secs(30);
 const PING_PERIOD: Duration = Duration::from_secs(30);
-/// Pause between two looks at the files of users and of the certificate.
+/// Interval between reloads of the users file and the certificate.
 const LOOK_PERIOD: Duration = Duration::from_secs(2);
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 #[derive(Debug)]
 pub enum Access {
-    /// 0 takes a free port.
+    /// Loopback access through a one-time link. Port 0 picks a free port.
     Link { port: u16 },
-    /// A missing certificate is made, self-signed.
+    /// TLS access for named users. A self-signed certificate is generated if the file is missing.
     Users { address: String, certificate: PathBuf, users: PathBuf },
 }
 
@@ -41,7 +41,7 @@ pub struct Console {
     listener: TcpListener,
     site: Arc<Site>,
     certificate: Option<Certificate>,
-    /// Where people find it.
+    /// The URL at which users open the console.
     pub url: String,
 }
 
@@ -76,10 +76,10 @@ impl Certificate {
 }
 
 impl Console {
-    /// `tell` writes a line of the log.
+    /// Binds the console's listener. `tell` writes a log line.
     ///
     /// # Errors
-    /// The address is taken, or a file is malformed.
+    /// The address is in use, or a file is malformed.
     pub async fn bind(access: Access, dial: Dial, program: Program, tell: fn(&str)) -> Result<Self> {
         let (address, certificate, users) = match access {
             Access::Link { port } => (format!("127.0.0.1:{port}"), None, None),
@@ -124,7 +124,8 @@ impl Console {
         }
     }
 
-    /// A malformed file of users lets nobody in; a malformed certificate leaves the last one in use.
+    /// Reloads the users file and the certificate. A malformed users file locks everyone out; a malformed certificate
+    /// leaves the previous one in use.
     fn look_at_files(&mut self) -> Result<()> {
         let users = self.site.users.as_deref().map_or(Ok(Vec::new()), users::read);
         self.site.sessions().sweep(users.as_deref().unwrap_or_default(), Instant::now());

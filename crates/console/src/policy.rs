@@ -1,9 +1,10 @@
-//! Decides which requests pass, and hides values that may be secret; pure.
+//! Pure functions that authorize requests and redact values that may be secret.
 
 use http::{HeaderMap, Method, header};
 use serde_json::Value;
 
-/// All that the role `look` may ask of the API; `*` is one name. It gets no token, file or terminal.
+/// The API paths that the read-only role `look` may request; `*` matches one name. None of them exposes a token, file
+/// or terminal.
 const LOOKS: [&str; 24] = [
     "info",
     "events",
@@ -32,7 +33,7 @@ const LOOKS: [&str; 24] = [
 ];
 const HIDDEN: &str = "(hidden)";
 
-/// `path` is the API's, without its first slash.
+/// Returns whether the read-only role may send this request. `path` is the API path without its leading slash.
 pub(crate) fn only_looks(method: &Method, path: &str) -> bool {
     let is_name = |word: &str| {
         word.starts_with(|first: char| first.is_ascii_alphanumeric())
@@ -48,7 +49,7 @@ pub(crate) fn only_looks(method: &Method, path: &str) -> bool {
     method == Method::GET && LOOKS.iter().any(matches)
 }
 
-/// Whether an answer goes on for long. None of these has settings in it.
+/// Returns whether `path` has a streaming response. Such responses contain no settings to redact.
 pub(crate) fn is_stream(path: &str) -> bool {
     match path.split('/').collect::<Vec<_>>()[..] {
         ["events"] | ["skep", "changes"] => true,
@@ -57,7 +58,7 @@ pub(crate) fn is_stream(path: &str) -> bool {
     }
 }
 
-/// Hides the values of variables, the content of configs, and the options of drivers, which hold passwords.
+/// Redacts environment variable values, config contents and driver options, which may hold passwords.
 pub(crate) fn hide(value: &mut Value) {
     match value {
         Value::Array(items) => items.iter_mut().for_each(hide),
@@ -87,7 +88,7 @@ fn hide_values(map: &mut Value) {
     map.as_object_mut().into_iter().flatten().for_each(|(_, value)| *value = HIDDEN.into());
 }
 
-/// Whether a browser says that another site has caused a request. Following a link to the first page is fine.
+/// Returns whether the browser's headers mark a request as cross-site. Following a link to the index page is allowed.
 pub(crate) fn is_foreign(headers: &HeaderMap, host: &str, path: &str) -> bool {
     let text = |name: &str| headers.get(name).map(|value| value.to_str().unwrap_or("?"));
     let is_link = path == "/" && text("sec-fetch-mode") == Some("navigate");
@@ -98,7 +99,8 @@ pub(crate) fn is_foreign(headers: &HeaderMap, host: &str, path: &str) -> bool {
     }
 }
 
-/// Whether a `Host` is the loopback. Another name that leads here was pointed here by another site.
+/// Returns whether a `Host` header names the loopback interface. Any other name that resolves here indicates DNS
+/// rebinding.
 pub(crate) fn is_loopback(host: &str) -> bool {
     ["127.0.0.1", "localhost", "[::1]"].contains(&host.rsplit_once(':').map_or(host, |(name, _)| name))
 }

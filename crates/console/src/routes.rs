@@ -1,4 +1,4 @@
-//! Answers one request of a browser.
+//! Routes and handles the browser's requests.
 
 use crate::answer::{self, Answer, Refusal, Reply, full, pieces, refuse, streamed};
 use crate::commands::Program;
@@ -19,10 +19,10 @@ use std::time::Instant;
 use tokio::sync::Semaphore;
 
 const LOGIN_BYTES_MAX: usize = 8 << 10;
-/// A compose file, a spec, or text pasted into a terminal.
+/// Maximum size of a request body: a compose file, a spec, or text pasted into a terminal.
 const BODY_BYTES_MAX: usize = 8 << 20;
 const TAR_BLOCK: u64 = 512;
-/// A hash takes 19 MiB and a processor.
+/// Allows one password hash at a time, because each takes 19 MiB and a whole CPU.
 static HASHING: Semaphore = Semaphore::const_new(1);
 const HEADERS: [(&str, &str); 6] = [
     ("content-security-policy", "default-src 'none'; frame-ancestors 'none'; sandbox"),
@@ -36,13 +36,13 @@ const HEADERS: [(&str, &str); 6] = [
 pub(crate) struct Site {
     pub(crate) daemon: Daemon,
     pub(crate) program: Program,
-    /// The file of users; `None` on the loopback.
+    /// The path of the users file. `None` in loopback mode.
     pub(crate) users: Option<PathBuf>,
     /// Digest of the one-time link's key, until it is used.
     pub(crate) key: Mutex<Option<[u8; 32]>>,
     pub(crate) sessions: Mutex<Sessions>,
     pub(crate) terminals: Terminals,
-    /// Writes a line of the log.
+    /// Writes a log line.
     pub(crate) tell: fn(&str),
 }
 
@@ -128,7 +128,7 @@ impl Site {
                 }
                 let turn = HASHING.acquire().await;
                 let verify = move || (users::verify(users::read(&path).unwrap_or_default(), &name, &password), turn).0;
-                // A name that is none may be a password in the wrong field, so it is not logged.
+                // An unknown user name may be a password typed in the wrong field, so it is not logged.
                 let Some(user) = tokio::task::spawn_blocking(verify).await.map_err(Refusal::gateway)? else {
                     (self.tell)(&format!("a login from {from} failed"));
                     return refuse(StatusCode::FORBIDDEN, "the name or the password is wrong");
@@ -159,7 +159,7 @@ impl Site {
         Ok(answer)
     }
 
-    /// Puts the body into a container's folder `path`, as the file `name`.
+    /// Writes the request body to a container. The query gives the directory (`path`) and the file name (`name`).
     async fn upload(&self, container: &str, request: Request<Incoming>) -> Reply<()> {
         let query = request.uri().query().unwrap_or_default().to_owned();
         let name = url::form_urlencoded::parse(query.as_bytes()).find(|(key, _)| key == "name").unwrap_or_default().1;
@@ -172,7 +172,7 @@ impl Site {
         header.set_uid(0);
         header.set_gid(0);
         header.set_mtime(skep_os::now().as_secs().unsigned_abs());
-        // Only the header is built here; the content passes through.
+        // Only the tar header is built here; the content is streamed.
         start.append_data(&mut header, &*name, std::io::empty()).map_err(Refusal::gateway)?;
         let end = vec![0; (size.next_multiple_of(TAR_BLOCK) - size + 2 * TAR_BLOCK) as usize];
         let [start, end] = [start.get_ref().clone(), end].map(|bytes| stream::iter([Ok(bytes.into())]));

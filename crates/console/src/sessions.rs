@@ -1,4 +1,4 @@
-//! Sessions, and the pause after wrong passwords. Time is an argument.
+//! Login sessions and rate limiting of failed logins. The current time is passed in as an argument.
 
 use crate::users::{Role, User};
 use sha2::{Digest, Sha256};
@@ -8,9 +8,9 @@ use std::time::{Duration, Instant};
 use tokio_util::sync::CancellationToken;
 
 const LIFE: Duration = Duration::from_secs(12 * 3600);
-/// The oldest session ends when there are more.
+/// Maximum number of sessions. At the limit, a new session ends the oldest one.
 const SESSIONS_MAX: usize = 1024;
-/// Wrong passwords that one address may try within `FAILURES_KEPT`.
+/// Maximum number of failed logins from one address within `FAILURES_KEPT`.
 const FAILURES_MAX: u32 = 10;
 const FAILURES_KEPT: Duration = Duration::from_secs(300);
 
@@ -18,16 +18,16 @@ pub(crate) fn random_text() -> String {
     hex::encode(rand::random::<[u8; 24]>())
 }
 
-/// Tokens are compared by their digests, so that the time of a comparison tells nothing.
+/// Returns the SHA-256 digest of a token. Tokens are compared by digest to prevent timing attacks.
 pub(crate) fn digest(token: &str) -> [u8; 32] {
     Sha256::digest(token).into()
 }
 
 #[derive(Clone)]
 pub(crate) struct Session {
-    /// `None` after a one-time link.
+    /// The logged-in user. `None` for a session from a one-time link.
     pub(crate) user: Option<User>,
-    /// Ends its streams.
+    /// Cancelled when the session ends, which closes its streams.
     pub(crate) ended: CancellationToken,
     began: Instant,
 }
@@ -41,11 +41,11 @@ impl Session {
 #[derive(Default)]
 pub(crate) struct Sessions {
     open: BTreeMap<[u8; 32], Session>,
-    /// Number of tries, and the time of the first.
+    /// For each client address, the number of login attempts and the time of the first.
     failures: BTreeMap<IpAddr, (u32, Instant)>,
 }
 
-/// One client has a whole /64.
+/// Returns the rate-limiting key for an address. An IPv6 client controls a whole /64, so the prefix is the key.
 fn client(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),
@@ -54,16 +54,16 @@ fn client(address: IpAddr) -> IpAddr {
 }
 
 impl Sessions {
-    /// Counts a try as a failure until [`Sessions::begin`]; returns whether it may be made.
+    /// Returns whether a login attempt is allowed. The attempt counts as a failure until [`Sessions::begin`] is called.
     pub(crate) fn may_try(&mut self, from: IpAddr, now: Instant) -> bool {
         let (tries, _) = self.failures.entry(client(from)).or_insert((0, now));
         *tries = tries.saturating_add(1);
         *tries <= FAILURES_MAX
     }
 
-    /// Returns the token.
+    /// Starts a session and returns its token.
     pub(crate) fn begin(&mut self, user: Option<User>, from: IpAddr, now: Instant) -> String {
-        // Only this try is taken back: a password of one's own must not buy guesses at another's.
+        // Refund only this attempt, so that a valid login does not earn more guesses at another user's password.
         self.failures.entry(client(from)).and_modify(|(tries, _)| *tries = tries.saturating_sub(1));
         if self.open.len() >= SESSIONS_MAX {
             let oldest = self.open.values().map(|session| session.began).min();
@@ -78,8 +78,8 @@ impl Sessions {
         self.open.get(&digest(token)).filter(|session| !session.ended.is_cancelled()).cloned()
     }
 
-    /// Ends the sessions of users who were removed or changed, and users' sessions that are too old. One from a link
-    /// lasts as long as the command.
+    /// Ends expired sessions and those of users who were removed or changed. A session from a one-time link lasts as
+    /// long as the console command runs.
     pub(crate) fn sweep(&mut self, users: &[User], now: Instant) {
         self.failures.retain(|_, (_, first)| now < *first + FAILURES_KEPT);
         self.keep(|session| {

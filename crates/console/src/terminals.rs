@@ -1,4 +1,5 @@
-//! Shells in containers: one long answer is the screen, and each short request some keys.
+//! Interactive shells in containers. One streaming response carries the output, and short requests carry the
+//! keystrokes.
 
 use crate::answer::{Answer, Refusal, Reply, full, refuse, streamed, typed};
 use crate::daemon::{self, Daemon};
@@ -18,15 +19,15 @@ use tokio_util::sync::CancellationToken;
 
 const SHELL: &str = "command -v bash >/dev/null && exec bash || exec sh";
 const KEYS_QUEUED_MAX: usize = 16;
-/// Time for a program to end at Control-C, and its shell to read again.
+/// Time for a program to exit after Ctrl-C and for its shell to read input again.
 const LEAVE_PAUSE: Duration = Duration::from_millis(500);
 
-/// Keyboards by a key that only the page which opened the terminal has.
+/// The input channels of open terminals, indexed by a random key that only the page that opened the terminal knows.
 #[derive(Default)]
 pub(crate) struct Terminals(Mutex<BTreeMap<String, mpsc::Sender<Bytes>>>);
 
 impl Terminals {
-    /// `container` is escaped for a path.
+    /// Starts a shell in a container and returns its output stream. `container` must already be escaped for a URL path.
     pub(crate) async fn open(&self, daemon: &Daemon, container: &str, ended: &CancellationToken) -> Reply<Answer> {
         let wish = json!({
             "AttachStdin": true, "AttachStdout": true, "AttachStderr": true, "Tty": true,
@@ -54,7 +55,7 @@ impl Terminals {
                 {}
             };
             left.run_until_cancelled(typing).await;
-            // A shell outlives its connection. Control-C and Control-D end one that nobody has left properly.
+            // A shell outlives its connection. Send Ctrl-C and Ctrl-D to end it in case the user did not exit.
             for last in [b"\x03", b"\x04"] {
                 let _ = tokio::time::timeout(LEAVE_PAUSE, input.write_all(last)).await;
                 tokio::time::sleep(LEAVE_PAUSE).await;

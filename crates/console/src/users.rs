@@ -1,4 +1,4 @@
-//! The file of the console's users: a line `NAME:ROLE:HASH` for each, with Argon2id's usual form of a hash.
+//! The console's users file. Each line is `NAME:ROLE:HASH`, with the hash in the standard Argon2id string format.
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use argon2::password_hash::SaltString;
@@ -16,8 +16,10 @@ pub enum Role {
 }
 
 impl Role {
+    /// Parses a role name.
+    ///
     /// # Errors
-    /// It is neither role.
+    /// The name is neither `look` nor `change`.
     pub fn parse(word: &str) -> Result<Self> {
         [Self::Look, Self::Change].into_iter().find(|role| role.word() == word).context("the role is look or change")
     }
@@ -38,8 +40,10 @@ pub struct User {
 }
 
 impl User {
+    /// Creates a user and hashes the password.
+    ///
     /// # Errors
-    /// The name or the password is unfit.
+    /// The name is invalid or the password is too short.
     pub fn new(name: &str, role: Role, password: &str) -> Result<Self> {
         let is_plain = |letter: char| letter.is_alphanumeric() || "_.@+-".contains(letter);
         ensure!(!name.is_empty() && name.chars().all(is_plain), "user {name:?}: a name has letters, digits and _.@+-");
@@ -56,7 +60,7 @@ fn hash(password: &str) -> Result<String> {
     Ok(Argon2::default().hash_password(password.as_bytes(), &salt).map_err(|error| anyhow!("{error}"))?.to_string())
 }
 
-/// Returns the user whose password it is. An unknown name takes as long as a wrong password.
+/// Returns the user if the name and password match. An unknown name takes as long to check as a wrong password.
 pub(crate) fn verify(users: Vec<User>, name: &str, password: &str) -> Option<User> {
     let Some(user) = users.into_iter().find(|user| user.name == name) else {
         drop(std::hint::black_box(hash(password)));
@@ -66,10 +70,10 @@ pub(crate) fn verify(users: Vec<User>, name: &str, password: &str) -> Option<Use
     Some(user)
 }
 
-/// A missing file has no users.
+/// Reads the users file. A missing file means no users.
 ///
 /// # Errors
-/// It cannot be read, or a line is malformed.
+/// The file cannot be read, or a line is malformed.
 pub fn read(path: &Path) -> Result<Vec<User>> {
     let users = match std::fs::read_to_string(path) {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(Vec::new()),
@@ -91,8 +95,10 @@ fn parse(text: &str) -> Result<Vec<User>> {
     lines.map(|(number, line)| user(line).with_context(|| format!("line {number}"))).collect()
 }
 
+/// Atomically replaces the users file.
+///
 /// # Errors
-/// The file cannot be replaced.
+/// The file cannot be written.
 pub fn write(path: &Path, users: &[User]) -> Result<()> {
     let lines: Vec<String> =
         users.iter().map(|user| format!("{}:{}:{}\n", user.name, user.role.word(), user.hash)).collect();

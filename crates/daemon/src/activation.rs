@@ -1,4 +1,4 @@
-//! Sockets that systemd made before the daemon started (`-H fd://`), as dockerd takes them.
+//! systemd socket activation (`-H fd://`), compatible with dockerd.
 
 use anyhow::{Context, Result, bail, ensure};
 use listenfd::ListenFd;
@@ -7,7 +7,7 @@ use std::net::TcpListener;
 use std::os::fd::AsFd;
 use std::os::unix::net::UnixListener;
 
-/// The first descriptor that systemd passes on.
+/// The first file descriptor that systemd passes.
 const FIRST: usize = 3;
 
 pub(crate) enum Socket {
@@ -15,10 +15,10 @@ pub(crate) enum Socket {
     Tcp(TcpListener),
 }
 
-/// The sockets of this name or number; all for an empty one.
+/// Takes the activated sockets with this name or descriptor number, or all of them if `name` is empty.
 ///
 /// # Errors
-/// There is none.
+/// No socket matches.
 pub(crate) fn take(name: &str) -> Result<Vec<Socket>> {
     let mut passed = ListenFd::from_env();
     let names = std::env::var("LISTEN_FDNAMES").unwrap_or_default();
@@ -36,7 +36,7 @@ fn is_meant(name: &str, index: usize, names: &str) -> bool {
     name.is_empty() || name.parse() == Ok(index + FIRST) || names.split(':').nth(index) == Some(name)
 }
 
-/// No program that the daemon starts may inherit it.
+/// Takes one activated socket and sets close-on-exec, so that child processes do not inherit it.
 fn take_one(passed: &mut ListenFd, index: usize) -> Result<Socket> {
     let closed = |fd: std::os::fd::BorrowedFd<'_>| fcntl(fd, FcntlArg::F_SETFD(FdFlag::FD_CLOEXEC));
     if let Ok(Some(unix)) = passed.take_unix_listener(index) {

@@ -1,12 +1,12 @@
-//! Chooses the address that this node shows to its swarm. The choice is pure; the interfaces are read
-//! by [`interfaces`]. Error texts are those clients of the reference know.
+//! Chooses the address that this node advertises to its swarm. The logic is pure; [`interfaces`] reads the network
+//! interfaces. The error messages match Docker's.
 
 use ipnet::IpNet;
 use skep_model::{Error, Result};
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 
-/// The swarm's port.
+/// The default port for swarm traffic.
 pub(crate) const DEFAULT_PORT: u16 = 2377;
 
 const MUST_SPECIFY_LISTEN_ADDR: &str = "must specify a listening address because the address to advertise is not \
@@ -40,7 +40,7 @@ impl std::fmt::Display for Endpoint {
     }
 }
 
-/// The interfaces of this machine.
+/// Lists the network interfaces of this host.
 pub(crate) fn interfaces() -> Vec<Interface> {
     use nix::net::if_::InterfaceFlags;
     let mut found: Vec<Interface> = Vec::new();
@@ -63,10 +63,10 @@ pub(crate) fn interfaces() -> Vec<Interface> {
     found
 }
 
-/// The address of a bridge that is to be the containers' default one.
+/// Returns the IPv4 address of an existing bridge that is to be the default bridge for containers.
 ///
 /// # Errors
-/// There is no such link, or it has no IPv4 address.
+/// The link does not exist or has no IPv4 address.
 pub(crate) fn of_bridge(link: &str) -> Result<IpNet> {
     let entries = nix::ifaddrs::getifaddrs().into_iter().flatten().filter(|entry| entry.interface_name == link);
     let net = |entry: nix::ifaddrs::InterfaceAddress| {
@@ -80,24 +80,24 @@ pub(crate) fn of_bridge(link: &str) -> Result<IpNet> {
     })
 }
 
-/// Links of containers' networks, which no other node reaches.
+/// Name prefixes of the interfaces of container networks, which other nodes cannot reach.
 const OWN_LINKS: [&str; 5] = ["docker0", "docker_gwbridge", "br-", "veth", "skep-"];
-/// More than a machine is known by.
+/// Maximum number of addresses or subnets that a node reports, which is more than a host normally has.
 const ADDRESSES_MAX: usize = 32;
 
-/// The addresses that other nodes may know this one by.
+/// Returns the addresses at which other nodes may reach this node.
 pub(crate) fn of_this_node() -> BTreeSet<IpAddr> {
     outer(&interfaces())
 }
 
-/// The ranges of this machine's interfaces, without those of containers' networks.
+/// Returns the subnets of this host's interfaces, excluding container networks.
 pub(crate) fn subnets_of_this_node() -> BTreeSet<IpNet> {
     let own = |name: &str| OWN_LINKS.iter().any(|own| name.starts_with(own));
     let entries = nix::ifaddrs::getifaddrs().into_iter().flatten().filter(|entry| !own(&entry.interface_name));
     entries.filter_map(|entry| net_of(&entry)).filter(|net| !is_local(net)).take(ADDRESSES_MAX).collect()
 }
 
-/// The range of an interface's address.
+/// Returns the subnet of an interface address.
 fn net_of(entry: &nix::ifaddrs::InterfaceAddress) -> Option<IpNet> {
     let (address, mask) = (entry.address.as_ref()?, entry.netmask.as_ref()?);
     let v4 = || Some((address.as_sockaddr_in()?.ip().into(), mask.as_sockaddr_in()?.ip().into()));
@@ -117,7 +117,7 @@ fn outer(interfaces: &[Interface]) -> BTreeSet<IpAddr> {
     addresses.copied().take(ADDRESSES_MAX).collect()
 }
 
-/// `host[:port]` to listen at; the host an address or an interface.
+/// Parses a listen address `host[:port]`, where the host is an IP address or an interface name.
 pub(crate) fn listen(text: &str, interfaces: &[Interface]) -> Result<Endpoint> {
     let text = if text.is_empty() { "0.0.0.0" } else { text };
     let (host, port) = split_port(text, DEFAULT_PORT)?;
@@ -128,13 +128,13 @@ pub(crate) fn listen(text: &str, interfaces: &[Interface]) -> Result<Endpoint> {
     Ok(Endpoint { ip, port })
 }
 
-/// Whether `text` is what clients send when the user named no address to listen at.
+/// Returns whether `text` is the value that clients send when the user gave no listen address.
 pub(crate) fn is_default_listen(text: &str) -> bool {
     text.is_empty() || text == format!("0.0.0.0:{DEFAULT_PORT}")
 }
 
-/// The address peers are told. `ours` are the subnets that this engine made, which no peer
-/// could reach.
+/// Chooses the address to advertise to peers. `ours` lists the subnets that this engine created, which peers cannot
+/// reach.
 pub(crate) fn advertise(
     text: &str,
     default: &str,
@@ -156,8 +156,8 @@ pub(crate) fn advertise(
     Ok(Endpoint { ip: only_system_address(interfaces, ours)?, port: listen.port })
 }
 
-/// Checks that the node can listen where it says it is: an advertised address that is not
-/// its own needs an own one besides.
+/// Checks that the node has a local address to listen on. If the advertised address is not local, the listen address
+/// must be explicit or the host must have exactly one usable address.
 pub(crate) fn check_local(
     listen: Endpoint,
     advertise: Endpoint,
@@ -171,7 +171,7 @@ pub(crate) fn check_local(
     only_system_address(interfaces, ours).map(|_| ()).map_err(|_| Error::invalid(MUST_SPECIFY_LISTEN_ADDR))
 }
 
-/// Address of the data path; empty is the advertised one.
+/// Parses the data path address. An empty string returns `None`, which means the advertised address.
 pub(crate) fn data_path(text: &str, interfaces: &[Interface]) -> Result<Option<IpAddr>> {
     if text.is_empty() {
         return Ok(None);
@@ -179,7 +179,7 @@ pub(crate) fn data_path(text: &str, interfaces: &[Interface]) -> Result<Option<I
     usable(text, interfaces, BAD_DATA_PATH_ADDR).map(Some)
 }
 
-/// `host:port` of a manager, with the swarm's port if none is given.
+/// Normalizes a manager's address to `host:port`, adding the default swarm port if none is given.
 pub(crate) fn remote(text: &str) -> Result<String> {
     let text = text.strip_prefix("tcp://").unwrap_or(text);
     if text.is_empty() {
@@ -212,7 +212,7 @@ fn split_port(text: &str, default: u16) -> Result<(&str, u16)> {
     }
 }
 
-/// The one address of the interface called `name`, if there is such an interface.
+/// Returns the only address of the interface `name`, preferring IPv4. Returns `None` if there is no such interface.
 fn of_interface(name: &str, interfaces: &[Interface]) -> Result<Option<IpAddr>> {
     let Some(interface) = interfaces.iter().find(|interface| interface.name == name) else { return Ok(None) };
     let family = |v4: bool| -> Result<Option<IpAddr>> {
@@ -235,7 +235,7 @@ fn of_interface(name: &str, interfaces: &[Interface]) -> Result<Option<IpAddr>> 
     }
 }
 
-/// The system's only address, or an error that lists the choice.
+/// Returns the host's only usable address, or an error that names the candidates.
 fn only_system_address(interfaces: &[Interface], ours: &[IpNet]) -> Result<IpAddr> {
     let mut chosen: Option<(&str, IpAddr)> = None;
     for interface in interfaces.iter().filter(|interface| interface.up && !interface.loopback) {
@@ -279,7 +279,7 @@ fn is_link_local(ip: &IpAddr) -> bool {
     }
 }
 
-/// Where the agent of this node reaches the manager of this node.
+/// Returns the address at which this node's agent reaches this node's manager.
 pub(crate) fn own_listener(listen: SocketAddr) -> SocketAddr {
     let ip = match listen.ip() {
         IpAddr::V4(ip) if ip.is_unspecified() => IpAddr::V4(Ipv4Addr::LOCALHOST),
@@ -289,7 +289,7 @@ pub(crate) fn own_listener(listen: SocketAddr) -> SocketAddr {
     SocketAddr::new(ip, listen.port())
 }
 
-/// The address that packets to the first of `managers` (`host:port`) that there is a way to leave from.
+/// Returns the local source address of the route to the first routable manager (`host:port`) in `managers`.
 pub(crate) async fn source_address_towards(managers: &[String]) -> Option<IpAddr> {
     for manager in managers {
         let found = tokio::net::lookup_host(manager).await.ok().and_then(|mut found| found.find_map(source_towards));
@@ -300,7 +300,7 @@ pub(crate) async fn source_address_towards(managers: &[String]) -> Option<IpAddr
     None
 }
 
-/// Connecting a UDP socket sends nothing.
+/// Finds the local source address for `manager` by connecting a UDP socket, which sends no packets.
 fn source_towards(manager: SocketAddr) -> Option<IpAddr> {
     let any = if manager.is_ipv4() { IpAddr::V4(Ipv4Addr::UNSPECIFIED) } else { IpAddr::V6(Ipv6Addr::UNSPECIFIED) };
     let socket = UdpSocket::bind((any, 0)).ok()?;
@@ -309,7 +309,7 @@ fn source_towards(manager: SocketAddr) -> Option<IpAddr> {
     (!source.is_unspecified()).then_some(source)
 }
 
-/// `host` of `host:port`.
+/// Returns the `host` part of `host:port`.
 pub(crate) fn host_of(address: &str) -> String {
     address.parse::<SocketAddr>().map_or_else(|_| address.to_owned(), |address| address.ip().to_string())
 }

@@ -1,4 +1,4 @@
-//! The daemon's configuration: command line and file become one checked value.
+//! Builds the daemon's validated configuration from the command line and the configuration file.
 
 mod defaults;
 mod hosts;
@@ -22,9 +22,9 @@ const CONFIG_FILE: &str = "/etc/skep/daemon.json";
 const DATA_ROOT: &str = "/var/lib/skep";
 const EXEC_ROOT: &str = "/run/skep";
 const CGROUP_PARENT: &str = "/skep";
-/// The group that may use the socket, as people know it.
+/// The default group that may use the socket. Same as Docker's.
 pub(crate) const DEFAULT_GROUP: &str = "docker";
-/// dockerd's.
+/// The default shutdown timeout. Same as dockerd's.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(15);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -39,9 +39,9 @@ pub(crate) struct Config {
     pub(crate) exec_root: PathBuf,
     pub(crate) pidfile: PathBuf,
     pub(crate) hosts: Vec<Host>,
-    /// For hosts on the network.
+    /// TLS settings for the TCP listeners.
     pub(crate) tls: Option<Tls>,
-    /// `None`: [`DEFAULT_GROUP`] if it exists.
+    /// The group that owns the socket. `None` means [`DEFAULT_GROUP`], if that group exists.
     pub(crate) group: Option<String>,
     pub(crate) debug: bool,
     pub(crate) log_level: Level,
@@ -49,18 +49,18 @@ pub(crate) struct Config {
     pub(crate) insecure_registries: Vec<String>,
     pub(crate) registry_mirrors: Vec<String>,
     pub(crate) transfers: Transfers,
-    /// Variables by which HTTP clients find their proxy.
+    /// Environment variables that configure the proxy for HTTP clients.
     pub(crate) proxies: Vec<(String, String)>,
     pub(crate) oom_score_adj: Option<i32>,
-    /// The account whose subordinate id range containers' users are mapped to.
+    /// The account whose subordinate ID range container users are mapped to (`--userns-remap`).
     pub(crate) users: Option<String>,
     pub(crate) labels: BTreeMap<String, String>,
     /// Generic resources that tasks may reserve besides CPU and memory, by kind.
     pub(crate) counted_resources: BTreeMap<String, i64>,
     pub(crate) named_resources: BTreeMap<String, BTreeSet<String>>,
-    /// Access to this machine that services may have.
+    /// The kinds of host access that services may be granted (`--allow-service`).
     pub(crate) allowed: BTreeSet<String>,
-    /// Percentage of the disk.
+    /// Disk usage in percent at which images are pruned.
     pub(crate) prune_images_at: Option<u8>,
     pub(crate) metrics_addr: Option<String>,
     pub(crate) console: Option<String>,
@@ -75,17 +75,17 @@ pub(crate) struct Config {
     pub(crate) cgroup_parent: String,
     pub(crate) balancer: BalancerChoice,
     pub(crate) shutdown_timeout: Duration,
-    /// Only check the configuration.
+    /// Only validate the configuration.
     pub(crate) validate: bool,
-    /// To be logged once logging is up.
+    /// Warnings to log once logging is initialized.
     pub(crate) warnings: Vec<String>,
 }
 
-/// Reads the command line (without the program's and the role's name) and the file it
-/// names or the usual one.
+/// Parses the command line (without the binary and role names) and the configuration file that it names, or the default
+/// file.
 ///
 /// # Errors
-/// An invalid option or file; wraps clap's own errors, including help.
+/// An option or the file is invalid. Also wraps clap's errors, including requests for help.
 pub(crate) fn load(args: Vec<OsString>) -> Result<Config> {
     let matches = options::command().try_get_matches_from(args)?;
     let flags = options::from_matches(&matches);
@@ -99,7 +99,7 @@ pub(crate) fn load(args: Vec<OsString>) -> Result<Config> {
     };
     let config = build(merge(flags, file)?)?;
     if config.validate {
-        // A start would log them.
+        // A normal start would log these warnings.
         let mut output = std::io::stderr().lock();
         config.warnings.iter().try_for_each(|warning| writeln!(output, "WARNING: {warning}"))?;
     }
@@ -114,7 +114,7 @@ fn read_file(path: &Path) -> Result<Values> {
     options::from_json(&text).map_err(|e| anyhow!(e))
 }
 
-/// A byte-order mark, which editors on Windows write, says how the text is encoded.
+/// Decodes a text file as UTF-8 or UTF-16 according to its byte-order mark, which Windows editors write.
 pub(crate) fn decode(file: &[u8]) -> Result<String> {
     let units = |bytes: &[u8], read: fn([u8; 2]) -> u16| -> Vec<u16> {
         bytes.chunks_exact(2).map(|pair| read([pair[0], pair[1]])).collect()
@@ -127,7 +127,7 @@ pub(crate) fn decode(file: &[u8]) -> Result<String> {
     })
 }
 
-/// Like dockerd: an option is given in one place, not in both.
+/// Merges the options from the flags and the file. As in dockerd, setting an option in both is an error.
 fn merge(mut flags: Values, file: Values) -> Result<Values> {
     let twice: Vec<String> = file
         .iter()
@@ -217,7 +217,7 @@ fn read_transfers<'a>(text: impl Fn(&str) -> Option<&'a str>) -> Result<Transfer
     })
 }
 
-/// Programs read them in capitals, in small letters or in both.
+/// Returns the proxy environment variables in both upper and lower case, because programs differ in which they read.
 fn read_proxies<'a>(text: impl Fn(&str) -> Option<&'a str>) -> Vec<(String, String)> {
     let given = ["http-proxy", "https-proxy", "no-proxy"].into_iter().filter_map(|name| Some((name, text(name)?)));
     let variables = given.flat_map(|(name, value)| {
@@ -232,7 +232,7 @@ fn parse_score(text: &str) -> Result<i32> {
     score.with_context(|| format!("invalid oom-score-adjust \"{text}\": want a number from -1000 to 1000"))
 }
 
-/// Warnings for options without effect; an error for those that must have one.
+/// Returns warnings for unsupported options, or an error if ignoring one would be unsafe.
 fn check_support(values: &Values) -> Result<Vec<String>> {
     let mut warnings = Vec::new();
     for option in OPTIONS.iter().filter(|option| values.contains_key(option.name)) {
@@ -240,7 +240,7 @@ fn check_support(values: &Values) -> Result<Vec<String>> {
         match option.support {
             Support::Full => {}
             Support::Given(known) if values[option.name].iter().all(|value| known.contains(&value.as_str())) => {}
-            // Switching off what is never on asks for nothing.
+            // Disabling a feature that is never enabled is harmless.
             Support::Refused if is_off => {}
             Support::Refused => {
                 bail!("--{} is not supported yet, and starting without it would be unsafe", option.name)
@@ -300,8 +300,8 @@ fn parse_labels(given: &[String]) -> Result<BTreeMap<String, String>> {
 
 type Resources = (BTreeMap<String, i64>, BTreeMap<String, BTreeSet<String>>);
 
-/// `ssd=3` counts, `gpu=UUID` names one; a kind is one or the other. Several may be given
-/// with commas in between.
+/// Parses comma-separated generic resources. `ssd=3` is a discrete resource and `gpu=UUID` a named one; a kind cannot
+/// be both.
 fn parse_resources(given: &[String]) -> Result<Resources> {
     let (mut counted, mut named) = Resources::default();
     for text in given.iter().flat_map(|text| text.split(',')) {
@@ -324,7 +324,7 @@ fn parse_resources(given: &[String]) -> Result<Resources> {
 
 fn parse_seconds(text: &str) -> Result<Duration> {
     let seconds: i64 = text.parse().with_context(|| format!("invalid shutdown-timeout \"{text}\""))?;
-    // Negative is "for ever" in dockerd; a supervisor would not wait that long either.
+    // In dockerd a negative value means no timeout. A process supervisor would not wait that long either.
     Ok(Duration::from_secs(u64::try_from(seconds).unwrap_or_else(|_| u64::from(u32::MAX))))
 }
 

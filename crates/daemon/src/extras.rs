@@ -1,4 +1,4 @@
-//! Starts the parts that run only where a setting asks for them: pruning, metrics and the console.
+//! Starts the optional components that the configuration enables: image pruning, metrics and the console.
 
 use crate::config::{Config, Host};
 use anyhow::{Context, Result};
@@ -14,7 +14,7 @@ use tokio::task::JoinSet;
 
 const RESTART_BACKOFF: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(30));
 
-/// They end with the result.
+/// Starts the enabled components. They stop when the returned set is dropped.
 pub(crate) fn start(
     config: &Config,
     program: PathBuf,
@@ -24,7 +24,7 @@ pub(crate) fn start(
     let mut extras = JoinSet::new();
     if let Some(percent) = config.prune_images_at {
         let (engine, data_root, swarm) = (backend.engine.clone(), config.data_root.clone(), backend.swarm.clone());
-        // Until the node has taken up its part in the swarm, nothing would keep the last copy of an image.
+        // Until the node has resumed its swarm role, nothing protects the last copy of an image from pruning.
         let is_guarded = move || matches!(swarm.status().state, LocalNodeState::Inactive | LocalNodeState::Active);
         extras.spawn(async move { skep_upkeep::keep_room(engine, &data_root, percent, is_guarded).await });
     }
@@ -36,7 +36,8 @@ pub(crate) fn start(
             Listener::Unix(unix) => Some(unix.local_addr().ok()?.as_pathname()?.display().to_string()),
             Listener::Tcp(_) | Listener::Tls(..) => None,
         };
-        // Only systemd's sockets know their path: ours are bound under another name and renamed.
+        // Only systemd's sockets report their real path. The daemon binds its own under a temporary name and renames
+        // them.
         let own = |host: &Host| if let Host::Unix(path) = host { Some(path.display().to_string()) } else { None };
         let socket = config
             .hosts
@@ -47,7 +48,7 @@ pub(crate) fn start(
         let certificate = config.console_cert.clone().unwrap_or_else(|| config.data_root.join("console.pem"));
         let mut command = Command::new(program);
         command.args(["--host", &format!("unix://{socket}"), "console", "--until-eof", "--listen", address]);
-        // The daemon's variables may hold the password of an HTTP proxy, which a compose file could ask for.
+        // The daemon's environment may hold an HTTP proxy password, which a compose file could read by interpolation.
         command.arg("--cert").arg(certificate).env_clear().stdin(Stdio::piped()).kill_on_drop(true);
         extras.spawn(keep_console(command));
     }
@@ -59,7 +60,7 @@ async fn keep_console(mut command: Command) -> Infallible {
     loop {
         let run = async {
             let mut console = command.spawn()?;
-            // The kernel closes this when the daemon dies, and the console ends.
+            // The kernel closes this pipe when the daemon dies, which makes the console exit.
             let _life_line = console.stdin.take();
             console.wait().await
         };

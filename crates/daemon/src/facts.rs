@@ -1,4 +1,4 @@
-//! Facts about this machine and this engine.
+//! Collects information about this host and its engine.
 
 use crate::config::Config;
 use anyhow::{Context, Result};
@@ -15,9 +15,9 @@ use std::time::Duration;
 use tokio::sync::{OnceCell, watch};
 
 const ID_FILE: &str = "engine-id";
-/// How often the node looks whether what it tells the swarm is still true.
+/// Interval at which the node refreshes the description that it reports to the swarm.
 const DESCRIBE_PERIOD: Duration = Duration::from_secs(20);
-/// Beside the log drivers and installed plugins.
+/// Built-in plugins, reported in addition to the log drivers and installed plugins.
 const PLUGINS: [(&str, &str); 10] = [
     ("Network", "bridge"),
     ("Network", "host"),
@@ -34,7 +34,7 @@ const PLUGINS: [(&str, &str); 10] = [
 /// Collects this daemon's part of `info`.
 ///
 /// # Errors
-/// When the engine's id can be neither read nor made.
+/// The engine ID can be neither read nor created.
 pub(crate) fn system_info(config: &Config) -> Result<SystemInfo> {
     Ok(SystemInfo {
         id: engine_id(&config.data_root)?,
@@ -53,7 +53,7 @@ pub(crate) fn system_info(config: &Config) -> Result<SystemInfo> {
     })
 }
 
-/// Takes over what counts without a new start.
+/// Applies the settings that can change without a restart.
 pub(crate) fn reload(system: &mut SystemInfo, config: &Config) {
     system.labels.clone_from(&config.labels);
     system.insecure_registries.clone_from(&config.insecure_registries);
@@ -62,7 +62,7 @@ pub(crate) fn reload(system: &mut SystemInfo, config: &Config) {
     system.debug = config.debug;
 }
 
-/// Returns this node's description, kept up to date while it has a receiver.
+/// Returns a watch channel with this node's description. A background task updates it until all receivers are dropped.
 pub(crate) async fn described(
     mut system: watch::Receiver<SystemInfo>,
     engine: Engine,
@@ -85,16 +85,15 @@ pub(crate) async fn described(
     receiver
 }
 
-/// Describes a node with these volume plugins.
+/// Builds this node's description, including the given volume plugins.
 pub(crate) async fn node_description(system: SystemInfo, volume_plugins: &[String]) -> NodeDescription {
-    // To ask loads modules, which may take a while. Without an answer nothing is sent here that is
-    // to be encrypted.
+    // The probe loads kernel modules, which can be slow. If it fails, this node gets no work that needs encryption.
     static ENCRYPTS: OnceCell<bool> = OnceCell::const_new();
     let ask = || async { tokio::task::spawn_blocking(skep_netd::kernel::xfrm::is_usable).await.unwrap_or(false) };
     let encrypts = *ENCRYPTS.get_or_init(ask).await;
     let cpus = skep_engine::sys::kernel::processor_count();
     let log_drivers = LOG_DRIVERS.into_iter().map(|name| ("Log", name));
-    // The latest one need not be called so.
+    // The `:latest` tag may be omitted from a plugin's name.
     let names = volume_plugins.iter().flat_map(|name| [Some(name.as_str()), name.strip_suffix(":latest")]);
     let volume_drivers = names.flatten().map(|name| ("Volume", name));
     let plugins = log_drivers.chain(PLUGINS).chain(encrypts.then_some(ENCRYPTION_PLUGIN)).chain(volume_drivers);
@@ -119,7 +118,7 @@ pub(crate) async fn node_description(system: SystemInfo, volume_plugins: &[Strin
     }
 }
 
-/// Returns the allowed access without the devices that this machine lacks, and the GPUs that it offers.
+/// Returns the allowed grants without the devices that this host lacks, and the GPUs that the host offers.
 fn offered(mut allowed: BTreeSet<String>, cdi: &[PathBuf]) -> (BTreeSet<String>, BTreeSet<String>) {
     let (described, gpus) =
         if allowed.is_empty() { Default::default() } else { skep_engine::container::cdi_devices(cdi) };
@@ -147,7 +146,7 @@ fn memory_bytes() -> i64 {
     kib.unwrap_or(0).saturating_mul(1024)
 }
 
-/// A random id, made once per data root.
+/// Returns the engine ID, which is generated randomly once per data root.
 fn engine_id(data_root: &Path) -> Result<String> {
     let path = data_root.join(ID_FILE);
     if let Ok(id) = std::fs::read_to_string(&path)

@@ -1,4 +1,4 @@
-//! The data root's format stamp. CONTRIBUTING.md lists the formats.
+//! The format version of the data root. CONTRIBUTING.md lists the formats.
 
 use anyhow::{Context, Result, bail};
 use skep_os::AtomicFile;
@@ -9,7 +9,7 @@ const FILE: &str = "format";
 /// The format that this version writes.
 const FORMAT: u32 = 1;
 
-/// Refuses a data root of a later format. It only reads, so call it before anything writes.
+/// Rejects a data root with a newer format version. Call this read-only check before anything writes to the data root.
 pub(crate) fn check(data_root: &Path) -> Result<()> {
     match read(data_root)? {
         Some(format) if format > FORMAT => bail!(
@@ -22,7 +22,7 @@ pub(crate) fn check(data_root: &Path) -> Result<()> {
     }
 }
 
-/// Stamps a data root that is new, is the first release's, or has a damaged stamp.
+/// Writes the format version if it is missing or unreadable, as in a new data root or one from the first release.
 pub(crate) fn stamp(data_root: &Path) -> Result<()> {
     if read(data_root)?.is_none() {
         AtomicFile::new(&data_root.join(FILE)).write(format!("{FORMAT}\n").as_bytes())?;
@@ -30,7 +30,7 @@ pub(crate) fn stamp(data_root: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Reads the first word, in whichever encoding an editor has saved it.
+/// Reads the format version: the first word of the file, in any encoding that an editor may have used.
 fn read(data_root: &Path) -> Result<Option<u32>> {
     let path = data_root.join(FILE);
     let bytes = match std::fs::read(&path) {

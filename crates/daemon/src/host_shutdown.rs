@@ -1,8 +1,8 @@
-//! The shutdown of the host. Containers outlive the daemon and belong to no unit of systemd's, so nothing else would
-//! stop them while the network and remote file systems still exist.
+//! Stops containers when the host shuts down. Containers outlive the daemon and belong to no systemd unit, so nothing
+//! else would stop them while the network and remote file systems are still up.
 //!
-//! A daemon that is told to end asks systemd whether the host is going down. If no daemon runs at that time,
-//! `skep host-shutdown` starts one with the arguments of the last, only to stop the containers.
+//! A daemon that is told to exit asks systemd whether the host is shutting down. If no daemon is running at that time,
+//! `skep host-shutdown` starts one with the previous daemon's arguments, only to stop the containers.
 
 use crate::role::Roles;
 use crate::watchdog;
@@ -18,22 +18,22 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// Exists where systemd is the init system.
+/// A directory that exists only if systemd is the init system.
 const SYSTEMD_DIRECTORY: &str = "/run/systemd/system";
 const SYSTEMCTL_TIMEOUT: Duration = Duration::from_secs(20);
-/// Holds the daemon's working directory and arguments, each followed by a zero byte.
+/// The file that holds the daemon's working directory and arguments, each terminated by a NUL byte.
 const ARGUMENTS_FILE: &str = "daemon.arguments";
-/// While containers stop, systemd's stop timeout is renewed this often, each time to `EXTENSION_USEC` from then.
+/// Interval at which systemd's stop timeout is extended by `EXTENSION_USEC` while containers stop.
 const EXTENSION_PERIOD: Duration = Duration::from_secs(5);
 const EXTENSION_USEC: u32 = 60_000_000;
 
-/// Asks systemd whether the host is going down; `None` without systemd.
+/// Asks systemd whether the host is shutting down. Returns `None` on a host without systemd.
 pub(crate) async fn is_under_way() -> Option<bool> {
     if !Path::new(SYSTEMD_DIRECTORY).is_dir() {
         return None;
     }
     let mut systemctl = tokio::process::Command::new("systemctl");
-    // The exit code says only whether the state is `running`.
+    // The exit code only tells whether the state is `running`, so read the output.
     let asked = systemctl.arg("is-system-running").env_remove("NOTIFY_SOCKET").kill_on_drop(true).output();
     let timed_out = |_| Err(std::io::ErrorKind::TimedOut.into());
     match tokio::time::timeout(SYSTEMCTL_TIMEOUT, asked).await.unwrap_or_else(timed_out) {
@@ -45,7 +45,7 @@ pub(crate) async fn is_under_way() -> Option<bool> {
     }
 }
 
-/// Takes the node's tasks out of the balancers, then stops all containers.
+/// Removes the node's tasks from the load balancers, then stops all containers.
 pub(crate) async fn stop_containers(engine: &Engine, roles: &Roles, facts: &watch::Sender<SystemInfo>) {
     tracing::info!("the host is shutting down: stopping all containers");
     engine.begin_host_shutdown();
@@ -56,9 +56,9 @@ pub(crate) async fn stop_containers(engine: &Engine, roles: &Roles, facts: &watc
         let standalone = engine
             .stop_for_host_shutdown(|info| info.plugin.is_empty() && !info.config.labels.contains_key(TASK_LABEL));
         tokio::join!(tasks.stopped(), standalone);
-        // Tasks are left where no agent runs, as on a locked manager.
+        // Task containers are still running if no agent runs, as on a locked manager.
         engine.stop_for_host_shutdown(|info| info.plugin.is_empty()).await;
-        // Plugins are last: they serve the volumes of the others.
+        // Plugins stop last, because they serve the other containers' volumes.
         engine.stop_for_host_shutdown(|_| true).await;
     };
     tokio::select! {
@@ -67,7 +67,8 @@ pub(crate) async fn stop_containers(engine: &Engine, roles: &Roles, facts: &watc
     }
 }
 
-/// A database may have a longer stop timeout than the daemon's unit. Never returns.
+/// Keeps extending systemd's stop timeout, because a container such as a database may need longer than the daemon's
+/// unit allows. Never returns.
 async fn extend_stop_timeout() {
     let mut period = tokio::time::interval(EXTENSION_PERIOD);
     loop {
@@ -76,11 +77,12 @@ async fn extend_stop_timeout() {
     }
 }
 
-/// The record of how the daemon was started. It exists while containers may be running.
+/// The file that records how the daemon was started. It exists while containers may be running.
 pub(crate) struct SavedArguments(PathBuf);
 
 impl SavedArguments {
-    /// The record in a unit's runtime directory, where `skep-shutdown.service` finds it whatever the exec root is.
+    /// Locates the file in the systemd unit's runtime directory, where `skep-shutdown.service` finds it regardless of
+    /// the exec root. Falls back to `exec_root`.
     pub(crate) fn of_daemon(exec_root: &Path) -> Self {
         Self::in_directory(std::env::var_os("RUNTIME_DIRECTORY").as_ref().map_or(exec_root, Path::new))
     }
@@ -98,7 +100,7 @@ impl SavedArguments {
         }
     }
 
-    /// Returns the working directory and the arguments; `None` if the last daemon left no containers running.
+    /// Returns the saved working directory and arguments, or `None` if the last daemon left no containers running.
     pub(crate) fn read(&self) -> Result<Option<(PathBuf, Vec<OsString>)>> {
         let bytes = match std::fs::read(&self.0) {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),

@@ -1,4 +1,4 @@
-//! The root certificate changes under a running swarm: real managers, agents and TLS.
+//! Tests root certificate rotation in a running swarm, with real managers, agents and TLS.
 
 use crate::swarm_tests::{Machine, agent, config, count, service, until};
 use skep_agent::Agent;
@@ -23,7 +23,7 @@ async fn rotate(control: &Control) {
     control.update_cluster(cluster.meta.version, spec, RotateFlags::default()).await.unwrap();
 }
 
-/// Every node trusts `root_pem` and nothing else, and nothing is on the way.
+/// Returns whether every node trusts only `root_pem` and no rotation is in progress.
 fn settled_on(control: &Control, root_pem: &str) -> bool {
     let root_ca = &control.cluster().unwrap().root_ca;
     let nodes = control.nodes();
@@ -51,7 +51,7 @@ async fn a_rotation_of_the_root_moves_every_node_while_tasks_run() {
     until(&control, "six tasks", |control| count(control, TaskState::Running) == 6).await;
     let tasks: Vec<_> = control.tasks().iter().map(|task| task.id.clone()).collect();
 
-    // One node is away when it begins, and holds up the end.
+    // One node is offline when the rotation begins, and keeps it from completing.
     agents.pop().unwrap().shutdown().await;
     rotate(&control).await;
     until(&control, "two nodes have moved", |control| {
@@ -75,7 +75,7 @@ async fn a_rotation_of_the_root_moves_every_node_while_tasks_run() {
     until(&control, "all nodes have moved", |control| settled_on(control, &old_root)).await;
     assert_eq!(manager.identity().root_pem(), control.cluster().unwrap().root_ca.cert_pem.as_str().into());
 
-    // The old root and its tokens are worth nothing any more; the tasks never noticed.
+    // The old root and its tokens are no longer valid, and the tasks were not affected.
     let after = control.tokens().unwrap().worker;
     assert_ne!(after.split('-').nth(2), before.split('-').nth(2), "the digest is another");
     assert!(join(&dir.path().join("late"), &address, &before).await.is_err());
@@ -88,7 +88,7 @@ async fn a_rotation_of_the_root_moves_every_node_while_tasks_run() {
         agent.shutdown().await;
     }
     manager.shutdown().await;
-    // What is on disk is of the new root too.
+    // The stored identity uses the new root too.
     let manager = {
         let stored = config(dir.path()).certificates().load().unwrap().unwrap();
         assert_ne!(stored.root_pem, old_root);

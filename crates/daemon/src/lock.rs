@@ -1,4 +1,4 @@
-//! One daemon per data root, and a PID file that says which.
+//! The lock that allows one daemon per data root, and the daemon's PID file.
 
 use anyhow::{Context, Result, bail};
 use nix::fcntl::{Flock, FlockArg};
@@ -9,15 +9,17 @@ use std::path::{Path, PathBuf};
 
 const LOCK_FILE: &str = "daemon.lock";
 
-/// Held as long as the daemon lives; the kernel lets go of it however the daemon ends.
+/// An exclusive `flock` on the data root. The kernel releases it however the daemon exits.
 #[derive(Debug)]
 pub(crate) struct DataRootLock {
     _lock: Flock<File>,
 }
 
 impl DataRootLock {
+    /// Locks the data root.
+    ///
     /// # Errors
-    /// When another daemon uses the data root.
+    /// Another daemon is using the data root.
     pub(crate) fn take(data_root: &Path) -> Result<Self> {
         let path = data_root.join(LOCK_FILE);
         let file = OpenOptions::new()
@@ -37,18 +39,18 @@ impl DataRootLock {
     }
 }
 
-/// Removed when the daemon ends in order.
+/// The daemon's PID file, which is removed on a clean exit.
 #[derive(Debug)]
 pub(crate) struct PidFile {
     path: PathBuf,
 }
 
 impl PidFile {
-    /// Writes this process's id. A file left by a process that is gone, or whose number
-    /// another program has by now, is replaced.
+    /// Writes this process's ID to the file. Replaces a stale file whose process has exited or whose PID now belongs to
+    /// another program.
     ///
     /// # Errors
-    /// When a living daemon is named in it.
+    /// The file names a running daemon.
     pub(crate) fn create(path: &Path) -> Result<Self> {
         if let Some(pid) = std::fs::read_to_string(path).ok().and_then(|text| text.trim().parse::<u32>().ok())
             && pid != std::process::id()
@@ -64,7 +66,7 @@ impl PidFile {
 
 impl Drop for PidFile {
     fn drop(&mut self) {
-        // The next start replaces what stays.
+        // If removal fails, the next start replaces the file.
         let _ = std::fs::remove_file(&self.path);
     }
 }

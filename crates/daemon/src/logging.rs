@@ -1,4 +1,4 @@
-//! Log lines on standard error. Our own crates log at the chosen level, libraries at warn.
+//! Logging to standard error. skep's own crates log at the configured level, libraries at `warn`.
 
 use crate::config::{Config, LogFormat};
 use std::io::IsTerminal;
@@ -9,36 +9,36 @@ use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{Layer, fmt, reload};
 
-/// Every crate of ours starts so.
+/// The name prefix of all skep crates.
 const OURS: &str = "skep";
-/// Complains of each message that another manager does not answer, many times a second, and knows
-/// managers by numbers that no command shows. `skep_manager::news` tells the same to people.
+/// The log target of openraft, which is silenced unless debugging. It logs every unanswered message, many times a
+/// second, and names managers by IDs that no command shows. `skep_manager::news` reports the same events readably.
 const RAFT: &str = "openraft";
 
-/// Libraries' lines below this level are not in the program (`Cargo.toml`), so [`filter`] cannot ask for them.
+/// Library log lines below this level are compiled out (`Cargo.toml`), so [`filter`] cannot enable them.
 const _: () = assert!(matches!(log::STATIC_MAX_LEVEL, log::LevelFilter::Warn));
 
-/// Reaches the filter of the present logging.
+/// Callback that changes the level of the installed log filter.
 static SET_LEVEL: OnceLock<Box<dyn Fn(Level) + Send + Sync>> = OnceLock::new();
 
-/// Sets logging up for this process.
+/// Initializes logging for this process.
 pub(crate) fn start(config: &Config) {
     start_at(config.log_level, config.log_format);
 }
 
-/// As [`start`], for the roles that have no configuration of their own.
+/// Initializes logging with an explicit level and format, for the roles that have no configuration file.
 pub(crate) fn start_at(level: Level, format: LogFormat) {
     let (filter, handle) = reload::Layer::new(filter(level));
     let layer = match format {
         LogFormat::Json => fmt::layer().json().with_writer(std::io::stderr).boxed(),
         LogFormat::Text => fmt::layer().with_ansi(std::io::stderr().is_terminal()).with_writer(std::io::stderr).boxed(),
     };
-    // A second call in one process would fail; the first setting then stays.
+    // A second call in the same process fails, which leaves the first setup in place.
     let _ = tracing_subscriber::registry().with(layer.with_filter(filter)).try_init();
     let _ = SET_LEVEL.set(Box::new(move |level| drop(handle.reload(self::filter(level)))));
 }
 
-/// Changes the level from now on.
+/// Changes the log level at run time.
 pub(crate) fn set_level(level: Level) {
     if let Some(set) = SET_LEVEL.get() {
         set(level);

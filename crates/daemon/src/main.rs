@@ -1,8 +1,8 @@
-//! The binary `skep`: one file with the roles of command line, daemon, network daemon, HTTPS
-//! proxy and shim. The only crate that wires the others together.
+//! The `skep` binary, which acts as CLI, daemon, network daemon, HTTPS proxy or shim. This is the only crate that wires
+//! the others together.
 //!
-//! [`wire`] builds the daemon in order and takes it down in reverse; [`role`] is this
-//! node's part in a swarm; [`netd_process`] keeps the network daemon running.
+//! [`wire`] starts the daemon's components in order and stops them in reverse, [`role`] manages this node's swarm
+//! membership, and [`netd_process`] supervises the network daemon.
 
 mod activation;
 mod address;
@@ -41,13 +41,13 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use wire::Purpose;
 
-/// Others may read what is not made private.
+/// The daemon's umask: files are world-readable unless they are created with a stricter mode.
 const UMASK: u32 = 0o022;
 
 fn main() -> ExitCode {
     let args: Vec<OsString> = std::env::args_os().collect();
     match args.get(1).and_then(|role| role.to_str()) {
-        // Before anything else starts a thread: the shim forks.
+        // The shim forks, so it must run before any thread is started.
         Some("shim") => shim(&args[2..]),
         Some("netd") => finish(netd(args[2..].to_vec())),
         Some("proxy") => finish(proxy(args[2..].to_vec())),
@@ -58,8 +58,8 @@ fn main() -> ExitCode {
     }
 }
 
-/// Has a panic of any thread end the process, for roles with one job: whoever started it sees that. In
-/// the daemon a panic ends the one thing that was being done, and its manager begins again.
+/// Makes a panic in any thread abort the process, so that the parent notices. For single-purpose roles only: in the
+/// daemon, a panic fails just the current operation, and the manager is restarted.
 fn end_at_panics() {
     let report = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
@@ -138,7 +138,7 @@ fn host_shutdown(args: Vec<OsString>) -> Result<()> {
 }
 
 fn daemon(args: Vec<OsString>, purpose: Purpose) -> Result<()> {
-    // That of who started the daemon must not decide who may read what it makes.
+    // The inherited umask must not affect the permissions of the files that the daemon creates.
     nix::sys::stat::umask(nix::sys::stat::Mode::from_bits_truncate(UMASK));
     let config = config::load(args.clone())?;
     if config.validate {
@@ -154,8 +154,8 @@ fn daemon(args: Vec<OsString>, purpose: Purpose) -> Result<()> {
     outcome
 }
 
-/// Every library that asks another host reads these variables, and nobody may change a program's own:
-/// it starts anew with them.
+/// Re-executes the process with the configured proxy environment variables, unless they are already set. Every HTTP
+/// library reads them, and a process cannot safely change its own environment.
 fn adopt_proxies(proxies: &[(String, String)]) -> Result<()> {
     if proxies.iter().all(|(name, value)| std::env::var(name).as_ref() == Ok(value)) {
         return Ok(());
@@ -169,11 +169,12 @@ fn cli(args: Vec<OsString>) -> ExitCode {
     exit_code(skep_cli::main(args))
 }
 
-/// Clap's own messages (help among them) go where clap sends them, others to standard error.
+/// Reports an error and returns the exit code. clap prints its own messages, including help; other errors go to
+/// standard error.
 fn finish(outcome: Result<()>) -> ExitCode {
     let Err(error) = outcome else { return ExitCode::SUCCESS };
     if let Some(usage) = error.downcast_ref::<clap::Error>() {
-        // A closed terminal cannot be told anything.
+        // A write error cannot be reported if the terminal is closed.
         let _ = usage.print();
         return exit_code(usage.exit_code());
     }
@@ -186,6 +187,6 @@ fn exit_code(code: i32) -> ExitCode {
 }
 
 fn complain(text: &str) {
-    // As above.
+    // A write error cannot be reported if the terminal is closed.
     let _ = writeln!(std::io::stderr(), "{text}");
 }

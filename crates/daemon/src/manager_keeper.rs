@@ -1,5 +1,5 @@
-//! Keeps this node's manager as its certificate says: runs one while it is a manager's, opens
-//! it again after a failure, ends it when the node is demoted. The agent beside it goes on.
+//! Supervises this node's manager. Runs it while the node's certificate has the manager role, restarts it after a
+//! failure, and stops it when the node is demoted. The node's agent keeps running throughout.
 
 use crate::address::source_address_towards;
 use futures_util::FutureExt;
@@ -24,21 +24,21 @@ const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(200), Duration
 /// The state of this node's manager.
 #[derive(Clone, Default)]
 pub(crate) struct ManagerState {
-    /// This node is a manager, whether its manager is up or not.
+    /// Whether this node has the manager role, even if its manager is down.
     pub(crate) wanted: bool,
-    /// `None` while it is down.
+    /// The handle to the running manager. `None` while the manager is down.
     pub(crate) control: Option<Control>,
-    /// Why it is down.
+    /// The reason why the manager is down.
     pub(crate) error: String,
 }
 
-/// Everything needed to start the manager again.
+/// Everything needed to restart the manager.
 pub(crate) struct Kept {
     pub(crate) config: ManagerConfig,
     pub(crate) identity: Identity,
     /// The agent's view of the swarm, which names the managers to join through.
     pub(crate) view: watch::Receiver<SwarmView>,
-    /// Managers that were known before there was a session.
+    /// Manager addresses that were known before the agent had a session.
     pub(crate) managers: Vec<String>,
 }
 
@@ -48,7 +48,7 @@ pub(crate) struct ManagerKeeper {
     task: JoinHandle<()>,
 }
 
-/// Why a manager that ran does not any more.
+/// The reason why a running manager stopped.
 enum Ended {
     Failed(Error),
     Demoted,
@@ -56,8 +56,8 @@ enum Ended {
 }
 
 impl ManagerKeeper {
-    /// Keeps `manager`, or opens or joins the one that `kept` names once it is to be one, on
-    /// `runtime`.
+    /// Starts supervising on `runtime`. Takes over `manager` if it is given; otherwise opens or joins a manager once
+    /// the node has the manager role.
     pub(crate) fn start(kept: Kept, manager: Option<Manager>, runtime: &Handle) -> Self {
         let stop = CancellationToken::new();
         let control = manager.as_ref().map(Manager::control);
@@ -132,7 +132,7 @@ async fn keep(kept: Kept, mut manager: Option<Manager>, state: watch::Sender<Man
     }
 }
 
-/// Lets this machine's events tell of the swarm, too, and runs the upkeep, whenever its manager is up.
+/// While this node's manager is up, publishes swarm events to the engine's event stream and runs the upkeep jobs.
 pub(crate) async fn accompany(
     engine: Engine,
     acme: skep_upkeep::AcmeSettings,
@@ -156,7 +156,7 @@ pub(crate) async fn accompany(
     }
 }
 
-/// Runs until something ends it.
+/// Waits until the manager fails, the node is demoted or a stop is requested.
 async fn run(manager: &Manager, kept: &Kept, renewed: &mut watch::Receiver<u64>, stop: &CancellationToken) -> Ended {
     loop {
         tokio::select! {
@@ -172,7 +172,7 @@ async fn run(manager: &Manager, kept: &Kept, renewed: &mut watch::Receiver<u64>,
     }
 }
 
-/// The node is a worker: whatever Raft had here is of a former life.
+/// Stops the manager of a node that is now a worker and deletes its obsolete Raft state.
 async fn retire(kept: &Kept, manager: Option<Manager>) -> Result<()> {
     if let Some(manager) = manager {
         manager.shutdown().await;
@@ -180,7 +180,7 @@ async fn retire(kept: &Kept, manager: Option<Manager>) -> Result<()> {
     Manager::forget(&kept.config)
 }
 
-/// Opens the manager that ran here before, or becomes one more of the swarm's.
+/// Opens this node's existing manager state, or joins the swarm as a new manager.
 async fn open(kept: &Kept, stop: &CancellationToken) -> Result<Manager> {
     let mut managers: Vec<String> = kept.view.borrow().managers.iter().map(|(_, address)| address.clone()).collect();
     managers.extend(kept.managers.iter().filter(|known| !managers.contains(known)).cloned().collect::<Vec<_>>());
@@ -191,7 +191,8 @@ async fn open(kept: &Kept, stop: &CancellationToken) -> Result<Manager> {
     Manager::join_until(stop, config, kept.identity.clone(), &managers).await
 }
 
-/// A node that joined as a worker may never have been told its address.
+/// Returns the manager's advertise address. A node that joined as a worker may have none, and then uses its source
+/// address towards the managers.
 async fn advertised(config: &ManagerConfig, managers: &[String]) -> String {
     let known = &config.advertise_addr;
     if !known.is_empty() || !config.listen_addr.ip().is_unspecified() {

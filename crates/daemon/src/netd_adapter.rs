@@ -1,4 +1,4 @@
-//! The ways of the engine and the API to the network, over netd's socket.
+//! Gives the engine and the API access to the network through netd's socket.
 
 use async_trait::async_trait;
 use skep_agent::ProxyCommand;
@@ -16,14 +16,14 @@ use tokio::net::UnixStream;
 
 const PROXY_ANSWER_MAX: Duration = Duration::from_secs(2);
 
-/// [`Netd`] and [`NodeNetwork`] over [`NetdClient`] and the proxy's socket.
+/// Implements [`Netd`] and [`NodeNetwork`] with [`NetdClient`] and the proxy's control socket.
 pub(crate) struct NetdAdapter(pub(crate) NetdClient, pub(crate) ProxyCommand);
 
 #[async_trait]
 impl Netd for NetdAdapter {
     async fn sync(&self, state: LocalNetState) -> Result<()> {
         self.0.sync_local(state).await?;
-        // Its own log is elsewhere, and what it cannot mend has to be read.
+        // netd has a separate log, so repeat here the failures that it cannot repair.
         for what in self.0.status().await.unwrap_or_default().failing {
             tracing::warn!("network: {what}");
         }

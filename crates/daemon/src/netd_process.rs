@@ -1,6 +1,5 @@
-//! Keeps the network daemon running: starts it, or takes up the one an earlier daemon
-//! left, and starts it again when it dies. netd keeps its own desired state, so nothing
-//! need be told again.
+//! Supervises the network daemon: starts it or adopts the one that a previous daemon left running, and restarts it when
+//! it dies. netd persists its desired state, so nothing has to be sent again.
 
 use crate::config::{Config, LogFormat};
 use anyhow::{Context, Result, anyhow};
@@ -21,22 +20,22 @@ use tokio::process::{Child, Command};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
-/// netd must answer within this time after its start. It looks at all containers first.
+/// Time within which netd must respond after starting. It inspects all containers first.
 const READY_MAX: Duration = Duration::from_secs(60);
-/// Pause between questions whether it still answers.
+/// Interval between health checks of netd.
 const ASK_EVERY: Duration = Duration::from_secs(10);
-/// Questions without an answer after which it is replaced. Each waits as long as any call.
+/// Number of consecutive failed health checks after which netd is replaced. Each check uses the normal call timeout.
 const SILENCES_MAX: u32 = 3;
 const READY_POLL: Duration = Duration::from_millis(3);
-/// One that does not end when told to is killed after this time.
+/// Time between SIGTERM and SIGKILL when stopping netd.
 const END_MAX: Duration = Duration::from_secs(5);
-/// How often an inherited netd is looked at; the kernel tells only a parent.
+/// Interval for polling whether an adopted netd has exited. The kernel notifies only a process's parent.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
 const RESTART_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(8));
-/// A netd that ran so long has not failed at its start.
+/// Uptime after which netd counts as started successfully, which resets the restart back-off.
 const STABLE_AFTER: Duration = Duration::from_secs(30);
 
-/// How to start netd.
+/// The command line and paths for starting netd.
 #[derive(Debug, Clone)]
 pub(crate) struct NetdCommand {
     program: PathBuf,
@@ -46,16 +45,16 @@ pub(crate) struct NetdCommand {
     balancer: BalancerChoice,
 }
 
-/// The running netd, kept so by a task of this process.
+/// The running netd process and the task that supervises it.
 pub(crate) struct NetdProcess {
     client: NetdClient,
-    /// This daemon started it, no earlier one.
+    /// Whether this daemon started netd rather than adopting it.
     started_here: bool,
     stop: CancellationToken,
     keeper: JoinHandle<Running>,
 }
 
-/// One netd, ours or inherited.
+/// A netd process, either spawned by this daemon or adopted from a previous one.
 enum Running {
     Child(Child),
     Adopted(OwnedFd),
@@ -80,9 +79,10 @@ impl NetdCommand {
         self.directory.join("netd.log")
     }
 
-    /// A file that the running netd holds locked from before its first instruction to its end: it
-    /// is its standard input, and the kernel lets go of it with the last descriptor. `None` while
-    /// there is one, also one that does not answer yet.
+    /// Tries to lock netd's lock file. Returns `None` while a netd exists, even one that does not respond yet.
+    ///
+    /// netd inherits the locked file as its standard input, so it holds the lock from before its first instruction
+    /// until it exits.
     fn lock(&self) -> Result<Option<File>> {
         let path = self.directory.join("netd.lock");
         let mut options = OpenOptions::new();
@@ -95,11 +95,10 @@ impl NetdCommand {
         }
     }
 
-    /// Waits for a netd that an earlier daemon has just started.
+    /// Returns whether a netd is listening, waiting for one that a previous daemon has only just started.
     async fn is_there(&self) -> bool {
         let answers = async {
-            // A socket file without a listener is what a killed netd leaves; the client would try
-            // to reach it until its deadline.
+            // A killed netd leaves a socket file without a listener, which the client would retry until its deadline.
             while std::os::unix::net::UnixStream::connect(self.socket()).is_err() {
                 if !matches!(self.lock(), Ok(None)) {
                     return false;
@@ -111,7 +110,7 @@ impl NetdCommand {
         tokio::time::timeout(READY_MAX, answers).await.unwrap_or(false)
     }
 
-    /// Its own process group, so that a terminal's interrupt ends the daemon only.
+    /// Spawns netd in its own process group, so that Ctrl-C in a terminal stops only the daemon.
     fn spawn(&self) -> Result<Child> {
         std::fs::DirBuilder::new()
             .recursive(true)
@@ -129,12 +128,12 @@ impl NetdCommand {
             .arg("--state")
             .arg(self.directory.join("state.mpk"))
             .args(["--balancer", self.balancer.as_str()])
-            // One that never answered may still have it.
+            // An earlier netd that never responded may still hold the lock.
             .stdin(self.lock()?.map_or_else(Stdio::null, Stdio::from))
             .process_group(0)
             .kill_on_drop(false);
-        // It outlives this process, whose output may be a pipe that somebody reads to its
-        // end; the journal may be shared.
+        // netd outlives this process, so it must not hold open a pipe that a reader waits on for EOF. Sharing the
+        // journal is fine.
         if std::env::var_os("JOURNAL_STREAM").is_none() {
             let log = self.open_log()?;
             command.stdout(log.try_clone()?).stderr(log);
@@ -149,7 +148,7 @@ impl NetdCommand {
         options.open(&path).with_context(|| path.display().to_string())
     }
 
-    /// The last line it logged, for an error message.
+    /// Returns the last line of netd's log, for an error message.
     fn last_words(&self) -> String {
         let text = std::fs::read_to_string(self.log()).unwrap_or_default();
         text.lines().next_back().unwrap_or("no output").to_owned()
@@ -157,10 +156,10 @@ impl NetdCommand {
 }
 
 impl NetdProcess {
-    /// Answers once netd does.
+    /// Starts or adopts netd and waits until it responds.
     ///
     /// # Errors
-    /// When it cannot be started or does not answer in time.
+    /// netd cannot be started or does not respond in time.
     pub(crate) async fn start(command: NetdCommand) -> Result<Self> {
         let client = NetdClient::new(&command.socket());
         let running = match adopt(&client, &command).await {
@@ -181,7 +180,7 @@ impl NetdProcess {
         self.started_here
     }
 
-    /// Leaves netd running: containers need its names, and the next daemon takes it up.
+    /// Stops supervising netd but leaves it running. Containers need its DNS server, and the next daemon adopts it.
     pub(crate) async fn release(self) {
         self.stop.cancel();
         if let Ok(Running::Child(child)) = self.keeper.await {
@@ -190,7 +189,7 @@ impl NetdProcess {
         }
     }
 
-    /// Ends netd. What it made in the kernel stays.
+    /// Stops netd. The kernel objects that it created remain.
     pub(crate) async fn end(self) {
         self.stop.cancel();
         let Ok(mut running) = self.keeper.await else { return };
@@ -200,8 +199,8 @@ impl NetdProcess {
     }
 }
 
-/// Takes up a netd that answers, if it is the same program as this one. An older one is
-/// ended: a new one takes over the kernel's state as it finds it.
+/// Adopts a running netd if it uses the same binary as this daemon. An outdated netd is stopped, and its replacement
+/// takes over the existing kernel state.
 async fn adopt(client: &NetdClient, command: &NetdCommand) -> Option<Running> {
     if !command.is_there().await {
         return None;
@@ -220,7 +219,8 @@ async fn adopt(client: &NetdClient, command: &NetdCommand) -> Option<Running> {
     None
 }
 
-/// The file itself counts, not its name: an upgrade replaces the file.
+/// Returns whether process `pid` runs the same binary as this one. Compares inodes rather than paths, because an
+/// upgrade replaces the file.
 fn is_same_program(pid: u32) -> bool {
     let file = |path: &Path| std::fs::metadata(path).ok().map(|metadata| (metadata.dev(), metadata.ino()));
     let theirs = file(Path::new(&format!("/proc/{pid}/exe")));
@@ -238,7 +238,7 @@ async fn launch(client: &NetdClient, command: &NetdCommand) -> Result<Running> {
         () = ready => Ok(Running::Child(child)),
         ended = child.wait() => Err(anyhow!("netd ended at its start ({}): {}", describe(ended), command.last_words())),
         () = tokio::time::sleep(READY_MAX) => {
-            // Not left behind: it would hold the socket of the next try.
+            // Kill it, or it would hold the socket during the next attempt.
             let _ = child.kill().await;
             Err(anyhow!("netd does not answer within {READY_MAX:?}: {}", command.last_words()))
         }
@@ -249,7 +249,7 @@ fn describe(ended: std::io::Result<std::process::ExitStatus>) -> String {
     ended.map_or_else(|e| e.to_string(), |status| status.to_string())
 }
 
-/// Starts netd again whenever it ends, until `stop`.
+/// Restarts netd whenever it exits or stops responding, until `stop` is cancelled.
 async fn keep(mut running: Running, client: NetdClient, command: NetdCommand, stop: CancellationToken) -> Running {
     let mut backoff = RESTART_BACKOFF;
     loop {
@@ -282,7 +282,7 @@ async fn keep(mut running: Running, client: NetdClient, command: NetdCommand, st
     }
 }
 
-/// Returns once it has given no answer for a while.
+/// Returns once netd has failed `SILENCES_MAX` health checks in a row.
 async fn silent(client: &NetdClient) {
     let mut silences = 0;
     while silences < SILENCES_MAX {
@@ -303,20 +303,20 @@ async fn ended(running: &mut Running) -> String {
     }
 }
 
-/// A process descriptor becomes readable when its process ends.
+/// Returns whether the process has exited, which makes its pidfd readable.
 fn has_ended(pidfd: &OwnedFd) -> bool {
     let mut fds = [PollFd::new(pidfd, PollFlags::IN)];
     poll(&mut fds, Some(&Timespec::default())).is_ok_and(|ready| ready > 0)
 }
 
-/// Asks it to end, then insists.
+/// Stops netd with SIGTERM, then with SIGKILL after a timeout.
 async fn end(running: &mut Running) -> Result<()> {
     let opened;
     let pidfd = match &*running {
         Running::Adopted(pidfd) => pidfd,
         Running::Child(child) => {
             let pid = child.id().and_then(|pid| i32::try_from(pid).ok()).and_then(Pid::from_raw);
-            // No id: it has ended and was waited for.
+            // A child without a PID has already exited and been reaped.
             let Some(pid) = pid else { return Ok(()) };
             opened = pidfd_open(pid, PidfdFlags::empty())?;
             &opened

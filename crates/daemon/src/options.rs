@@ -1,18 +1,17 @@
-//! Every option of `skep daemon`, once: its names on the command line and in the
-//! configuration file, its shape, and whether skep does anything with it. The names are
-//! dockerd's, so that its unit files and `daemon.json` work here.
+//! The table of all `skep daemon` options: their names on the command line and in the configuration file, their value
+//! types, and whether skep supports them. The names are dockerd's, so its unit files and `daemon.json` work unchanged.
 
 use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Command};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The shape of an option's value.
+/// The type of an option's value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Shape {
-    /// Present or absent; `=true` and `=false` too.
+    /// A boolean flag. Also accepts `=true` and `=false`.
     Flag,
     Text,
-    /// Repeatable.
+    /// An option that can be repeated.
     List,
 }
 
@@ -20,18 +19,18 @@ pub(crate) enum Shape {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Support {
     Full,
-    /// These values ask for what is so anyway; others have no effect.
+    /// The listed values match skep's fixed behavior. Other values have no effect.
     Given(&'static [&'static str]),
-    /// Known from dockerd; accepted with a warning that says it has no effect.
+    /// A dockerd option that is accepted with a warning that it has no effect.
     None,
-    /// As `None`, but starting without its effect would be unsafe.
+    /// An unsupported option that prevents startup, because ignoring it would be unsafe.
     Refused,
 }
 
 pub(crate) struct OptionSpec {
     pub(crate) name: &'static str,
     pub(crate) short: Option<char>,
-    /// Key in the configuration file, where it differs from the name.
+    /// The key in the configuration file, if it differs from the option's name.
     key: Option<&'static str>,
     pub(crate) shape: Shape,
     pub(crate) support: Support,
@@ -198,17 +197,17 @@ pub(crate) const OPTIONS: &[OptionSpec] = &[
     none("userland-proxy-path", Shape::Text),
 ];
 
-/// Keys of the file that are no flag's, without effect here.
+/// Configuration file keys that have no corresponding flag and no effect in skep.
 pub(crate) const FILE_KEYS: [&str; 1] = ["builder"];
-/// A key of the file that holds options of their own.
+/// The configuration file key whose value is an object of nested options.
 const GROUP_KEY: &str = "proxies";
-/// Older names of keys.
+/// Legacy configuration file keys and their current names.
 const FORMER_KEYS: [(&str, &str); 1] = [("host-gateway-ip", "host-gateway-ips")];
 
-/// Option name to its values, a flag's being `true` or `false`.
+/// The values of each option, by option name. A flag's value is `true` or `false`.
 pub(crate) type Values = BTreeMap<&'static str, Vec<String>>;
 
-/// The command line of `skep daemon`.
+/// Builds the clap command for `skep daemon`.
 pub(crate) fn command() -> Command {
     let command = Command::new("skep daemon")
         .bin_name("skep daemon")
@@ -246,12 +245,12 @@ pub(crate) fn from_matches(matches: &ArgMatches) -> Values {
 /// Parses a configuration file.
 ///
 /// # Errors
-/// For anything but an object, unknown keys and values of another shape.
+/// The file is not a JSON object, has unknown keys, or has a value of the wrong type.
 pub(crate) fn from_json(text: &str) -> Result<Values, String> {
     let root: Option<serde_json::Value> = serde_json::from_str(text).map_err(|e| e.to_string())?;
     let Some(root) = root else { return Ok(Values::new()) };
     let mut object = root.as_object().ok_or("it is not a JSON object")?.clone();
-    // As if it were not there, which templates write.
+    // Treat null, which templates often produce, as an absent key.
     object.retain(|_, value| !value.is_null());
     match object.remove(GROUP_KEY) {
         Some(serde_json::Value::Object(group)) => object.extend(group),
@@ -295,7 +294,7 @@ fn texts(value: &serde_json::Value, shape: Shape) -> Option<Vec<String>> {
         (Shape::Flag, Value::Bool(flag)) => Some(vec![flag.to_string()]),
         (Shape::Flag, _) => None,
         (Shape::Text, value) => scalar(value).map(|text| vec![text]),
-        // Objects stay the JSON that they are.
+        // Objects are kept as JSON text.
         (Shape::List, Value::Array(items)) => Some(items.iter().map(text).collect()),
         (Shape::List, Value::Object(map)) => {
             Some(map.iter().map(|(key, value)| format!("{key}={}", text(value))).collect())

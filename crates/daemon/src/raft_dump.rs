@@ -1,4 +1,4 @@
-//! `skep raft dump`: shows what lies in the files of a manager that does not run.
+//! `skep raft dump`: prints the Raft snapshot and log of a stopped manager.
 
 use anyhow::{Context, Result, bail};
 use clap::{Arg, Command, value_parser};
@@ -62,7 +62,7 @@ fn read_key(path: &Path) -> Result<String> {
     Ok(text)
 }
 
-/// On standard error, so that standard output holds nothing but JSON.
+/// Prints the summary to standard error, so that standard output contains only JSON.
 fn print_summary(summary: &skep_manager::DumpSummary) -> Result<()> {
     let skep_manager::DumpSummary { objects, entries, damaged } = summary;
     let mut stderr = std::io::stderr();

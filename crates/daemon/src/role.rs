@@ -1,5 +1,5 @@
-//! This node's part in a swarm: founding, joining and leaving one, and taking up again
-//! after a restart what it was before. The API's `swarm` calls end here.
+//! This node's swarm membership: creating, joining and leaving a swarm, and resuming the node's roles after a restart.
+//! Implements the API's `swarm` calls.
 
 mod found;
 mod join;
@@ -33,35 +33,36 @@ use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::sync::{Mutex, watch};
 
-/// How long the others may take to let a manager go.
+/// Timeout for the other managers to remove this manager.
 const RETIRE_MAX: Duration = Duration::from_secs(10);
-/// Pause before a failed resume is tried again: a full disk may have room again.
+/// Delay before retrying a failed resume. The cause, such as a full disk, may be gone by then.
 const RESUME_INTERVAL: Duration = Duration::from_secs(30);
-/// How long a shutdown of the host waits for the roles to start, and then for a manager to hear of the shutdown.
+/// Time that a host shutdown waits for the roles to start. It then waits up to `ANNOUNCE_MAX` for a manager to confirm
+/// the shutdown.
 const RESUME_WAIT_MAX: Duration = Duration::from_secs(20);
 const ANNOUNCE_MAX: Duration = Duration::from_secs(5);
 
-/// The agent's folder.
+/// The name of the agent's state directory.
 const WORKER: &str = "worker";
 
-/// Everything the roles of a node need around them.
+/// The components and settings that a node's roles depend on.
 pub(crate) struct Surroundings {
     pub(crate) engine: Engine,
     pub(crate) netd: NetdClient,
     pub(crate) system: watch::Receiver<SystemInfo>,
     pub(crate) store: SwarmDirectory,
-    /// Address or interface to advertise when none is named.
+    /// The address or interface to advertise if the user names none.
     pub(crate) default_advertise_addr: String,
     pub(crate) proxy: ProxyCommand,
     pub(crate) acme: skep_upkeep::AcmeSettings,
-    /// A manager lives on threads of its own, so that nothing else here delays it.
+    /// The manager's dedicated runtime, so that no other work in the daemon delays it.
     pub(crate) manager_runtime: Handle,
-    /// An agent that a client's request starts must not stay on the API's threads, nor pass their priority on to the
-    /// proxy.
+    /// The runtime for the agent. An agent started by an API request must not run on the API's threads or pass their
+    /// priority on to the proxy.
     pub(crate) agent_runtime: Handle,
 }
 
-/// See the module. Cheap to clone.
+/// Handle to this node's swarm roles (agent and manager). Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Roles {
     pub(crate) shared: Arc<Shared>,
@@ -69,9 +70,9 @@ pub(crate) struct Roles {
 
 pub(crate) struct Shared {
     pub(crate) around: Surroundings,
-    /// Keeps the key of this node's manager, and the unlock key it was told.
+    /// Holds the key of this node's manager, and the unlock key once it is provided.
     pub(crate) vault: Vault,
-    /// Held while the node joins, moves or leaves.
+    /// Held while the node joins, changes its address or leaves.
     pub(crate) changing: Mutex<()>,
     state: watch::Sender<State>,
 }
@@ -82,25 +83,25 @@ pub(crate) enum State {
     /// Starting up, joining or leaving.
     Pending,
     Participant(Arc<Participant>),
-    /// A manager whose keys wait for the unlock key.
+    /// A locked manager that is waiting for the unlock key.
     Locked(Arc<SwarmSettings>),
-    /// It could not be taken up, for this reason, and is tried again.
+    /// Resuming the roles failed with this error and will be retried.
     Broken(String),
 }
 
-/// A node that is in a swarm, with the roles it runs.
+/// A node that is a swarm member, with the roles that it runs.
 pub(crate) struct Participant {
     pub(crate) settings: SwarmSettings,
     pub(crate) node_id: NodeId,
     pub(crate) view: watch::Receiver<SwarmView>,
     pub(crate) manager: watch::Receiver<ManagerState>,
     pub(crate) attachments: Attachments,
-    /// Taken when the roles end.
+    /// The running roles. Set to `None` when they are stopped.
     parts: Mutex<Option<Parts>>,
 }
 
 impl Participant {
-    /// The manager of this node, while it is up.
+    /// Returns the handle to this node's manager, or `None` if no manager is running.
     pub(crate) fn control(&self) -> Option<Control> {
         self.manager.borrow().control.clone()
     }
@@ -117,7 +118,7 @@ struct Parts {
 }
 
 impl Parts {
-    /// Containers and settings stay.
+    /// Stops the agent and the manager. Containers and settings are kept.
     async fn shutdown(self) {
         self.agent.shutdown().await;
         self.keeper.shutdown().await;
@@ -131,9 +132,9 @@ impl Roles {
         Self { shared: Arc::new(shared) }
     }
 
-    /// Takes up the roles that the stored settings name, in the background: the API answers meanwhile.
+    /// Resumes the roles from the stored settings in the background, so the API can already serve requests.
     pub(crate) fn resume(&self) {
-        // One that cannot be read is told of there, and keeps nothing else from running.
+        // Unreadable settings are reported by the background task and do not block the rest of the daemon.
         if !matches!(self.shared.around.store.load(), Ok(None)) {
             self.shared.set(State::Pending);
         }
@@ -141,7 +142,7 @@ impl Roles {
         tokio::spawn(self.shared.clone().follow_addresses());
     }
 
-    /// Ends the roles; the settings stay, and so do the containers.
+    /// Stops the roles. Containers and settings are kept.
     pub(crate) async fn shutdown(&self) {
         let _changing = self.shared.changing.lock().await;
         if let State::Participant(participant) = self.shared.state()
@@ -151,8 +152,8 @@ impl Roles {
         }
     }
 
-    /// Returns the handle that stops this node's tasks, once the managers know that the node takes no new ones.
-    /// `None` if no agent runs.
+    /// Waits until the managers know that this node accepts no new tasks, then returns the handle that stops its tasks.
+    /// Returns `None` if no agent is running.
     pub(crate) async fn host_shutdown(&self) -> Option<HostShutdown> {
         let mut state = self.shared.state.subscribe();
         // A daemon that has just started may still be starting its agent.
@@ -175,7 +176,7 @@ impl Roles {
         self.shared.around.manager_runtime.clone()
     }
 
-    /// Runs a change to its end even when the client that asked for it goes away.
+    /// Runs a membership change to completion even if the requesting client disconnects.
     pub(crate) async fn detached<T, F>(&self, change: impl FnOnce(Arc<Shared>) -> F) -> Result<T>
     where
         T: Send + 'static,
@@ -185,7 +186,7 @@ impl Roles {
     }
 }
 
-/// Runs `work` there to its end, also when the caller goes away.
+/// Runs `work` to completion on `runtime`, even if the caller is cancelled.
 async fn on_runtime<T: Send + 'static>(
     runtime: &Handle,
     work: impl Future<Output = Result<T>> + Send + 'static,
@@ -202,7 +203,7 @@ impl Shared {
         self.state.send_replace(state);
     }
 
-    /// Takes up the roles that the stored settings name, again and again while that fails.
+    /// Resumes the roles from the stored settings, and retries whenever that fails.
     async fn keep_resumed(self: Arc<Self>) {
         let mut state = self.state.subscribe();
         loop {
@@ -232,7 +233,7 @@ impl Shared {
         }));
     }
 
-    /// Starts the roles again that this node had.
+    /// Restarts the roles that this node had before.
     async fn take_up(&self, settings: SwarmSettings) -> Result<State> {
         let locked = |settings| {
             tracing::info!("this manager is locked: it waits for the unlock key");
@@ -243,16 +244,16 @@ impl Shared {
             stored => stored.map_err(|error| damaged(&self.certificates_directory(), &error))?,
         };
         let Some(parts) = stored else {
-            // The agent's records are made when there is an identity.
+            // The agent's directory is only created after the node has an identity.
             if self.around.store.directory().join(WORKER).exists() {
                 return Err(damaged(&self.certificates_directory(), &"this node's certificate is missing"));
             }
-            // Founding or joining was interrupted before there was an identity.
+            // `swarm init` or `swarm join` was interrupted before the node had an identity.
             self.around.store.clear()?;
             return Ok(State::Outside);
         };
         let identity = Identity::new(&parts).map_err(|error| damaged(&self.certificates_directory(), &error))?;
-        // What a manager that became a worker left may still be locked.
+        // A worker may still have locked files from its time as a manager.
         if identity.role() == Role::Manager && self.vault.needs_unlocking()? {
             return locked(settings);
         }
@@ -260,7 +261,7 @@ impl Shared {
         self.participate(settings, identity, None).await.map(State::Participant)
     }
 
-    /// After founding or joining: what failed leaves no trace.
+    /// Records the outcome of `swarm init` or `swarm join`. A failure clears the swarm directory.
     fn settle(&self, outcome: &Result<Arc<Participant>>) -> Result<()> {
         match outcome {
             Ok(participant) => self.set(State::Participant(participant.clone())),
@@ -277,9 +278,9 @@ impl Shared {
             demoted(&participant).await;
         }
         let (state, settings) = (self.state(), self.around.store.load());
-        // By force, what cannot be read is given up with the rest.
+        // With `--force`, unreadable settings are discarded along with everything else.
         let settings = if force { settings.unwrap_or_default() } else { settings? };
-        // Not one that was left half-way.
+        // Ignore the settings of a swarm that the node has already begun to leave.
         let present = settings.as_ref().filter(|settings| !settings.leaving);
         may_leave(&state, present.is_some_and(|present| Manager::exists(&self.manager_config(present))), force)?;
         let participant = if let State::Participant(participant) = state { Some(participant) } else { None };
@@ -308,7 +309,7 @@ impl Shared {
         left
     }
 
-    /// Removes what the swarm left on this node; may be repeated.
+    /// Removes the swarm's tasks, networks and files from this node. Idempotent.
     async fn finish_leaving(&self) -> Result<()> {
         let executor = self.executor(NodeId::default());
         for task in executor.tasks().await? {
@@ -316,15 +317,15 @@ impl Shared {
         }
         executor.clear_network().await?;
         match self.around.engine.network_remove(GATEWAY_NETWORK).await {
-            // Somebody's own container may still go out by it.
+            // A standalone container may still be using the gateway network.
             Err(error) if !matches!(error.kind, ErrorKind::NotFound | ErrorKind::Forbidden) => return Err(error),
             _ => {}
         }
         self.around.store.clear()
     }
 
-    /// Starts the agent, and beside it the manager when the certificate is a manager's.
-    /// `manager` runs already.
+    /// Starts the agent, and also the manager if the certificate has the manager role. `manager` is one that is already
+    /// running.
     async fn participate(
         &self,
         settings: SwarmSettings,
@@ -332,12 +333,12 @@ impl Shared {
         manager: Option<Manager>,
     ) -> Result<Arc<Participant>> {
         let config = self.manager_config(&settings);
-        // Its own manager, where there is one, knows the way to the others.
+        // The local manager, if there is one, knows how to reach the others.
         let is_manager = manager.is_some() || Manager::exists(&config);
         let own = is_manager.then(|| own_listener(settings.listen_addr).to_string());
         let managers = own.into_iter().chain(settings.managers.clone()).collect();
         if let Err(error) = self.around.engine.gateway_network().await {
-            // Tasks that need it ask again.
+            // Tasks that need the network try to create it again.
             tracing::warn!(%error, "cannot make the gateway network");
         }
         let description = facts::described(self.around.system.clone(), self.around.engine.clone()).await;
@@ -417,18 +418,18 @@ impl Shared {
         }
     }
 
-    /// Subnets of this engine's own networks, where no peer could reach this node.
+    /// Returns the subnets of this engine's own networks, in which no peer can reach this node.
     fn own_subnets(&self) -> Vec<IpNet> {
         let networks = self.around.engine.network_list();
         networks.iter().flat_map(|network| network.spec.ipam.iter().filter_map(|ipam| ipam.subnet)).collect()
     }
 }
 
-/// Waits for a demotion that is under way: the others call this node a worker a moment before it
-/// is one, and as a worker it may leave.
+/// Waits for a demotion in progress. The managers list a node as a worker shortly before it becomes one, and only then
+/// may it leave.
 async fn demoted(participant: &Participant) {
     let stored = participant.control().and_then(|control| control.node(participant.node_id.as_str()).ok());
-    // Raft may have gone on without this manager before it told it: the session tells, too.
+    // Raft may have removed this manager before it learned of the demotion, so check the agent's session too.
     let told = participant.view.borrow().node.as_ref().map(|node| node.spec.role);
     if [stored.map(|node| node.spec.role), told].contains(&Some(Role::Worker)) {
         let mut manager = participant.manager.clone();
@@ -437,8 +438,8 @@ async fn demoted(participant: &Participant) {
     }
 }
 
-/// The others go on better without a member that is gone for good, so it says goodbye; where
-/// that is not possible, they see it as unreachable.
+/// Asks the other managers to remove this one from Raft before it leaves for good. If that fails, they see it as
+/// unreachable.
 async fn retire(participant: &Participant) {
     let Some(control) = participant.control() else { return };
     let retired = tokio::time::timeout(RETIRE_MAX, control.retire()).await;
@@ -448,7 +449,7 @@ async fn retire(participant: &Participant) {
     }
 }
 
-/// Serves what managers ask of this node's tasks with the API's own handlers.
+/// Serves managers' requests about this node's tasks with the API's own handlers.
 struct TunnelEnd(skep_api::TaskService);
 
 #[async_trait::async_trait]

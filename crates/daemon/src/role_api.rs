@@ -1,4 +1,4 @@
-//! The API's view of this node's part in a swarm.
+//! Implements the API's `Swarm` trait for this node's roles.
 
 use crate::address::host_of;
 use crate::role::rules::{LOCKED, not_ready, outside, worker};

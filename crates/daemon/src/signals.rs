@@ -1,24 +1,23 @@
-//! Signals that the daemon obeys. Those that mean something to dockerd must not fall back to their
-//! default, which is to end the process.
+//! The daemon's signal handling. Every signal that dockerd handles must be caught, because the default action would
+//! kill the process.
 
 use crate::config::Config;
 use crate::watchdog;
 use anyhow::{Context, Result};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-/// Reads the configuration again, as at the start.
+/// Callback that reloads the configuration the same way as at startup.
 pub(crate) type Reload = Box<dyn Fn() -> Result<Config> + Send>;
 
-/// Caught from the very start.
+/// The daemon's signal handlers, installed at the very start.
 pub(crate) struct Signals {
     terminate: Signal,
     interrupt: Signal,
     hangup: Signal,
     dump: Signal,
-    /// Heard and passed over.
+    /// SIGUSR2, which is caught and ignored.
     unused: Signal,
-    /// Caught so that it is not ignored: some starters ignore it, and nobody would hear then how a
-    /// child ended.
+    /// SIGCHLD is caught to override an inherited `SIG_IGN`, which would discard the exit status of child processes.
     _child: Signal,
     reload: Reload,
 }
@@ -37,8 +36,7 @@ impl Signals {
         })
     }
 
-    /// Obeys signals until one asks for the end.
-    /// `reloaded` is given each configuration that was read again.
+    /// Handles signals until SIGTERM or SIGINT arrives. Calls `reloaded` with each reloaded configuration.
     pub(crate) async fn until_end(mut self, reloaded: impl Fn(&Config)) {
         let name = loop {
             tokio::select! {

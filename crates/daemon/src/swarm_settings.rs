@@ -1,5 +1,5 @@
-//! The settings with which this node takes part in its swarm, in `<data root>/swarm/node.json`. Written before a
-//! swarm is made or joined; without a certificate beside it, it says nothing.
+//! This node's swarm settings, stored in `<data root>/swarm/node.json`. The file is written before a swarm is created
+//! or joined, and has no meaning until a certificate exists next to it.
 
 use serde::{Deserialize, Serialize};
 use skep_model::{Error, Result};
@@ -10,37 +10,37 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 const FILE: &str = "node.json";
-/// Folder beside it, with the node's identity.
+/// The directory next to the settings file that holds the node's identity.
 pub(crate) const CERTIFICATES: &str = "certificates";
 
-/// How this node takes part.
+/// The addresses and membership state that this node persists for its swarm.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct SwarmSettings {
-    /// Where a manager here listens.
+    /// The listen address of this node's manager.
     pub(crate) listen_addr: SocketAddr,
-    /// `host:port` told to others; empty on a worker that was not told one.
+    /// The `host:port` advertised to other nodes. Empty on a worker that was given none.
     #[serde(default)]
     pub(crate) advertise_addr: String,
-    /// Host part of the data path's address.
+    /// The IP address used for data path traffic.
     #[serde(default)]
     pub(crate) data_path_addr: String,
-    /// The user's flags when the node joined: an address, an interface, or nothing. They are resolved again when this
-    /// machine has another address.
+    /// The address flags that the user gave when the node joined: an address, an interface, or nothing. They are
+    /// resolved again when the host's address changes.
     #[serde(default)]
     pub(crate) named: Named,
-    /// Managers to look for first.
+    /// Addresses of the managers to contact first.
     #[serde(default)]
     pub(crate) managers: Vec<String>,
-    /// The advertised address before the last move: workers may still look for this node's manager there.
+    /// The advertised address before the last address change. Workers may still look for this node's manager there.
     #[serde(default)]
     pub(crate) moved_from: Option<String>,
-    /// Leaving was begun and must be finished.
+    /// Whether the node has started to leave the swarm and must finish doing so.
     #[serde(default)]
     pub(crate) leaving: bool,
 }
 
 impl SwarmSettings {
-    /// Sets the advertised address, and remembers the one before.
+    /// Sets the advertised address and remembers the previous one.
     pub(crate) fn advertise(&mut self, address: String) {
         if address != self.advertise_addr {
             self.moved_from = Some(std::mem::replace(&mut self.advertise_addr, address));
@@ -48,7 +48,8 @@ impl SwarmSettings {
     }
 }
 
-/// The flags `--advertise-addr` and `--data-path-addr`. `None` is not known: the node joined before this was kept.
+/// The values of `--advertise-addr` and `--data-path-addr`. `None` means unknown: the node joined before these were
+/// stored.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub(crate) struct Named {
     #[serde(default)]
@@ -57,7 +58,7 @@ pub(crate) struct Named {
     pub(crate) data_path: Option<String>,
 }
 
-/// The swarm directory of a node.
+/// The directory that holds a node's swarm state.
 #[derive(Debug, Clone)]
 pub(crate) struct SwarmDirectory {
     directory: PathBuf,
@@ -65,7 +66,7 @@ pub(crate) struct SwarmDirectory {
 
 impl SwarmDirectory {
     pub(crate) fn new(directory: PathBuf) -> Self {
-        // What a crash left of one that was cleared. The next clearing tries again.
+        // Remove what a crash during `clear` left behind. If this fails, the next `clear` tries again.
         let _ = fs::remove_dir_all(dying(&directory));
         Self { directory }
     }
@@ -74,7 +75,7 @@ impl SwarmDirectory {
         &self.directory
     }
 
-    /// `None`: this node never was in a swarm.
+    /// Loads the settings. Returns `None` if this node is not in a swarm.
     pub(crate) fn load(&self) -> Result<Option<SwarmSettings>> {
         let path = self.directory.join(FILE);
         match fs::read(&path) {
@@ -89,17 +90,17 @@ impl SwarmDirectory {
         }
     }
 
-    /// Durable when it returns.
+    /// Writes the settings atomically and durably.
     pub(crate) fn save(&self, settings: &SwarmSettings) -> Result<()> {
         fs::DirBuilder::new().recursive(true).mode(0o700).create(&self.directory)?;
         let text = serde_json::to_vec_pretty(settings).map_err(|e| Error::internal(e.to_string()))?;
         Ok(AtomicFile::new(&self.directory.join(FILE)).mode(0o666).write(&text)?)
     }
 
-    /// Forgets the swarm with everything that belongs to it.
+    /// Deletes the swarm directory with all its contents.
     pub(crate) fn clear(&self) -> Result<()> {
         let (present, dying) = (&self.directory, dying(&self.directory));
-        // Whole or not at all: a part of it would look damaged.
+        // Rename first to make the removal atomic. A partly deleted directory would look corrupt.
         for step in [fs::remove_dir_all(&dying), fs::rename(present, &dying), fs::remove_dir_all(&dying)] {
             match step {
                 Err(e) if e.kind() != std::io::ErrorKind::NotFound => {
@@ -112,12 +113,12 @@ impl SwarmDirectory {
     }
 }
 
-/// Returns the name that the folder has while it is removed.
+/// Returns the temporary path that the swarm directory has while it is being removed.
 fn dying(directory: &Path) -> PathBuf {
     directory.with_extension("removing")
 }
 
-/// Builds the error for an unreadable file of the swarm's folder, with the remedy.
+/// Builds the error for an unreadable file in the swarm directory, including the remedy.
 pub(crate) fn damaged(path: &Path, reason: &dyn std::fmt::Display) -> Error {
     Error::internal(format!(
         "{} cannot be read ({reason}): put it back from a backup, or leave the swarm with \"skep swarm leave --force\" and \

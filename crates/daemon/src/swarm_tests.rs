@@ -1,4 +1,4 @@
-//! A real manager with real agents over TLS on loopback; only the machine is pretended.
+//! Tests a real manager with real agents over TLS on loopback. Only the container executor is faked.
 
 use crate::manager_keeper::{Kept, ManagerKeeper};
 use async_trait::async_trait;
@@ -24,7 +24,7 @@ use tokio_util::sync::CancellationToken;
 
 const DEADLINE: Duration = Duration::from_secs(20);
 
-/// Containers are entries of a map; they run until stopped or told to exit.
+/// A fake executor. Containers are map entries that run until they are stopped or told to exit.
 #[derive(Default)]
 pub(crate) struct Machine {
     pub(crate) containers: Mutex<BTreeMap<TaskId, Option<i32>>>,
@@ -109,7 +109,7 @@ impl Executor for Machine {
     }
 }
 
-/// Says what it heard, and its own word for it.
+/// A task API that echoes the request with a suffix.
 struct Greeting;
 
 #[async_trait]
@@ -172,7 +172,7 @@ pub(crate) async fn until(control: &Control, what: &str, check: impl Fn(&Control
     let mut version = control.version();
     let waiting = async {
         while !check(control) {
-            // Who leads may change without the store.
+            // Leadership can change without a change in the store.
             if let Ok(changed) = tokio::time::timeout(Duration::from_millis(50), version.changed()).await {
                 changed.unwrap();
             }
@@ -254,7 +254,7 @@ async fn a_worker_joins_runs_tasks_and_keeps_them_over_a_restart() {
     until(&control, "two running tasks", |control| count(control, TaskState::Running) == 2).await;
     assert_eq!(machine.running(), 2);
 
-    // The daemon of the worker goes away; one container ends meanwhile.
+    // The worker's daemon stops, and one container exits in the meantime.
     worker.shutdown().await;
     let (gone, _) = machine.containers.lock().unwrap().first_key_value().map(|(k, v)| (k.clone(), *v)).unwrap();
     machine.containers.lock().unwrap().insert(gone.clone(), Some(9));
@@ -271,7 +271,7 @@ async fn a_worker_joins_runs_tasks_and_keeps_them_over_a_restart() {
     manager.shutdown().await;
 }
 
-/// A node with an agent, and a manager while it is one.
+/// A node with an agent, plus a manager while it has that role.
 struct Node {
     identity: Identity,
     machine: Arc<Machine>,
@@ -349,7 +349,7 @@ async fn nodes_become_managers_and_workers_again_under_their_tasks() {
     assert_eq!(b.identity.role(), Role::Manager);
     until(&control, "two managers", |control| managers(control) == 2).await;
 
-    // The first, who leads, is demoted by the second.
+    // The second manager demotes the first, which is the leader.
     let second = b.keeper.state().borrow().control.clone().unwrap();
     until(&second, "the second knows both", |control| managers(control) == 2).await;
     drop(control);
@@ -364,7 +364,7 @@ async fn nodes_become_managers_and_workers_again_under_their_tasks() {
     let connected = view.wait_for(|view| view.connected && view.managers.len() == 1);
     tokio::time::timeout(DEADLINE, connected).await.expect("the agent finds the new leader").unwrap();
 
-    // And promoted again: it comes back as a new member.
+    // When promoted again, the first node rejoins as a new Raft member.
     set_role(&second, &a.identity, Role::Manager).await;
     a.until_manager(true).await;
     until(&second, "two managers again", |control| managers(control) == 2).await;
@@ -378,7 +378,7 @@ async fn nodes_become_managers_and_workers_again_under_their_tasks() {
     b.end().await;
 }
 
-/// Asks a node through a tunnel.
+/// Sends a request to a node through a tunnel and returns the response.
 async fn ask(control: &Control, node: &NodeId, question: &str) -> Result<String> {
     let mut tunnel = control.reach(node).await?;
     tunnel.write_all(question.as_bytes()).await?;

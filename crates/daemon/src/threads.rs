@@ -1,4 +1,4 @@
-//! The daemon's threads: how many there are, and which of them go first on a busy machine.
+//! The daemon's async runtimes: their thread counts and scheduling priorities.
 
 use anyhow::{Context, Result};
 use rustix::process::{getpriority_process, setpriority_process};
@@ -6,40 +6,42 @@ use std::ops::RangeInclusive;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use tokio::runtime::{Builder, Runtime};
 
-/// For containers: some may be waiting for a disk.
+/// Number of worker threads of the container runtime. Some of them may be blocked on disk I/O.
 const WORKERS: usize = 4;
-/// Bounds for the worker threads of a preferred runtime, which has one for each core.
+/// Bounds on the worker threads of a high-priority runtime, which has one per CPU core.
 const PREFERRED_WORKERS: RangeInclusive<usize> = 2..=4;
-/// Threads for blocking file work at most; each costs a stack.
+/// Maximum number of threads for blocking file operations. Each costs a stack.
 const BLOCKING_MAX: usize = 64;
-/// Niceness of latency-sensitive threads, see setpriority(2): a container that prints or computes as fast as it can
-/// must cost neither the swarm its leader nor an operator an answer.
+/// Niceness of latency-sensitive threads; see setpriority(2). A container that logs or computes at full speed must not
+/// cost the swarm its leader or stall the API.
 const PREFERRED_NICENESS: i32 = -10;
 
-/// Each part has threads of its own, so that none waits for work of another.
+/// Separate runtimes for the daemon's components, so that none waits for another's work.
 pub(crate) struct Runtimes {
-    /// The engine, the agent and what joins the parts.
+    /// Runs the engine, the agent and the code that connects the components.
     pub(crate) containers: Runtime,
-    /// Serves clients.
+    /// Serves API clients.
     pub(crate) api: Runtime,
     pub(crate) manager: Runtime,
 }
 
 impl Runtimes {
+    /// Starts the three runtimes.
+    ///
     /// # Errors
-    /// When the kernel gives no threads.
+    /// Threads cannot be created.
     pub(crate) fn start() -> Result<Self> {
         let cpus = std::thread::available_parallelism().map_or(1, usize::from);
         let preferred = cpus.clamp(*PREFERRED_WORKERS.start(), *PREFERRED_WORKERS.end());
         Ok(Self {
             containers: build("skep", WORKERS, 0)?,
-            // Images are packed on the others.
+            // Only the workers get high priority. The blocking threads compress images.
             api: build("skep-api", preferred, preferred)?,
             manager: build("skep-manager", preferred, usize::MAX)?,
         })
     }
 
-    /// Ends without waiting: what still blocks after an orderly end is not worth it.
+    /// Shuts the runtimes down without waiting for work that is still blocked after the orderly shutdown.
     pub(crate) fn end(self) {
         for runtime in [self.api, self.containers, self.manager] {
             runtime.shutdown_background();
@@ -47,13 +49,13 @@ impl Runtimes {
     }
 }
 
-/// The first `preferred` threads of a runtime go before those of others. Its workers are the first that
-/// it starts, and never end; the rest is for blocking work.
+/// Builds a runtime whose first `preferred` threads have high priority. The workers are started first and never exit;
+/// later threads are for blocking work.
 fn build(name: &'static str, workers: usize, preferred: usize) -> Result<Runtime> {
     let given = getpriority_process(None).unwrap_or(0);
     let started = AtomicUsize::new(0);
     let begin = move || {
-        // A thread begins with the niceness of the one that started it.
+        // A new thread inherits the niceness of the thread that spawned it.
         let is_preferred = started.fetch_add(1, Ordering::Relaxed) < preferred;
         set_niceness(if is_preferred { PREFERRED_NICENESS } else { given });
     };
@@ -67,9 +69,9 @@ fn build(name: &'static str, workers: usize, preferred: usize) -> Result<Runtime
         .context("cannot start the async runtime")
 }
 
-/// Sets that of the calling thread: on Linux each has its own.
+/// Sets the niceness of the calling thread. On Linux, niceness is per thread.
 fn set_niceness(niceness: i32) {
-    // Without the right to it, all threads are equal.
+    // Without the required privilege, all threads keep the same priority.
     if let Err(error) = setpriority_process(None, niceness) {
         tracing::debug!(%error, niceness, "cannot set the priority of a thread");
     }
@@ -79,7 +81,7 @@ fn set_niceness(niceness: i32) {
 mod tests {
     use super::*;
 
-    /// On a worker, and on a thread for blocking work that it starts.
+    /// Returns the niceness of a worker thread and of a blocking thread that it spawns.
     fn niceness(runtime: &Runtime) -> (i32, i32) {
         let niceness = || getpriority_process(None).unwrap();
         let work = async move { (niceness(), tokio::task::spawn_blocking(niceness).await.unwrap()) };

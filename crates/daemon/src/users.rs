@@ -1,4 +1,4 @@
-//! `--userns-remap`: which users of this machine containers' users are.
+//! `--userns-remap`: finds the range of host IDs that container users are mapped to.
 
 use anyhow::{Context, Result, ensure};
 use nix::unistd::{Uid, User};
@@ -7,20 +7,20 @@ use std::fs::{self, OpenOptions};
 use std::io::{ErrorKind, Write};
 use std::path::Path;
 
-/// The name that stands for `default`, as dockerd has it.
+/// The account name that `default` stands for, as in dockerd.
 const DEFAULT_NAME: &str = "dockremap";
-/// Where the machine says whose the ranges are.
+/// The files that assign subordinate UID and GID ranges.
 const FILES: [&str; 2] = ["/etc/subuid", "/etc/subgid"];
-/// Users that programs expect to be there.
+/// Size of a newly reserved range: the number of IDs that programs expect.
 const COUNT: u32 = 65_536;
-/// Below are people and services.
+/// Lowest start of a newly reserved range. Lower IDs belong to regular and system users.
 const FIRST_MIN: u32 = 100_000;
 
-/// The range of a user (`NAME`, `UID`, with `:GROUP` behind it or not), or of `default`, which gets one if it has
-/// none.
+/// Returns the subordinate ID range for `NAME[:GROUP]`, `UID[:GROUP]` or `default`. For `default`, a range is reserved
+/// if none exists.
 ///
 /// # Errors
-/// The machine has no range for it.
+/// The host has no range for the user.
 pub(crate) fn range(wanted: &str) -> Result<UserRange> {
     range_in(wanted, FILES.map(Path::new))
 }
@@ -59,7 +59,7 @@ fn range_in(wanted: &str, files: [&Path; 2]) -> Result<UserRange> {
     Ok(range)
 }
 
-/// The first range of a name or number; a user may stand there by either.
+/// Finds a user's first range in a subuid or subgid file, which may list the user by name or by ID.
 fn find(text: &str, name: &str) -> Option<UserRange> {
     let by_number = name.parse().ok().and_then(|id| User::from_uid(Uid::from_raw(id)).ok().flatten());
     let other = match by_number {

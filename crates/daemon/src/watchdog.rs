@@ -1,6 +1,6 @@
-//! Ends the daemon when it cannot do so itself: a thread of its own, which waits for nobody, asks
-//! each part whether it still answers, and keeps the time limit of an end that was asked for.
-//! Containers and the network go on; whoever supervises the daemon starts it again.
+//! Kills a daemon that hangs. Dedicated threads that never block on other components probe each component for liveness
+//! and enforce the shutdown timeout. Containers and the network keep running, and the process supervisor restarts the
+//! daemon.
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -11,20 +11,20 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
-/// Looks are counted, not time: a machine that slept, or a process that was stopped, has missed
-/// none when it goes on.
+/// The watchdog's tick interval. It counts ticks instead of elapsed time, so a suspended host or a stopped process does
+/// not trigger it on resuming.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// Looks without an answer after which a part counts as stuck.
+/// Number of ticks without a response after which a component counts as stuck.
 const SILENT_LOOKS_MAX: u32 = 60;
-/// For the log, before the end.
+/// Time allowed for the final log messages before the process is killed.
 const LAST_WORD_MAX: Duration = Duration::from_secs(2);
-/// Looks between an answer and the next question.
+/// Number of ticks between liveness probes.
 const PAUSE_LOOKS: u32 = 5;
 
-/// Set by the part that was asked, once it has got to it.
+/// A flag that a component sets when it has handled a liveness probe.
 pub(crate) type Answer = Arc<AtomicBool>;
 
-/// One part of the daemon and how it is asked.
+/// A component of the daemon and its liveness probe.
 pub(crate) struct Part {
     name: &'static str,
     ask: Box<dyn Fn(Answer) + Send>,
@@ -33,12 +33,12 @@ pub(crate) struct Part {
 }
 
 impl Part {
-    /// `ask` must return at once, and have the answer set by the part's own threads.
+    /// Creates a watched component. `ask` must not block, and must have the component's own threads set the flag.
     pub(crate) fn new(name: &'static str, ask: impl Fn(Answer) + Send + 'static) -> Self {
         Self { name, ask: Box::new(ask), answer: Arc::new(AtomicBool::new(true)), looks: PAUSE_LOOKS }
     }
 
-    /// Whether it is stuck.
+    /// Advances by one tick and sends a probe if one is due. Returns `true` if the component is stuck.
     fn look(&mut self) -> bool {
         self.looks += 1;
         if !self.answer.load(Ordering::Relaxed) {
@@ -46,7 +46,7 @@ impl Part {
         }
         if self.looks > PAUSE_LOOKS {
             self.looks = 0;
-            // A new one, for an answer that comes late must not count for the next question.
+            // Use a new flag, so that a late response does not count for the next probe.
             self.answer = Arc::new(AtomicBool::new(false));
             (self.ask)(self.answer.clone());
         }
@@ -54,14 +54,14 @@ impl Part {
     }
 }
 
-/// Set by the signals that end the daemon, whatever its threads wait for.
+/// Records that a shutdown was requested. The signal handler sets it directly, even if all threads are blocked.
 #[derive(Clone)]
 pub(crate) struct EndAsked {
     asked: Arc<AtomicBool>,
     postponed: Arc<AtomicBool>,
 }
 
-/// Suspends the time limit of the daemon's end. The limit begins again when this is dropped.
+/// Guard that suspends the shutdown timeout. The timeout restarts when the guard is dropped.
 pub(crate) struct Postponed(Arc<AtomicBool>);
 
 impl EndAsked {
@@ -73,7 +73,8 @@ impl EndAsked {
         Ok(Self { asked, postponed: Arc::default() })
     }
 
-    /// Notes that the daemon ends, with or without a signal, but that work with timeouts of its own comes first.
+    /// Marks the daemon as shutting down, with or without a signal, and suspends the shutdown timeout for work that has
+    /// its own timeouts.
     pub(crate) fn postpone(&self) -> Postponed {
         self.postponed.store(true, Ordering::Relaxed);
         self.asked.store(true, Ordering::Relaxed);
@@ -87,7 +88,7 @@ impl Drop for Postponed {
     }
 }
 
-/// Keeps the time limit of an end from now on.
+/// Starts a thread that kills the process if a requested shutdown takes longer than `limit`.
 pub(crate) fn limit_end(end_asked: EndAsked, limit: Duration) -> io::Result<()> {
     let run = move || {
         let mut waited = Duration::ZERO;
@@ -101,7 +102,7 @@ pub(crate) fn limit_end(end_asked: EndAsked, limit: Duration) -> io::Result<()> 
     std::thread::Builder::new().name("skep-end".into()).spawn(run).map(drop)
 }
 
-/// Watches `parts` from now on, and tells systemd while all answer.
+/// Starts a thread that probes `parts` and sends systemd watchdog pings while they all respond.
 pub(crate) fn watch(mut parts: Vec<Part>) -> io::Result<()> {
     let run = move || {
         loop {
@@ -117,14 +118,14 @@ pub(crate) fn watch(mut parts: Vec<Part>) -> io::Result<()> {
     std::thread::Builder::new().name("skep-watchdog".into()).spawn(run).map(drop)
 }
 
-/// Tells systemd, where it asked to be told.
+/// Sends a notification to systemd, if it provided a notification socket.
 pub(crate) fn tell_supervisor(states: &[NotifyState<'_>]) {
     if let Err(error) = sd_notify::notify(states) {
         tracing::debug!(%error, "cannot tell systemd");
     }
 }
 
-/// Ends the process without asking any of its threads.
+/// Logs the reason and kills the process with SIGKILL.
 fn end(reason: &str) {
     let reason = reason.to_owned();
     let (told, telling) = mpsc::channel();
@@ -133,7 +134,7 @@ fn end(reason: &str) {
         log_threads();
         let _ = told.send(());
     };
-    // Whoever should read the log may be what the daemon waits for.
+    // Log from another thread, because a blocked log reader may be what the daemon is stuck on.
     if std::thread::Builder::new().name("skep-last-word".into()).spawn(tell).is_ok() {
         let _ = telling.recv_timeout(LAST_WORD_MAX);
     }

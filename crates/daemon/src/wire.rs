@@ -1,4 +1,4 @@
-//! Builds the daemon in order, serves, and takes it down in reverse.
+//! Starts the daemon's components in order, serves requests, and stops them in reverse order.
 
 use crate::activation::{self, Socket};
 use crate::address;
@@ -33,16 +33,17 @@ use tokio::net::{TcpListener, UnixListener};
 use tokio::runtime::Handle;
 use tokio::sync::{oneshot, watch};
 
-/// Least time allowed for a shutdown, whatever limit is asked for.
+/// Minimum shutdown timeout, regardless of the configured value.
 const END_MIN: Duration = Duration::from_secs(5);
-/// Images hold set-user-id programs, and volumes what their owners keep from others.
+/// Mode of the data root. It is closed to other users because images contain setuid binaries and volumes contain
+/// private data.
 const DATA_ROOT_MODE: u32 = 0o710;
-/// Where Docker keeps the certificates of registries.
+/// The directory in which Docker keeps registry certificates.
 const REGISTRY_CERTIFICATES: &str = "/etc/docker/certs.d";
-/// Clients find the API's socket there.
+/// Mode of the exec root, which clients must traverse to reach the API socket.
 const EXEC_ROOT_MODE: u32 = 0o711;
 
-/// For parts that must not wait for work on containers.
+/// Runtimes for the components that must not wait for container work.
 pub(crate) struct Runtimes {
     pub(crate) api: Handle,
     pub(crate) manager: Handle,
@@ -52,11 +53,11 @@ pub(crate) struct Runtimes {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Purpose {
     Serve,
-    /// The host is going down and no daemon runs: this one serves no API, stops the containers and ends.
+    /// The host is shutting down and no daemon is running. This daemon serves no API, stops the containers and exits.
     StopContainers,
 }
 
-/// Decides when and how the daemon ends.
+/// The state that determines when and how the daemon shuts down.
 struct Ending {
     purpose: Purpose,
     signals: Signals,
@@ -64,10 +65,10 @@ struct Ending {
     arguments: SavedArguments,
 }
 
-/// Runs the daemon until it is told to end.
+/// Runs the daemon until it is told to shut down.
 ///
 /// # Errors
-/// When a part cannot be started. What was started before it is ended again.
+/// A component cannot be started. The components started before it are stopped again.
 pub(crate) async fn run(config: Config, runtimes: Runtimes, args: Vec<OsString>, purpose: Purpose) -> Result<()> {
     let started = Instant::now();
     let asked = EndAsked::listen()?;
@@ -86,7 +87,7 @@ pub(crate) async fn run(config: Config, runtimes: Runtimes, args: Vec<OsString>,
     make_directory(&config.data_root, DATA_ROOT_MODE)?;
     make_directory(&config.exec_root, EXEC_ROOT_MODE)?;
     let _lock = DataRootLock::take(&config.data_root)?;
-    // A full disk must not keep the daemon from starting: it is needed to make room.
+    // A full disk must not prevent startup, because the daemon is needed to free space.
     if let Err(error) = crate::format::stamp(&config.data_root) {
         tracing::warn!(%error, "cannot write the data root's format stamp");
     }
@@ -96,13 +97,13 @@ pub(crate) async fn run(config: Config, runtimes: Runtimes, args: Vec<OsString>,
         arguments.write(&args);
     }
     let hosts = if purpose == Purpose::Serve { config.hosts.clone() } else { Vec::new() };
-    // The kernel's word of a new client comes to the runtime that it was bound on.
+    // Bind on the API runtime, because a socket's readiness events go to the runtime that registered it.
     let listeners = runtimes.api.spawn(bind(hosts, config.tls.clone(), config.group.clone())).await??;
     let program = std::env::current_exe().context("cannot find the path of this program")?;
     let netd = NetdProcess::start(NetdCommand::new(&config, program.clone())).await?;
     let ending = Ending { purpose, signals, asked, arguments };
     let served = serve(&config, program, &netd, listeners, ending, runtimes, started).await;
-    // After a failed start nothing may stay behind that was not there before.
+    // After a failed start, stop netd unless it was already running before.
     let leave_netd = served.as_ref().copied().unwrap_or_else(|_| !netd.started_here());
     if leave_netd {
         netd.release().await;
@@ -113,7 +114,7 @@ pub(crate) async fn run(config: Config, runtimes: Runtimes, args: Vec<OsString>,
     served.map(|_| ())
 }
 
-/// Serves until a signal; answers whether netd is still needed.
+/// Serves until a shutdown signal arrives. Returns whether netd must keep running.
 async fn serve(
     config: &Config,
     program: PathBuf,
@@ -130,7 +131,7 @@ async fn serve(
     let engine =
         open(engine_config(config, program.clone())?, network.clone()).await.context("cannot open the engine")?;
     engine.remount_sockets(&socket_paths(config)).await;
-    // After the engine has seen what containers are to have.
+    // Do this after the engine has read the original limit, which containers inherit.
     raise_descriptor_limit();
     let (facts, system) = watch::channel(facts::system_info(config)?);
     let roles = Roles::new(Surroundings {
@@ -159,7 +160,7 @@ async fn serve(
     if serves {
         ending.signals.until_end(reloaded).await;
     }
-    // Containers have stop timeouts of their own, which the daemon's limit must not cut short.
+    // Containers have their own stop timeouts, which the daemon's shutdown timeout must not cut short.
     let postponed = ending.asked.postpone();
     let host_goes_down = !serves || host_shutdown::is_under_way().await == Some(true);
     if host_goes_down {
@@ -172,14 +173,14 @@ async fn serve(
     drop(end);
     drop(extras);
     serving.await??;
-    // The rest of the time is for netd, and for what comes after.
+    // Reserve the remaining time for netd and the final cleanup.
     let deadline = asked + config.shutdown_timeout * 4 / 5;
     let needs_netd = take_down(&engine, &roles, netd, &ending.arguments, deadline).await;
     // netd would rebuild the links and mounts that the rest of the shutdown removes.
     Ok(needs_netd && !host_goes_down)
 }
 
-/// Ends the swarm's roles and the engine; returns whether netd is still needed.
+/// Stops the swarm roles and the engine. Returns whether netd must keep running.
 async fn take_down(
     engine: &Engine,
     roles: &Roles,
@@ -206,7 +207,7 @@ fn proxy_command(config: &Config, program: PathBuf) -> skep_agent::ProxyCommand 
     skep_agent::ProxyCommand { program, directory: config.exec_root.join("proxy"), options }
 }
 
-/// A leader keeps a connection to every node of its swarm.
+/// Raises the soft limit on open files to the hard limit, because a leader keeps a connection to every node.
 fn raise_descriptor_limit() {
     use nix::sys::resource::{Resource, getrlimit, setrlimit};
     let raised =
@@ -216,8 +217,7 @@ fn raise_descriptor_limit() {
     }
 }
 
-/// With nothing left to connect, bridges and rules go too: an idle daemon that ends leaves
-/// the kernel as it found it.
+/// Removes all bridges and rules, so that an idle daemon leaves no kernel state behind when it exits.
 async fn clear_network(netd: &NetdClient) -> skep_model::Result<()> {
     netd.clear_cluster().await?;
     netd.sync_local(LocalNetState::default()).await
@@ -252,7 +252,8 @@ fn engine_config(config: &Config, program: PathBuf) -> Result<EngineConfig> {
     })
 }
 
-/// Makes a folder, and closes one that an older version or its owner left open.
+/// Creates a directory with `mode`, and resets the mode of an existing one that an older version or its owner left too
+/// permissive.
 fn make_directory(path: &Path, mode: u32) -> Result<()> {
     let made = DirBuilder::new().recursive(true).mode(mode).create(path);
     let closed = made.and_then(|()| std::fs::set_permissions(path, Permissions::from_mode(mode)));
@@ -301,7 +302,7 @@ fn bind_unix(path: &Path, group: Option<&str>) -> Result<Listener> {
     Ok(listener)
 }
 
-/// The named group must exist; the usual one is taken if it does.
+/// Looks up the socket's group. An explicitly named group must exist; the default group is optional.
 fn find_group(wanted: Option<&str>) -> Result<Option<Gid>> {
     let name = wanted.unwrap_or(DEFAULT_GROUP);
     if let Ok(number) = name.parse::<u32>() {
@@ -322,12 +323,12 @@ fn socket_paths(config: &Config) -> Vec<PathBuf> {
 
 fn remove_sockets(config: &Config) {
     for path in socket_paths(config) {
-        // The next start replaces a stale one.
+        // If removal fails, the next start replaces the stale socket.
         let _ = std::fs::remove_file(path);
     }
 }
 
-/// Lists for the watchdog the parts that must answer for the daemon to be of use.
+/// Returns the essential components that the watchdog probes.
 fn parts(api: &Handle, engine: &Engine, roles: &Roles) -> Vec<Part> {
     let answered = |answer: watchdog::Answer| answer.store(true, Ordering::Relaxed);
     let (api, containers, engine) = (api.clone(), Handle::current(), engine.clone());

@@ -1,17 +1,17 @@
-//! The command line when nobody takes what it prints.
+//! Tests the CLI when its output cannot be written.
 #![allow(clippy::unwrap_used)]
 
 use std::fs::File;
 use std::process::{Command, Stdio};
 
-/// Exit code and standard error.
+/// Runs the CLI and returns its exit code and standard error.
 fn run(verb: &[&str], output: impl Into<Stdio>) -> (Option<i32>, String) {
     let mut command = Command::new(env!("CARGO_BIN_EXE_skep"));
     let ended = command.args(verb).env("DOCKER_HOST", "unix:///nowhere").stdout(output).output().unwrap();
     (ended.status.code(), String::from_utf8(ended.stderr).unwrap())
 }
 
-/// Verbs that print lines, and one that prints a stream.
+/// A command that prints lines and one that prints a stream.
 const VERBS: [&[&str]; 2] = [&["version"], &["completion", "bash"]];
 
 #[test]

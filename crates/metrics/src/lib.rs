@@ -1,7 +1,7 @@
-//! Metrics in Prometheus' format, on the daemon's `metrics-addr`.
+//! Serves Prometheus metrics on the daemon's `metrics-addr`.
 //!
-//! All is read when it is asked for, so nothing runs between two scrapes. The names are a promise: `docs/metrics.md`
-//! lists them, and a test holds the two together.
+//! Values are collected on demand, so nothing runs between scrapes. The metric names are a stable interface:
+//! `docs/metrics.md` lists them, and a test checks that the list matches the code.
 
 mod node;
 mod page;
@@ -23,7 +23,8 @@ use tokio::net::TcpListener;
 use tokio::sync::{Mutex, Semaphore};
 use tokio::time::Instant;
 
-/// The port takes no password, so it must not be able to use up the daemon's descriptors or processors.
+/// Maximum number of concurrent connections. The port is unauthenticated, so clients must not be able to exhaust the
+/// daemon's file descriptors or CPU.
 const CONNECTIONS_MAX: usize = 32;
 const CONNECTION_MAX: Duration = Duration::from_secs(30);
 const HEAD_MAX: Duration = Duration::from_secs(5);
@@ -37,7 +38,7 @@ struct Server {
     last: Mutex<Option<(Instant, Bytes)>>,
 }
 
-/// Serves `/metrics` and `/targets` until it is dropped.
+/// Serves `/metrics` and `/targets` until the future is dropped.
 pub async fn serve(address: String, backend: Backend) -> Infallible {
     let listener = bind(&address).await;
     let port = listener.local_addr().map_or(0, |own| own.port());
@@ -60,7 +61,8 @@ pub async fn serve(address: String, backend: Backend) -> Infallible {
     }
 }
 
-/// Waits for the address: it may be that of a bridge which the daemon makes later, and containers matter more.
+/// Binds the address, retrying until it succeeds. It may belong to a bridge that the daemon creates later, and a
+/// metrics failure must not hold up containers.
 async fn bind(address: &str) -> TcpListener {
     let whole = if address.starts_with(':') { format!("0.0.0.0{address}") } else { address.to_owned() };
     let (mut backoff, mut has_told) = (BIND_BACKOFF, false);

@@ -1,4 +1,4 @@
-//! The metrics of every node: its machine, containers, ports and network.
+//! The metrics that every node exports: host, containers, ports and network.
 
 use crate::page::Page;
 use skep_api::Backend;
@@ -11,7 +11,8 @@ use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::time::timeout;
 
-/// A process that takes longer is left out, so that the rest arrives within Prometheus' 10 s.
+/// Timeout for querying another process. A slow process is skipped, so that the scrape finishes within Prometheus' 10 s
+/// timeout.
 const ANSWER_MAX: Duration = Duration::from_secs(3);
 const NANOSECONDS: f64 = 1e9;
 
@@ -73,7 +74,7 @@ fn containers(page: &mut Page, backend: &Backend) {
 
 fn container(page: &mut Page, info: &ContainerInfo, stats: &Stats) {
     let label = |key: &str| info.config.labels.get(key).map_or("", String::as_str);
-    // Without the task's id, so that a slot's line goes on through its tasks.
+    // Strip the task ID, so that a slot's time series continues across its tasks.
     let slot = label("com.docker.swarm.task.name").rsplit_once('.').map_or("", |(slot, _)| slot);
     let (service, stack) = (label("com.docker.swarm.service.name"), label("com.docker.stack.namespace"));
     let own = [("name", info.name.as_str()), ("service", service), ("task", slot), ("stack", stack)];

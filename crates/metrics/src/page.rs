@@ -1,10 +1,10 @@
-//! Collects samples, and writes them in Prometheus' text format.
+//! Collects samples and encodes them in the Prometheus text format.
 
 use prometheus::TextEncoder;
 use prometheus::proto::{Counter, Gauge, LabelPair, Metric, MetricFamily, MetricType};
 use std::collections::BTreeMap;
 
-/// The manual's table is the one list of names and their meanings.
+/// The metrics documentation. Its table is the only source of metric names and help texts.
 const MANUAL: &str = include_str!("../../../docs/metrics.md");
 
 pub(crate) type Labels<'a> = [(&'a str, &'a str)];

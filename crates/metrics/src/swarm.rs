@@ -1,4 +1,4 @@
-//! The metrics of managers. Only the leader tells the swarm's state, so that a sum counts nothing twice.
+//! The metrics that managers export. Only the leader exports cluster state, so that sums do not count it twice.
 
 use crate::page::Page;
 use skep_identity::chain_validity;
@@ -36,7 +36,7 @@ pub(crate) fn add(page: &mut Page, control: &Control) {
     }
 }
 
-/// Lists the nodes for Prometheus' discovery by HTTP.
+/// Lists the nodes for Prometheus HTTP service discovery.
 pub(crate) fn targets(control: &Control, port: u16) -> String {
     let target = |(name, node): (String, Arc<Node>)| {
         let address = SocketAddr::new(node.status.address.parse().ok()?, port);
@@ -45,7 +45,8 @@ pub(crate) fn targets(control: &Control, port: u16) -> String {
     serde_json::Value::Array(named_nodes(control).into_iter().filter_map(target).collect()).to_string()
 }
 
-/// Names nodes by their hosts, with the id where two have one name: Prometheus drops a series that comes twice.
+/// Pairs each node with a unique name: its hostname, plus its ID if the hostname is not unique. Prometheus drops
+/// duplicate series.
 fn named_nodes(control: &Control) -> Vec<(String, Arc<Node>)> {
     let (nodes, mut uses) = (control.nodes(), BTreeMap::<String, usize>::new());
     nodes.iter().for_each(|node| *uses.entry(node.description.hostname.clone()).or_default() += 1);
@@ -79,7 +80,7 @@ fn nodes(page: &mut Page, control: &Control) {
     }
 }
 
-/// Returns a variant's name as the API has it.
+/// Returns the lowercase API name of a serialized enum variant.
 fn word(variant: serde_json::Value) -> String {
     serde_json::from_value::<String>(variant).unwrap_or_default().to_lowercase()
 }

@@ -1,4 +1,4 @@
-//! A task of this node, or the proxy of another, with the connections to it.
+//! A proxy backend and its connection pool. A backend is a task on this node or the proxy of another node.
 
 use crate::body::Upload;
 use crate::process::Process;
@@ -22,19 +22,20 @@ use tokio::sync::watch;
 use tokio_rustls::TlsConnector;
 
 const CONNECT_MAX: Duration = Duration::from_secs(3);
-/// A backend that could not be reached gets no request for so long, unless all are like it.
+/// Time for which an unreachable backend gets no requests, unless all backends have failed.
 const FAILED_FOR: Duration = Duration::from_secs(5);
-/// Idle connections that a worker keeps to one backend.
+/// Maximum number of idle connections that a worker thread keeps to one backend.
 const IDLE_MAX: usize = 256;
-/// Below the time after which most servers close an idle connection, which could cross a request.
+/// Time for which an idle connection may be reused. It is shorter than most servers' idle timeout, so that a request
+/// does not race with the server's close.
 const IDLE_FOR: Duration = Duration::from_millis(1900);
-/// Pauses and number of the probes that find a node whose power is cut.
+/// Idle time and interval of the TCP keepalive probes that detect a node that has lost power.
 const PROBE_AFTER: Duration = Duration::from_secs(2);
 const PROBES: u32 = 3;
-/// Data that a node does not take for so long ends the connection.
+/// `TCP_USER_TIMEOUT`: a connection to a node is closed if data stays unacknowledged for this long.
 const UNACKNOWLEDGED_MAX_MS: u32 = 20_000;
 
-/// Number of live [`Backend`]s by task. One lives while a table or a request holds it.
+/// Number of live [`Backend`]s for each task. A backend lives while a routing table or a request holds it.
 pub(crate) type InUse = Arc<watch::Sender<BTreeMap<TaskId, usize>>>;
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -46,31 +47,31 @@ pub(crate) enum Place {
 pub(crate) struct Backend {
     pub(crate) place: Place,
     pub(crate) process: Process,
-    /// For HTTP/1.1 and HTTP/2 to a node.
+    /// TLS client configurations for HTTP/1.1 and HTTP/2 connections to a node.
     tls: [Arc<ClientConfig>; 2],
     in_use: InUse,
-    /// One for each worker.
+    /// One connection pool per worker thread.
     pools: Vec<Mutex<Pool>>,
     failed_at: RwLock<Option<Instant>>,
 }
 
 #[derive(Default)]
 struct Pool {
-    /// Each with the end of its last answer, newest last.
+    /// Idle connections with the time at which their last response ended, newest last.
     idle: Vec<(http1::SendRequest<Upload>, Instant)>,
     shared: Option<http2::SendRequest<Upload>>,
 }
 
-/// A request that got no answer.
+/// Describes a request that got no response.
 pub(crate) struct Failure {
-    /// The request, if no byte of it has left.
+    /// The request, if none of it was sent.
     pub(crate) unsent: Option<Request<Upload>>,
-    /// The connection had served a request before, so the backend may only have closed it for being idle.
+    /// Whether the connection was reused, in which case the backend may just have closed it as idle.
     pub(crate) was_reused: bool,
     pub(crate) reason: String,
 }
 
-/// Keeps a backend in use, and gives its connection back once the answer has passed.
+/// Keeps a backend marked as in use, and returns its connection to the pool once the response has been forwarded.
 pub(crate) struct Lease {
     backend: Arc<Backend>,
     connection: Option<http1::SendRequest<Upload>>,
@@ -113,7 +114,7 @@ impl Backend {
         self.failed_at.read().unwrap_or_else(PoisonError::into_inner).is_some_and(|at| at.elapsed() < FAILED_FOR)
     }
 
-    /// Sends a request by HTTP/1.1, or with `is_grpc` by HTTP/2.
+    /// Sends a request over HTTP/1.1, or over HTTP/2 if `is_grpc` is set.
     pub(crate) async fn send(
         self: Arc<Self>,
         request: Request<Upload>,
@@ -160,14 +161,14 @@ impl Backend {
         let idle = &mut self.pool().idle;
         let stale = idle.partition_point(|(_, since)| since.elapsed() >= IDLE_FOR);
         idle.drain(..stale);
-        // One that is not ready is closed, or has not yet noticed that its answer has passed.
+        // A connection that is not ready is either closed or has not yet finished its last response.
         let at = idle.iter().rposition(|(connection, _)| connection.is_ready())?;
         Some(idle.remove(at).0)
     }
 
     async fn connect_http1(&self) -> io::Result<http1::SendRequest<Upload>> {
         let (sender, connection) = http1::handshake(self.connect(false).await?).await.map_err(io::Error::other)?;
-        // Its failure reaches the request that it breaks.
+        // A connection error is reported through the request that it affects.
         tokio::spawn(connection.with_upgrades());
         Ok(sender)
     }
@@ -185,7 +186,8 @@ impl Backend {
             let (Place::Task(_, address) | Place::Node(address)) = self.place;
             self.check_alive()?;
             let stream = TcpStream::connect(address).await?;
-            // An address is released only after its process has ended, so this connection leads to the task.
+            // A task's address is released only after its process exits. If the process is still alive, this connection
+            // goes to the right task.
             self.check_alive()?;
             stream.set_nodelay(true)?;
             if matches!(self.place, Place::Task(..)) {
@@ -204,7 +206,8 @@ impl Backend {
     }
 }
 
-/// Has the kernel end the connection within seconds when the other machine is gone without a word.
+/// Enables TCP keepalive and a user timeout, so that the kernel closes the connection within seconds if the other node
+/// disappears.
 fn watch_node(stream: &TcpStream) -> rustix::io::Result<()> {
     use rustix::net::sockopt;
     sockopt::set_socket_keepalive(stream, true)?;

@@ -1,4 +1,4 @@
-//! Bodies as they pass: counted on the way in, and holding their connection on the way out.
+//! Body wrappers. A request body counts its bytes, and a response body keeps its backend connection alive.
 
 use bytes::Bytes;
 use http_body_util::BodyExt;
@@ -9,20 +9,21 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-/// Time that a client gets to notice an answer while it still sends.
+/// Time for which the rest of a request body is drained, so that a client that is still sending can notice the
+/// response.
 const LINGER_MAX: Duration = Duration::from_secs(5);
 
 type Polled<E> = Poll<Option<Result<Frame<Bytes>, E>>>;
 
-/// A request's body; the default is none.
+/// A request body. The default is an empty body.
 #[derive(Default)]
 pub(crate) struct Upload(Option<(Incoming, Arc<Meter>)>);
 
-/// Bytes of a body that have passed, and their limit.
+/// Counts the forwarded bytes of a request body against a limit.
 #[derive(Default)]
 pub(crate) struct Meter {
     passed: AtomicU64,
-    /// 0 is unlimited.
+    /// The size limit. 0 means unlimited.
     bytes_max: u64,
 }
 
@@ -41,7 +42,7 @@ impl Upload {
         Self((!body.is_end_stream()).then(|| (body, Arc::default())))
     }
 
-    /// Returns the meter, if there is a body.
+    /// Sets the size limit and returns the byte counter, or `None` if there is no body.
     pub(crate) fn limit(&mut self, bytes_max: u64) -> Option<Arc<Meter>> {
         let (_, meter) = self.0.as_mut()?;
         *meter = Arc::new(Meter { passed: AtomicU64::new(0), bytes_max });
@@ -49,8 +50,8 @@ impl Upload {
     }
 }
 
-/// Reads the rest of a body that was answered early. Otherwise the stream or connection is reset, and clients
-/// report that in place of the answer.
+/// Drains the rest of a body after an early response. Otherwise the stream or connection is reset, and clients report
+/// the reset instead of the response.
 impl Drop for Upload {
     fn drop(&mut self) {
         if let Some((mut body, _)) = self.0.take().filter(|(body, _)| !body.is_end_stream()) {
@@ -81,7 +82,7 @@ impl Body for Upload {
     }
 }
 
-/// An answer's body, and something that must live as long.
+/// A response body, together with a value that must live as long as the body.
 pub(crate) struct Download<T> {
     pub(crate) body: Incoming,
     pub(crate) _held: T,

@@ -1,25 +1,29 @@
-//! The conversation on the proxy's unix socket. The agent sends a `ProxyTable` whenever it changes; one without
-//! sites retires the proxy. The proxy sends a `ProxyStatus` whenever that changes. Each is MessagePack behind four
-//! bytes of length.
+//! The control protocol on the proxy's Unix socket. The agent sends a `ProxyTable` on every change; a table without
+//! sites shuts the proxy down. The proxy sends a `ProxyStatus` on every change. Messages are MessagePack with a
+//! four-byte length prefix.
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::io;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
-/// Thousands of hosts with their certificates.
+/// Maximum message size, enough for thousands of hosts with their certificates.
 const MESSAGE_BYTES_MAX: u32 = 128 << 20;
 
+/// Writes one length-prefixed message.
+///
 /// # Errors
-/// The other side is gone.
+/// The peer has disconnected.
 pub async fn write(to: &mut (impl AsyncWrite + Unpin), message: &(impl Serialize + Sync)) -> io::Result<()> {
     let bytes = rmp_serde::to_vec_named(message).map_err(io::Error::other)?;
     to.write_u32(u32::try_from(bytes.len()).map_err(io::Error::other)?).await?;
     to.write_all(&bytes).await
 }
 
+/// Reads one length-prefixed message.
+///
 /// # Errors
-/// The other side is gone, or its message malformed.
+/// The peer has disconnected, or the message is malformed.
 pub async fn read<T: DeserializeOwned>(from: &mut (impl AsyncRead + Unpin)) -> io::Result<T> {
     let length = from.read_u32().await?;
     if length > MESSAGE_BYTES_MAX {

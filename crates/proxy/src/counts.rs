@@ -12,7 +12,7 @@ pub(crate) struct Counts {
 }
 
 impl Counts {
-    /// A status beyond 599, which no standard has, counts as a server's failure.
+    /// Records one response. A non-standard status above 599 counts as a server error.
     pub(crate) fn add(&self, status: StatusCode, waited: Duration) {
         self.answers[usize::from(status.as_u16() / 100).clamp(1, 5) - 1].fetch_add(1, Relaxed);
         self.waited_us.fetch_add(u64::try_from(waited.as_micros()).unwrap_or(0), Relaxed);

@@ -1,4 +1,4 @@
-//! Answers one request: on port 80 by itself, on 443 through a backend.
+//! Handles one request. Port 80 is answered directly, and port 443 is forwarded to a backend.
 
 use crate::backend::{Backend, Lease, Place};
 use crate::body::{Download, Meter, Upload};
@@ -19,15 +19,15 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, timeout, timeout_at};
 
-/// A request waits so long for a task when its service has none, as in an update of a single replica.
+/// Time that a request waits for a task if its service has none, as during an update of a single replica.
 const TASK_WAIT_MAX: Duration = Duration::from_secs(5);
-/// Backends that one request is offered to.
+/// Maximum number of backends to try for one request.
 const ATTEMPTS_MAX: usize = 4;
 const TOKEN_LENGTH_MAX: usize = 256;
 
 pub(crate) type Answer = Response<Either<Download<Lease>, Full<Bytes>>>;
 
-/// A status of the proxy's own, and its explanation.
+/// An error response that the proxy generates itself: a status and an explanation.
 type Refusal = (StatusCode, &'static str);
 
 const MALFORMED: Refusal = (StatusCode::BAD_REQUEST, "the request names no single host, or no path");
@@ -57,7 +57,7 @@ fn missed(miss: Miss) -> Refusal {
     }
 }
 
-/// Answers ACME's challenges, and sends everything else to HTTPS.
+/// Handles plain HTTP: answers ACME challenges and redirects everything else to HTTPS.
 pub(crate) fn plain(state: &State, request: Request<Incoming>) -> Answer {
     let (head, _) = request.into_parts();
     let Some(host) = headers::authority(&head).map(|authority| headers::host_name(authority.host())) else {
@@ -68,7 +68,7 @@ pub(crate) fn plain(state: &State, request: Request<Incoming>) -> Answer {
         (1..=TOKEN_LENGTH_MAX).contains(&token.len())
             && token.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
     };
-    // The answer proves only that the swarm's account may have the host, so any node can give it for any token.
+    // The response only authorizes the swarm's ACME account for the host, so any node can send it for any token.
     if let Some(token) =
         head.uri.path().strip_prefix(CHALLENGE_PATH).filter(is_token).filter(|_| !table.thumbprint.is_empty())
     {
@@ -84,14 +84,14 @@ pub(crate) fn plain(state: &State, request: Request<Incoming>) -> Answer {
 pub(crate) async fn secure(state: &State, caller: Caller, request: Request<Incoming>) -> Answer {
     let (began, mut counts) = (Instant::now(), None);
     let answer = forward(state, caller, request, &mut counts).await.unwrap_or_else(refuse);
-    // The first proxy has counted a peer's request.
+    // A request from a peer was already counted by the first proxy.
     if let Some(counts) = counts.filter(|_| !caller.is_peer) {
         counts.add(answer.status(), began.elapsed());
     }
     answer
 }
 
-/// Sets `counts` to those of the service, once that is known.
+/// Forwards a request to a backend. Sets `counts` to the service's counters once the route is known.
 async fn forward(
     state: &State,
     caller: Caller,
@@ -118,13 +118,13 @@ async fn forward(
     }
     let meter = upload.limit(bytes_max);
     if meter.is_some() && !facts.is_grpc && upload.size_hint().exact().is_none() {
-        // Without it hyper would drop the body of a GET.
+        // Without this header, hyper would drop the body of a GET.
         head.headers.insert(header::TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
     }
     let is_repeatable = meter.is_none() && head.method.is_idempotent();
-    // Pinned here, or each function that takes it would hold and copy its kilobytes once more.
+    // Pin the future here. Otherwise each function that takes it would store and copy its several kilobytes again.
     let sent = pin!(send(state, &host, &facts, Request::from_parts(head, upload), is_repeatable));
-    // A gRPC stream may be silent for hours, and its client has deadlines of its own.
+    // A gRPC stream may be idle for hours, and its client sets its own deadlines.
     let answered = if facts.is_grpc { sent.await } else { unless_silent(silence_max, meter.as_deref(), sent).await };
     let (mut response, lease) =
         answered.map_err(|refusal| if meter.is_some_and(|meter| meter.is_over()) { TOO_LARGE } else { refusal })?;
@@ -138,14 +138,14 @@ async fn forward(
     state.connections.spawn(async move {
         let _lease = lease;
         if let Ok((client, backend)) = tokio::try_join!(client, backend) {
-            // Either side may end it in any way.
+            // Either side may close or reset the connection, so errors are ignored.
             let _ = tokio::io::copy_bidirectional(&mut TokioIo::new(client), &mut TokioIo::new(backend)).await;
         }
     });
     Ok(response.map(|_| Either::Right(Full::default())))
 }
 
-/// Waits for an answer for as long as the request's body moves, and `silence_max` more.
+/// Waits for a response, and times out after `silence_max` passes without progress on the request body.
 async fn unless_silent<T>(
     silence_max: Duration,
     meter: Option<&Meter>,
@@ -162,7 +162,7 @@ async fn unless_silent<T>(
     }
 }
 
-/// Offers a request to one backend after the other, while none can have acted on it.
+/// Tries a request on one backend after another, as long as it is safe to retry.
 async fn send(
     state: &State,
     host: &str,
@@ -185,7 +185,7 @@ async fn send(
             Err(failure) => *failure,
         };
         tracing::debug!(host, ?place, reason = failure.reason, "a backend gave no answer");
-        // A task that has ended is never chosen again, and the request may wait for its successor.
+        // A task that has exited is never chosen again, and the request may wait for its replacement.
         tried.extend((!failure.was_reused && !backend.process.check_ended()).then_some(place));
         let repeated = again.map(|(method, version, headers)| {
             let mut request = Request::new(Upload::default());
@@ -208,7 +208,7 @@ async fn choose(
         let table = state.table().ok_or(NO_ROUTE)?;
         match table.route(host, path).map_err(missed)? {
             (routed, sent) if sent == path => Ok(routed.choose(facts.client, facts.hops, tried)),
-            // The host's routes have changed since the path was normalised for them.
+            // The host's routes have changed since the path was normalized for them.
             _ => Err(AMBIGUOUS),
         }
     };

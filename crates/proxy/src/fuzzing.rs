@@ -1,13 +1,13 @@
-//! Entry point for fuzzers: the head of a client's request.
+//! Fuzzing entry point for the head of a client request.
 
 use crate::headers::{Caller, authority, rewrite};
 use http::{HeaderName, HeaderValue, Request, Version};
 use std::net::Ipv4Addr;
 
-/// Rewrites a head of a target and lines `name:value`.
+/// Rewrites a request head given as a target line followed by `name:value` lines.
 ///
 /// # Panics
-/// A task would hear the client's own word on who it is, or get a body of two lengths.
+/// A task would receive forwarding headers set by the client, or a body with two conflicting lengths.
 pub fn request_head(is_http2: bool, text: &str) {
     let mut lines = text.lines();
     let request = Request::get(lines.next().unwrap_or("/"));

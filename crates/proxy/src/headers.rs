@@ -1,4 +1,4 @@
-//! Rewrites the heads of requests and answers for the next hop; pure.
+//! Pure functions that rewrite request and response headers for the next hop.
 
 use http::header::{self, HeaderName};
 use http::request::Parts;
@@ -10,18 +10,18 @@ const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 const FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
 const FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
 const REAL_IP: HeaderName = HeaderName::from_static("x-real-ip");
-/// Number of proxies that a request has passed; only between them.
+/// The header that counts the proxies a request has passed through. Sent only between proxies.
 pub(crate) const HOPS: HeaderName = HeaderName::from_static("skep-hops");
 
-/// The other end of a connection.
+/// The remote end of an incoming connection.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Caller {
     pub(crate) address: IpAddr,
-    /// It has shown the certificate of the swarm's proxies.
+    /// Whether the caller presented the certificate of the swarm's proxies.
     pub(crate) is_peer: bool,
 }
 
-/// The facts about a request that decide where it goes.
+/// The properties of a request that determine its routing.
 #[derive(Debug, PartialEq)]
 pub(crate) struct Facts {
     pub(crate) client: IpAddr,
@@ -30,7 +30,7 @@ pub(crate) struct Facts {
     pub(crate) is_upgrade: bool,
 }
 
-/// Returns the host and port that a request is for; `None` unless there is exactly one.
+/// Returns the host and port of a request, or `None` unless it names exactly one.
 pub(crate) fn authority(head: &Parts) -> Option<Authority> {
     let mut given = head.headers.get_all(header::HOST).iter();
     let of_header =
@@ -38,12 +38,13 @@ pub(crate) fn authority(head: &Parts) -> Option<Authority> {
     head.uri.authority().cloned().or_else(of_header).filter(|authority| !authority.as_str().contains('@'))
 }
 
-/// Returns a host as routes have it.
+/// Normalizes a host name for route lookup: lowercase, without a trailing dot.
 pub(crate) fn host_name(host: &str) -> String {
     host.trim_end_matches('.').to_ascii_lowercase()
 }
 
-/// Makes a request's head the one that a task gets. A client's own word on who it is does not pass.
+/// Rewrites a request head for the backend. Forwarding headers set by the client are replaced, so it cannot spoof its
+/// address.
 pub(crate) fn rewrite(head: &mut Parts, authority: Authority, caller: Caller) -> Option<Facts> {
     let headers = &mut head.headers;
     let text = |name| headers.get(name).and_then(|value: &HeaderValue| value.to_str().ok());
@@ -51,7 +52,7 @@ pub(crate) fn rewrite(head: &mut Parts, authority: Authority, caller: Caller) ->
     let is_grpc = head.version == Version::HTTP_2
         && kind.starts_with("application/grpc")
         && !kind.starts_with("application/grpc-web");
-    // Any other upgrade, h2c above all, would carry requests past the routes.
+    // Any other upgrade, especially h2c, would let requests bypass the routes.
     let is_upgrade = head.version == Version::HTTP_11
         && text(header::UPGRADE).is_some_and(|to| to.eq_ignore_ascii_case("websocket"));
     let (client, hops) = match caller.is_peer {
@@ -80,7 +81,7 @@ pub(crate) fn rewrite(head: &mut Parts, authority: Authority, caller: Caller) ->
     Some(Facts { client, hops, is_grpc, is_upgrade })
 }
 
-/// Returns `uri` with another path, and the same query.
+/// Returns `uri` with a new path and the same query.
 pub(crate) fn with_path(uri: &Uri, mut path: String) -> Option<Uri> {
     path.extend(uri.query().into_iter().flat_map(|query| ["?", query]));
     let mut parts = uri.clone().into_parts();
@@ -88,7 +89,8 @@ pub(crate) fn with_path(uri: &Uri, mut path: String) -> Option<Uri> {
     Uri::from_parts(parts).ok()
 }
 
-/// Whether a header says something that only a proxy may. Servers of the CGI family read `_` as `-`.
+/// Returns whether `name` is a forwarding header that only a proxy may set. `_` matches `-`, because CGI-style servers
+/// treat them alike.
 fn is_claim(name: &str) -> bool {
     let begins = |start: &str| {
         name.len() >= start.len()
@@ -97,7 +99,8 @@ fn is_claim(name: &str) -> bool {
     name == "forwarded" || ["x-forwarded-", "x-real-ip", "skep-hops"].into_iter().any(begins)
 }
 
-/// HTTP/2 sends each cookie in a header of its own, and HTTP/1.1 allows only one (RFC 9113, 8.2.3).
+/// Joins `Cookie` headers into one. HTTP/2 may send each cookie separately, but HTTP/1.1 allows only one header (RFC
+/// 9113, 8.2.3).
 fn join_cookies(headers: &mut HeaderMap) -> Option<()> {
     if headers.get_all(header::COOKIE).iter().nth(1).is_some() {
         let cookies: Vec<&[u8]> = headers.get_all(header::COOKIE).iter().map(HeaderValue::as_bytes).collect();
@@ -107,13 +110,13 @@ fn join_cookies(headers: &mut HeaderMap) -> Option<()> {
     Some(())
 }
 
-/// Removes the headers that speak of one connection (RFC 9110, 7.6.1), but for those of an upgrade.
+/// Removes hop-by-hop headers (RFC 9110, 7.6.1), except those needed for an upgrade.
 pub(crate) fn remove_hop_by_hop(headers: &mut HeaderMap, is_upgrade: bool) {
     let upgrade = headers.remove(header::UPGRADE).filter(|_| is_upgrade);
     let listed = headers.get_all(header::CONNECTION).iter().filter_map(|value| value.to_str().ok());
     let listed: Vec<HeaderName> =
         listed.flat_map(|value| value.split(',')).filter_map(|name| name.trim().parse().ok()).collect();
-    // With both, the chunks have decided the length; hyper frames the body anew.
+    // If both headers are present, the chunked encoding determined the length. hyper frames the body again.
     if headers.remove(header::TRANSFER_ENCODING).is_some() {
         headers.remove(header::CONTENT_LENGTH);
     }

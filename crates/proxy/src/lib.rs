@@ -1,8 +1,8 @@
-//! The HTTPS proxy: answers on ports 80 and 443 of a node, and passes requests on to tasks by host and path.
+//! The HTTPS proxy. Listens on ports 80 and 443 of a node and forwards requests to tasks by host and path.
 //!
-//! It is a process of its own that runs as `nobody`, because it reads bytes from the internet, and it outlives
-//! the daemon. It knows only the table that the agent sends over [`control`]. Tasks of its own node it reaches
-//! directly; for others it goes to their node's proxy, over mutual TLS.
+//! It handles untrusted input, so it runs as a separate process under the user `nobody`, and it outlives the daemon.
+//! Its only state is the routing table that the agent sends over [`control`]. It connects to local tasks directly, and
+//! to remote tasks through their node's proxy over mutual TLS.
 
 mod backend;
 mod body;
@@ -28,15 +28,16 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::{UnixListener, UnixStream};
 
-/// The line on standard output that says that the ports are bound; any other is the reason why not.
+/// The line that the proxy prints on standard output once its ports are bound. Any other line is an error message.
 pub const READY: &str = "ready";
 const NOBODY: u32 = 65_534;
-/// Time that requests get to end when the proxy is retired.
+/// Time that in-flight requests get to finish when the proxy shuts down.
 const RETIRE_MAX: Duration = Duration::from_secs(60);
-/// A proxy that gets no table was left by a daemon that died at its start.
+/// Timeout for the first routing table. A proxy that gets none was orphaned by a daemon that died while starting it.
 const FIRST_TABLE_MAX: Duration = Duration::from_secs(60);
 
-/// Runs until it is retired. With `replaces`, the ports are shared with the proxy that is retired next.
+/// Runs the proxy until the agent shuts it down. With `replaces`, it shares the ports with the old proxy that it is
+/// about to replace.
 ///
 /// # Errors
 /// A port or the control socket cannot be bound.
@@ -49,7 +50,7 @@ pub fn main(socket: &Path, replaces: bool) -> io::Result<()> {
     workers::runtime()?.block_on(async {
         let state = Arc::new(State::default());
         tokio::spawn(obey(state.clone(), UnixListener::from_std(control)?));
-        // Until then, clients wait in the kernel's backlog.
+        // Until the first table arrives, clients wait in the kernel's listen backlog.
         let mut table = state.table.subscribe();
         drop(tokio::time::timeout(FIRST_TABLE_MAX, table.wait_for(Option::is_some)).await?);
         tokio::try_join!(listen::serve(&state, &workers, http, false), listen::serve(&state, &workers, https, true))?;
@@ -59,13 +60,13 @@ pub fn main(socket: &Path, replaces: bool) -> io::Result<()> {
     })
 }
 
-/// Does all that needs root, then gives root up. No other thread exists yet.
+/// Binds the ports and the control socket, then drops root privileges. Runs before any other thread exists.
 fn prepare(
     socket: &Path,
     replaces: bool,
 ) -> io::Result<(std::net::TcpListener, std::net::TcpListener, std::os::unix::net::UnixListener)> {
     let (http, https) = (listen::bind(HTTP_PORT, replaces)?, listen::bind(HTTPS_PORT, replaces)?);
-    // The last proxy left it.
+    // Remove the previous proxy's socket file.
     let _ = std::fs::remove_file(socket);
     let control = std::os::unix::net::UnixListener::bind(socket)?;
     control.set_nonblocking(true)?;
@@ -78,7 +79,7 @@ fn prepare(
     Ok((http, https, control))
 }
 
-/// Serves one agent after the other, and those who only read the first status.
+/// Accepts control connections, from successive agents and from clients that only read the first status.
 async fn obey(state: Arc<State>, control: UnixListener) {
     loop {
         match control.accept().await {
@@ -108,7 +109,7 @@ async fn converse(state: Arc<State>, agent: UnixStream) -> io::Result<()> {
             in_use.changed().await.map_err(io::Error::other)?;
         }
     };
-    // An agent that retires the proxy reads no report, and its order must still be read.
+    // An agent that shuts the proxy down reads no status, so a write error must not stop its message from being read.
     let reporting = async {
         let _: io::Result<()> = reporting.await;
         std::future::pending().await

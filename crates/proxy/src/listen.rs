@@ -1,4 +1,4 @@
-//! Accepts connections, and speaks TLS and HTTP on them.
+//! Accepts connections and serves TLS and HTTP on them.
 
 use crate::forward::{self, Answer};
 use crate::headers::{Caller, host_name};
@@ -21,20 +21,20 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 use tokio_rustls::LazyConfigAcceptor;
 
-/// Pause after a failed accept, as for want of descriptors.
+/// Delay after a failed `accept`, for example when file descriptors run out.
 pub(crate) const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
-/// Connections to one port; more wait in the backlog.
+/// Maximum number of open connections per port. Further clients wait in the listen backlog.
 const CONNECTIONS_MAX: usize = 16_384;
 const BACKLOG: i32 = 4096;
 const HANDSHAKE_MAX: Duration = Duration::from_secs(10);
-/// Time for a request's head on HTTP/1.1, and without a new request before any connection is asked to end.
+/// Timeout for reading an HTTP/1.1 request head, and idle time after which any connection is shut down gracefully.
 const IDLE_MAX: Duration = Duration::from_secs(60);
-/// A client that takes no byte for so long is dropped, with the backend's connection that it holds.
+/// A client that reads nothing for this long is disconnected, which frees the backend connection that it holds.
 const STALLED_MAX_MS: u32 = 120_000;
 const HEAD_BYTES_MAX: usize = 64 * 1024;
 const STREAMS_MAX: u32 = 256;
 
-/// Binds a port on all addresses. Only with `replaces` another listener may have it.
+/// Binds a port on all addresses. Fails if the port already has a listener, unless `replaces` is set.
 pub(crate) fn bind(port: u16, replaces: bool) -> io::Result<std::net::TcpListener> {
     let bind = |is_shared: bool| {
         let socket = |family| {
@@ -48,19 +48,20 @@ pub(crate) fn bind(port: u16, replaces: bool) -> io::Result<std::net::TcpListene
         };
         sockopt::set_socket_reuseaddr(&socket, true)?;
         sockopt::set_socket_reuseport(&socket, is_shared)?;
-        // Accepted sockets inherit both.
+        // Accepted sockets inherit both options.
         sockopt::set_tcp_nodelay(&socket, true)?;
         sockopt::set_tcp_user_timeout(&socket, STALLED_MAX_MS)?;
         rustix::net::bind(&socket, &SocketAddr::new(address, port)).map(|()| socket)
     };
-    // A web server that also sets SO_REUSEPORT would silently get half of the connections.
+    // Check first that the port is free. A web server that also sets SO_REUSEPORT would silently get half of the
+    // connections.
     let alone = if replaces { Ok(()) } else { bind(false).map(drop) };
     let listener =
         alone.and_then(|()| bind(true)).and_then(|socket| rustix::net::listen(&socket, BACKLOG).map(|()| socket));
     listener.map(Into::into).map_err(|errno| io::Error::other(format!("cannot listen on port {port}: {errno}")))
 }
 
-/// Serves a port until the proxy is retired.
+/// Accepts connections on a port until the proxy shuts down.
 pub(crate) async fn serve(
     state: &Arc<State>,
     workers: &Workers,
@@ -71,7 +72,7 @@ pub(crate) async fn serve(
     loop {
         let next = async { (places.clone().acquire_owned().await, listener.accept().await) };
         let (place, (stream, from)) = tokio::select! {
-            // The backlog is emptied first: the kernel resets what is in it when the listener closes.
+            // Drain the backlog first, because the kernel resets queued connections when the listener closes.
             biased;
             (place, accepted) = next => match accepted {
                 Ok(accepted) => (place, accepted),
@@ -139,7 +140,8 @@ async fn secure(state: Arc<State>, stream: TcpStream, address: IpAddr) -> io::Re
     }
 }
 
-/// Runs a connection to its end, and asks it to `finish` its requests when it is idle or the proxy is retired.
+/// Drives a connection to completion. Calls `finish` to start a graceful shutdown when the connection is idle or the
+/// proxy shuts down.
 async fn drive<C: Future<Output = hyper::Result<()>>>(
     state: &State,
     was_asked: &AtomicBool,
@@ -148,7 +150,7 @@ async fn drive<C: Future<Output = hyper::Result<()>>>(
 ) -> io::Result<()> {
     let mut connection = pin!(connection);
     let is_over = async {
-        // A client that has just connected gets its request in, also to a proxy that is retired.
+        // Give a new client time to send its request, even if the proxy is shutting down.
         tokio::time::sleep(Duration::from_secs(1)).await;
         while state.retired.run_until_cancelled(tokio::time::sleep(IDLE_MAX)).await.is_some()
             && was_asked.swap(false, Ordering::Relaxed)

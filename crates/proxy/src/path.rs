@@ -1,27 +1,29 @@
-//! Chooses a request's route by its path, so that no spelling of a path leads out of its route; pure.
+//! Pure functions that choose a request's route by its path, so that no encoding of a path can escape its route.
 
 use skep_model::https::{Route, escaped_byte, is_dot_segment, normalise_escapes};
 use std::borrow::Cow;
 
-/// Layers of percent-encoding that a path may have. Each server or framework behind the proxy may remove one.
+/// Maximum layers of percent-encoding in a path. Each server or framework behind the proxy may decode one.
 const DECODINGS_MAX: usize = 4;
 
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Miss {
     NoRoute,
-    /// Servers differ in whether the path belongs to its route.
+    /// Servers disagree on whether the path belongs to its route.
     Ambiguous,
 }
 
-/// Returns the position of the route for `path` among the routes of its host, which are sorted by longest path first,
-/// and the path that the task gets. That is `path` itself, unless it has dot segments or spells the route's own part
-/// differently: a task that does not normalise must still see a path of its route.
+/// Returns the index of the route that matches `path`, and the path to send to the task. `routes` are the host's
+/// routes, sorted by longest path first.
+///
+/// The path is sent unchanged unless it has dot segments or encodes the route's prefix differently: a task that does
+/// not normalize paths must still see a path within its route.
 pub(crate) fn resolve<'a, 'p>(
     routes: &(impl Iterator<Item = &'a Route> + Clone),
     path: &'p str,
 ) -> Result<(usize, Cow<'p, str>), Miss> {
     let position = |path: &str| routes.clone().position(|route| route.covers(path));
-    // A service that has the whole host reads its paths as it likes.
+    // A service that owns the whole host may interpret its paths in any way.
     if routes.clone().all(|route| route.path.is_empty()) || !path.starts_with('/') {
         return Ok((position(path).ok_or(Miss::NoRoute)?, path.into()));
     }
@@ -44,7 +46,7 @@ pub(crate) fn resolve<'a, 'p>(
     Ok((chosen, if has_dots || position(path) != Some(chosen) { normal } else { path.into() }))
 }
 
-/// Resolves `.` and `..` (RFC 3986, 5.2.4). Empty segments stay.
+/// Resolves `.` and `..` segments (RFC 3986, 5.2.4). Empty segments are kept.
 fn remove_dot_segments(path: &str) -> String {
     let mut kept = Vec::new();
     for segment in path.split('/').skip(1) {
@@ -58,8 +60,8 @@ fn remove_dot_segments(path: &str) -> String {
     format!("/{}", kept.join("/"))
 }
 
-/// Returns a path as the most lenient servers read it: fully decoded, with backslashes as separators, and each
-/// segment without its parameters (`..;x`) and trailing blanks. `None` if it is encoded too often.
+/// Returns a path as the most lenient servers interpret it: fully decoded, with backslashes as separators, and without
+/// segment parameters (`..;x`) or trailing whitespace. Returns `None` if it has too many layers of encoding.
 fn read_leniently(path: &str) -> Option<String> {
     let mut bytes = path.as_bytes().to_vec();
     for _ in 0..=DECODINGS_MAX {
@@ -88,7 +90,7 @@ fn decode(mut text: &[u8]) -> Vec<u8> {
 mod tests {
     use super::*;
 
-    /// Returns the path of the chosen route, and the path that its task gets.
+    /// Returns the path of the chosen route and the path that is sent to the task.
     fn routed(routes: &[&str], path: &str) -> Result<(String, String), Miss> {
         let routes: Vec<Route> = routes.iter().map(|path| Route::parse(&format!("a.test{path}:80")).unwrap()).collect();
         resolve(&routes.iter(), path).map(|(at, sent)| (routes[at].path.clone(), sent.into_owned()))

@@ -1,5 +1,5 @@
-//! Tells whether a task's process still lives. Once it has ended, another container may get its address, and no agent
-//! or manager may be there to say so.
+//! Checks whether a task's process is still alive. After it exits, another container may get its address, and there may
+//! be no agent or manager to tell the proxy.
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
@@ -7,7 +7,7 @@ use rustix::process::{Pid, PidfdFlags, pidfd_open};
 use std::os::fd::OwnedFd;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// The default watches nothing and never ends.
+/// A pidfd-based watch on a task's process. The default value watches nothing and never reports an exit.
 #[derive(Default)]
 pub(crate) struct Process {
     pidfd: Option<OwnedFd>,
@@ -15,7 +15,7 @@ pub(crate) struct Process {
 }
 
 impl Process {
-    /// Watches a process; 0 is none.
+    /// Starts watching a process. A `pid` of 0 watches nothing.
     pub(crate) fn watch(pid: u32) -> Self {
         let Some(raw) = i32::try_from(pid).ok().and_then(Pid::from_raw) else { return Self::default() };
         match pidfd_open(raw, PidfdFlags::empty()) {
@@ -28,7 +28,7 @@ impl Process {
         }
     }
 
-    /// Asks the kernel whether it has ended.
+    /// Polls the pidfd and returns whether the process has exited.
     pub(crate) fn check_ended(&self) -> bool {
         if let Some(pidfd) = &self.pidfd
             && poll(&mut [PollFd::new(pidfd, PollFlags::IN)], Some(&Timespec::default())) == Ok(1)
@@ -38,7 +38,7 @@ impl Process {
         self.has_ended()
     }
 
-    /// Returns the result of the last check.
+    /// Returns whether the process had exited at the last check.
     pub(crate) fn has_ended(&self) -> bool {
         self.has_ended.load(Ordering::Relaxed)
     }

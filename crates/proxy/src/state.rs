@@ -11,7 +11,8 @@ use tokio_util::task::TaskTracker;
 
 #[derive(Default)]
 pub(crate) struct State {
-    /// Not held over an await: a task counts as in use while a table has it.
+    /// The current routing table. Do not hold it across an await, because a task counts as in use while any table
+    /// contains it.
     pub(crate) table: watch::Sender<Option<Arc<Table>>>,
     pub(crate) in_use: InUse,
     pub(crate) retired: CancellationToken,

@@ -1,4 +1,4 @@
-//! The routes and certificates in the form that requests look up.
+//! The proxy's routing table: routes and certificates, indexed for lookup by requests.
 
 use crate::backend::{Backend, InUse, Place};
 use crate::counts::Counts;
@@ -20,31 +20,32 @@ pub(crate) const ALPN_H2: &[u8] = b"h2";
 const ALPN_HTTP1: &[u8] = b"http/1.1";
 
 pub(crate) struct Table {
-    /// By host, longest path first.
+    /// The routes of each host, longest path first.
     routes: HashMap<String, Vec<Routed>>,
-    /// By host, each with the PEM that it was made of: it holds the sessions that clients resume.
+    /// The TLS configuration of each host, with the PEM that it was built from. It holds the cache for TLS session
+    /// resumption.
     servers: HashMap<String, (SecretBytes, Arc<ServerConfig>)>,
     backends: BTreeMap<Place, Arc<Backend>>,
     peers: Arc<Peers>,
     pub(crate) thumbprint: String,
-    /// By service.
+    /// Request counters by service name.
     pub(crate) counts: BTreeMap<String, Arc<Counts>>,
 }
 
-/// TLS with the proxies of other nodes.
+/// TLS configurations for connections with the proxies of other nodes.
 struct Peers {
     pem: SecretBytes,
     server: Arc<ServerConfig>,
-    /// For HTTP/1.1 and HTTP/2.
+    /// Client configurations for HTTP/1.1 and HTTP/2.
     clients: [Arc<ClientConfig>; 2],
-    /// For hosts whose certificate has not come yet.
+    /// The self-signed configuration that is used until a host's certificate is issued.
     fallback: Arc<ServerConfig>,
 }
 
 pub(crate) struct Routed {
     pub(crate) site: Site,
     pub(crate) counts: Arc<Counts>,
-    /// One for each task, so a node's proxy is there as often as it has tasks.
+    /// One entry per task, so a remote node's proxy appears once for each of its tasks.
     backends: Vec<Arc<Backend>>,
     turn: AtomicUsize,
 }
@@ -70,7 +71,7 @@ impl Peers {
 }
 
 impl Table {
-    /// Builds a table that keeps the connections and TLS sessions of the one `before`.
+    /// Builds a table, reusing the connections and TLS sessions of the previous table `before`.
     pub(crate) fn new(given: ProxyTable, before: Option<&Self>, in_use: &InUse) -> Result<Self> {
         let same_peers = before.filter(|before| before.peers.pem == given.peer);
         let peers = match same_peers {
@@ -80,7 +81,7 @@ impl Table {
         let (mut routes, mut backends) = (HashMap::<String, Vec<Routed>>::new(), BTreeMap::new());
         let mut counts = BTreeMap::<String, Arc<Counts>>::new();
         for mut site in given.sites {
-            // A manager of 0.3 sends the path as the user wrote it.
+            // A version 0.3 manager sends the path without normalizing it.
             site.route.path = normalise_escapes(&site.route.path).into_owned();
             let counted = || before.and_then(|before| before.counts.get(&site.service).cloned()).unwrap_or_default();
             let counts = counts.entry(site.service.clone()).or_insert_with(counted).clone();
@@ -114,7 +115,7 @@ impl Table {
         Ok(Self { routes, servers, backends, peers, counts, thumbprint: given.thumbprint })
     }
 
-    /// Returns the TLS for a server name; `None` for one that no service has.
+    /// Returns the TLS configuration for an SNI server name, or `None` if no service uses that name.
     pub(crate) fn server(&self, name: &str) -> Option<Arc<ServerConfig>> {
         match self.servers.get(name) {
             _ if name == PEER_NAME => Some(self.peers.server.clone()),
@@ -127,7 +128,7 @@ impl Table {
         self.routes.contains_key(host)
     }
 
-    /// Returns the route of a request, and the path that its task gets.
+    /// Returns the route of a request and the path to send to its task.
     pub(crate) fn route<'p>(&self, host: &str, path: &'p str) -> Result<(&Routed, Cow<'p, str>), Miss> {
         let routes = self.routes.get(host).ok_or(Miss::NoRoute)?;
         let (chosen, path) = path::resolve(&routes.iter().map(|routed| &routed.site.route), path)?;
@@ -136,10 +137,10 @@ impl Table {
 }
 
 impl Routed {
-    /// Chooses where a request goes that has passed `hops` proxies, among the backends not `tried`.
+    /// Chooses a backend that is not in `tried` for a request that has passed through `hops` proxies.
     ///
-    /// The first proxy takes all tasks in turn. The second takes one of its own; if that has just left, it passes
-    /// the request on once more, and the third passes on nothing.
+    /// The first proxy balances across all tasks. The second picks a local task, and forwards the request once more
+    /// only if it has none left. The third never forwards.
     pub(crate) fn choose(&self, client: IpAddr, hops: u8, tried: &[Place]) -> Option<Arc<Backend>> {
         let is_open = |backend: &&Arc<Backend>| !tried.contains(&backend.place) && !backend.process.has_ended();
         let is_own = |backend: &&Arc<Backend>| matches!(backend.place, Place::Task(..));
@@ -150,7 +151,7 @@ impl Routed {
         let turn = if self.site.by_source {
             let mut hasher = DefaultHasher::new();
             client.hash(&mut hasher);
-            // A second proxy must not split by the same bits as the first.
+            // The second proxy must hash differently from the first, or it would split clients by the same bits.
             only_own.hash(&mut hasher);
             hasher.finish() as usize
         } else {

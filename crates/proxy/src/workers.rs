@@ -1,6 +1,6 @@
-//! One thread for each processor, each with a runtime of its own.
+//! The proxy's worker threads: one per CPU, each with its own runtime.
 //!
-//! A client's connection, its streams and its connections to tasks stay on one thread, so that no request wakes
+//! A client's connection, its streams and its backend connections stay on one thread, so that no request has to wake
 //! another thread.
 
 use std::cell::Cell;
@@ -16,7 +16,7 @@ thread_local! {
     static NUMBER: Cell<usize> = const { Cell::new(0) };
 }
 
-/// Returns the number of the calling worker, below [`COUNT`].
+/// Returns the index of the calling worker thread, which is less than [`COUNT`].
 pub(crate) fn number() -> usize {
     NUMBER.get()
 }
@@ -31,7 +31,7 @@ pub(crate) struct Workers {
 }
 
 impl Workers {
-    /// They run until the process ends.
+    /// Starts the worker threads, which run until the process exits.
     pub(crate) fn start() -> io::Result<Self> {
         let start = |number| {
             let runtime = runtime()?;
@@ -45,7 +45,7 @@ impl Workers {
         Ok(Self { handles: (0..*COUNT).map(start).collect::<io::Result<_>>()?, turn: AtomicUsize::default() })
     }
 
-    /// Returns the worker for the next connection.
+    /// Returns the worker for the next connection, in round-robin order.
     pub(crate) fn next(&self) -> &Handle {
         &self.handles[self.turn.fetch_add(1, Ordering::Relaxed) % self.handles.len()]
     }

@@ -1,5 +1,5 @@
-//! Orders a certificate by ACME, with the HTTP-01 challenge. Every node's proxy answers that from the account's
-//! thumbprint, so it does not matter which one the authority reaches.
+//! Orders a certificate through ACME with the HTTP-01 challenge. Every node's proxy can answer the challenge from the
+//! account's thumbprint, so the certificate authority may reach any node.
 
 use crate::context::{Context, http_client};
 use bytes::Bytes;
@@ -20,17 +20,18 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
 
-/// Label of the account's and the certificates' secrets with the authority that they are of.
+/// The label on account and certificate secrets that holds the ACME directory URL they belong to.
 pub(crate) const DIRECTORY_LABEL: &str = "skep.acme-directory";
-/// Time for the authority's validation, and for its signing.
+/// Timeout for the certificate authority's validation, and separately for its signing.
 const STEP_MAX: Duration = Duration::from_secs(90);
 const ORDER_MAX: Duration = Duration::from_secs(300);
-/// Time for the nodes to get a new host. One that is slower, or closed to the leader, does not hold up the order.
+/// Time to wait for the nodes to learn of a new host. A node that is slower, or that the leader cannot reach, does not
+/// hold up the order.
 const NODES_MAX: Duration = Duration::from_secs(15);
 const NODE_PAUSE: Duration = Duration::from_millis(200);
 const ANSWER_BYTES_MAX: usize = 1 << 20;
 
-/// Returns the chain and its new key in PEM.
+/// Orders a certificate for `host`. Returns the chain and its new private key as PEM.
 pub(crate) async fn order(context: &Context, host: &str) -> Result<String> {
     let ordered = async {
         let account = account(context).await?;
@@ -78,7 +79,7 @@ async fn account(context: &Context) -> Result<Account> {
     Ok(account)
 }
 
-/// Waits until the nodes that are up answer challenges for `host`: a failed validation counts against a limit.
+/// Waits until all ready nodes answer challenges for `host`, because failed validations count against a rate limit.
 async fn await_proxies(context: &Context, host: &str, thumbprint: &str) {
     let answers = async |address: IpAddr| {
         let mut stream = tokio::net::TcpStream::connect(SocketAddr::new(address, HTTP_PORT)).await.ok()?;
@@ -120,7 +121,7 @@ async fn prove(order: &mut Order) -> Result<()> {
         Ok(status) => format!("the order is {status:?}"),
         Err(error) => failed(error).message,
     };
-    // The challenge knows more than the order.
+    // The challenge has more error detail than the order.
     let mut detail = None;
     if let Some(Ok(mut authorization)) = order.authorizations().next().await
         && let Ok(state) = authorization.refresh().await
@@ -130,7 +131,7 @@ async fn prove(order: &mut Order) -> Result<()> {
     Err(Error::unavailable(format!("{}; the name must lead to port 80 of a node", detail.unwrap_or(reason))))
 }
 
-/// The HTTP client of the rest of the daemon, with its proxies, for the ACME library.
+/// Adapts the daemon's HTTP client, including its proxy settings, for the ACME library.
 struct Client(reqwest::Client);
 
 impl HttpClient for Client {

@@ -1,4 +1,5 @@
-//! Keeps the secrets that the nodes' proxies need: a certificate for each host name, and the one between them.
+//! Maintains the secrets that the nodes' proxies need: a certificate for each host name, and the peer certificate that
+//! they use with each other.
 
 use crate::acme;
 use crate::context::{Context, TICK};
@@ -15,12 +16,12 @@ use skep_tls::Own;
 use std::time::Duration;
 
 pub(crate) const OWN_TOPIC: &str = "own certificate";
-/// Label of a certificate's secret with the end of its life.
+/// The label on a certificate's secret that holds its expiry time.
 const EXPIRY_LABEL: &str = "skep.expires";
-/// Public authorities allow only a few failed validations an hour.
+/// Back-off between failed orders. Public certificate authorities allow only a few failed validations per hour.
 const ORDER_BACKOFF: Backoff = Backoff::new(Duration::from_secs(30), Duration::from_secs(1800));
 const LOOK_PERIOD: Duration = Duration::from_secs(5);
-/// Time before the end of a user's own certificate from which that is a trouble.
+/// Time before its expiry from which a user-provided certificate is reported as a problem.
 const OWN_WARNING: Duration = Duration::from_secs(14 * 24 * 3600);
 
 pub(crate) fn topic(host: &str) -> String {
@@ -31,7 +32,7 @@ fn validity(secret: &Secret) -> Result<Validity> {
     Ok(chain_validity(&String::from_utf8_lossy(&secret.spec.data))?)
 }
 
-/// Makes the certificate by which the proxies know each other, whenever it is missing.
+/// Creates the certificate with which the proxies authenticate each other, whenever it is missing.
 pub(crate) async fn keep_peers(context: &Context) {
     loop {
         if context.control.secret_for_upkeep(PEER_SECRET, None).is_none() {
@@ -59,7 +60,8 @@ pub(crate) async fn keep_peers(context: &Context) {
     }
 }
 
-/// Orders a host's certificate when there is none of the present authority, or two thirds of its life are over.
+/// Orders a certificate for `host` whenever it has none from the configured authority, or two thirds of its lifetime
+/// have passed.
 pub(crate) async fn keep(context: &Context, host: &str) {
     let (name, mut backoff) = (certificate_secret(host), ORDER_BACKOFF);
     loop {
@@ -102,7 +104,7 @@ async fn renew(context: &Context, host: &str, name: &str) -> Result<()> {
         .await
 }
 
-/// Says when a service's own certificate cannot be used, or is about to expire.
+/// Reports a problem on the service if its user-provided certificate is unusable or about to expire.
 pub(crate) async fn watch_own(context: &Context, id: &ServiceId) {
     while let Ok(service) = context.control.service(id.as_str()) {
         let name = service.spec.labels.get(SECRET_LABEL).map_or("", |name| name.trim());

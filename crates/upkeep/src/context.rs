@@ -1,4 +1,4 @@
-//! Handles and helpers that all chores use.
+//! Handles and helpers shared by all upkeep jobs.
 
 use skep_engine::Engine;
 use skep_manager::Control;
@@ -8,22 +8,22 @@ use skep_tls::Trust;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// Pause of a chore that waits for a time, or for a change in the store.
+/// Polling interval of a job that waits for a point in time or for a change in the store.
 pub(crate) const TICK: Duration = Duration::from_secs(1);
 const CONNECT_MAX: Duration = Duration::from_secs(15);
-/// Default timeout of a request with its response.
+/// Default timeout for a request, including its response.
 const REQUEST_MAX: Duration = Duration::from_secs(600);
-/// Characters of a reason that are stored; most are another server's words.
+/// Maximum number of characters stored for a failure reason. Most reasons quote another server's message.
 const TROUBLE_LENGTH_MAX: usize = 600;
 
-/// The certificate authority that the leader asks.
+/// Settings for the ACME certificate authority from which the leader orders certificates.
 #[derive(Debug, Clone)]
 pub struct AcmeSettings {
-    /// URL of its directory.
+    /// The URL of the ACME directory.
     pub directory: String,
-    /// Contact of the account; may be empty.
+    /// The contact address of the ACME account. May be empty.
     pub email: String,
-    /// PEM file with further authorities to trust for that URL.
+    /// A PEM file with additional CA certificates to trust for the directory URL.
     pub ca: Option<PathBuf>,
 }
 
@@ -31,7 +31,7 @@ pub(crate) struct Context {
     pub(crate) engine: Engine,
     pub(crate) control: Control,
     pub(crate) acme: AcmeSettings,
-    /// Held while the ACME account is looked up or made: all hosts share one.
+    /// Held while the ACME account is looked up or created, because all hosts share one account.
     pub(crate) account: tokio::sync::Mutex<()>,
 }
 
@@ -40,7 +40,7 @@ impl Context {
         Self { engine, control, acme, account: Default::default() }
     }
 
-    /// Shows a chore's failure in `service why` and the log, or takes it away.
+    /// Records a job's failure for `service why` and logs it, or clears the record on success.
     pub(crate) async fn note(&self, service: &ServiceId, topic: &str, outcome: &Result<()>) {
         let reason =
             outcome.as_ref().err().map(|error| error.message.chars().take(TROUBLE_LENGTH_MAX).collect::<String>());
@@ -52,12 +52,12 @@ impl Context {
             Some(reason) => drop(service.troubles.insert(topic.to_owned(), reason.clone())),
             None => drop(service.troubles.remove(topic)),
         };
-        // Without a majority nothing is shown; the next leader finds the failure anew.
+        // Without a quorum the failure cannot be stored. The next leader detects it again.
         drop(self.control.note_service(service, &note).await);
     }
 }
 
-/// Builds a client that trusts this machine's authorities and those in `ca`, and follows no redirect.
+/// Builds an HTTP client that trusts the system's CA certificates and those in `ca`, and does not follow redirects.
 pub(crate) fn http_client(ca: Option<&Path>) -> Result<reqwest::Client> {
     let tls =
         skep_tls::client(Trust::MachineAnd(ca.map(skep_tls::certificates).transpose()?.unwrap_or_default()), None)?;
@@ -66,7 +66,7 @@ pub(crate) fn http_client(ca: Option<&Path>) -> Result<reqwest::Client> {
     builder.timeout(REQUEST_MAX).build().map_err(|error| Error::internal(error.to_string()))
 }
 
-/// Builds a path with a query.
+/// Appends a URL-encoded query to a path.
 pub(crate) fn path(path: &str, query: &[(&str, &str)]) -> String {
     format!("{path}?{}", url::form_urlencoded::Serializer::new(String::new()).extend_pairs(query).finish())
 }

@@ -1,4 +1,4 @@
-//! Removes unused images while the data root's disk is fuller than its operator wants.
+//! Removes unused images while the disk usage of the data root is above the configured threshold.
 
 use skep_engine::Engine;
 use skep_engine::image::Removed;
@@ -9,13 +9,13 @@ use std::path::Path;
 use std::time::Duration;
 
 const LOOK_PERIOD: Duration = Duration::from_secs(10);
-/// Pause after a round that removed nothing: each asks the leader about every unused image.
+/// Delay after a pass that removed nothing. It is long because each pass asks the leader about every unused image.
 const REST: Duration = Duration::from_secs(60);
-/// An image that was built, loaded or pulled less than this ago is probably about to be used.
+/// Minimum age of an image before it is pruned. One that was just built, loaded or pulled is probably about to be used.
 const YOUNG_FOR: Duration = Duration::from_secs(3600);
 
-/// Prunes the oldest unused images whenever `percent` of the disk is used, until less is; but only
-/// while it `may`.
+/// Prunes the oldest unused images whenever disk usage reaches `percent`, until it falls below that. Prunes only while
+/// `may` returns `true`.
 pub async fn keep_room(engine: Engine, data_root: &Path, percent: u8, may: impl Fn() -> bool) -> Infallible {
     let is_full = || {
         rustix::fs::statvfs(data_root).is_ok_and(|disk| is_over(disk.f_blocks - disk.f_bfree, disk.f_bavail, percent))
@@ -41,7 +41,7 @@ pub async fn keep_room(engine: Engine, data_root: &Path, percent: u8, may: impl 
 struct Round {
     has_tried: bool,
     has_removed: bool,
-    /// Tags of the images that were kept as the only copy.
+    /// Tags of the images that were kept because no other copy exists.
     spared: Vec<String>,
 }
 
@@ -73,19 +73,19 @@ async fn prune_while(engine: &Engine, percent: u8, is_due: impl Fn() -> bool) ->
     round
 }
 
-/// Whether somebody has tagged an image that cannot be pulled again.
+/// Returns whether an image is tagged but has no registry digest, so it cannot be pulled again.
 fn is_irreplaceable(image: &ImageInfo) -> bool {
     !image.repo_tags.is_empty() && image.repo_digests.is_empty()
 }
 
-/// Returns when an image was last built, tagged or added here.
+/// Returns when an image was last built, tagged or added on this node.
 fn last_touched(image: &ImageInfo, added_at: Timestamp) -> Timestamp {
-    // A step of a running build has no name yet.
+    // An intermediate image of a running build has no tag yet.
     let built_at = if image.repo_tags.is_empty() { image.created } else { Timestamp::NEVER };
     image.last_tag_time.max(added_at).max(built_at)
 }
 
-/// Counts as `df` does: blocks reserved for root are not there.
+/// Returns whether usage is at least `percent`. Like `df`, this excludes the blocks reserved for root.
 fn is_over(used: u64, available: u64, percent: u8) -> bool {
     u128::from(used) * 100 >= u128::from(used + available) * u128::from(percent)
 }

@@ -1,8 +1,8 @@
-//! Upkeep: work that goes on beside the planners, because it asks registries, certificate authorities, buckets and
-//! nodes' disks.
+//! Background jobs that run separately from the planners because they talk to registries, certificate authorities,
+//! buckets and nodes' disks.
 //!
-//! The leader runs one chore for each host name, followed tag, backup plan and volume move. A chore keeps all that
-//! matters in the store, so the next leader goes on where this one was stopped. Every node may [`keep_room`].
+//! The leader runs one job for each host name, followed tag, backup plan and volume move. A job keeps its essential
+//! state in the store, so the next leader resumes it. Any node may also run [`keep_room`].
 
 mod acme;
 mod backups;
@@ -34,7 +34,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio_util::task::AbortOnDropHandle;
 
-/// Pause between two looks at the store for new chores.
+/// Interval at which the store is checked for new jobs.
 const LOOK_PERIOD: Duration = Duration::from_millis(250);
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -46,12 +46,12 @@ enum Chore {
     OwnCertificate(ServiceId),
     Tag(ServiceId),
     Backups(ServiceId),
-    /// One phase of a move from a node: the move's id, and the phase as a number.
+    /// One phase of a volume move: the source node, the move's ID, and the phase as a number.
     Move(NodeId, String, u8),
     Mark(StaleMark),
 }
 
-/// Runs the chores while this manager leads, until it is dropped.
+/// Runs the upkeep jobs while this manager is the leader, until the future is dropped.
 pub async fn run(engine: Engine, control: Control, acme: AcmeSettings) -> Infallible {
     let context = Arc::new(Context::new(engine, control.clone(), acme));
     let (mut running, mut seen) = (BTreeMap::<Chore, AbortOnDropHandle<()>>::new(), None);
@@ -71,7 +71,7 @@ pub async fn run(engine: Engine, control: Control, acme: AcmeSettings) -> Infall
     }
 }
 
-/// Lists the chores, and forgets the troubles of those that are over.
+/// Lists the jobs that should be running, and clears the recorded failures of jobs that no longer exist.
 async fn wanted(control: &Control) -> BTreeSet<Chore> {
     let mut wanted = BTreeSet::new();
     for service in
@@ -80,7 +80,7 @@ async fn wanted(control: &Control) -> BTreeSet<Chore> {
         let chores = chores_of(service);
         let topics: Vec<String> = chores.iter().flat_map(topics).collect();
         if !service.troubles.keys().all(|topic| topics.contains(topic)) {
-            // The next change of the store brings another try.
+            // If this fails, the next change in the store triggers a retry.
             drop(
                 control
                     .note_service(&service.id, &|service| service.troubles.retain(|topic, _| topics.contains(topic)))
@@ -113,7 +113,7 @@ fn chores_of(service: &Service) -> Vec<Chore> {
     chores
 }
 
-/// Returns the keys of a chore's failures among a service's troubles.
+/// Returns the keys under which a job's failures are stored in a service's `troubles`.
 fn topics(chore: &Chore) -> Vec<String> {
     match chore {
         Chore::Certificate { host } => vec![certificates::topic(host)],
@@ -124,7 +124,7 @@ fn topics(chore: &Chore) -> Vec<String> {
     }
 }
 
-/// A chore that returns is begun again.
+/// Returns the future that runs a job. It is restarted if it returns while the job is still needed.
 fn work(context: Arc<Context>, chore: Chore) -> BoxFuture<'static, ()> {
     match chore {
         Chore::PeerCertificate => async move { certificates::keep_peers(&context).await }.boxed(),

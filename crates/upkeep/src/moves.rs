@@ -1,4 +1,4 @@
-//! Carries out the phases of a volume's move. Each may be repeated, by this leader or the next.
+//! Executes the phases of a volume move. Each phase can be repeated safely, by this leader or the next.
 
 use crate::context::{Context, TICK, path};
 use crate::nodes::{self, read_json};
@@ -17,13 +17,14 @@ use skep_units::size::binary;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// Tries of a pass, each after a longer pause: together they outlast a restart of a daemon.
+/// Number of attempts for a copy pass. The delays between them grow, and together outlast a daemon restart.
 const ATTEMPTS: u32 = 4;
-/// A volume that is still listed after so long was made anew, or its node is gone.
+/// Time to wait for a node to report a removed volume as gone. One that is still listed afterwards was recreated, or
+/// its node is gone.
 const REPORT_MAX: Duration = Duration::from_secs(30);
 const CLEAN_PAUSE: Duration = Duration::from_secs(5);
 
-/// Does the present phase of the move `id`, and stores the next.
+/// Executes the current phase of the move `id` and stores the next phase.
 pub(crate) async fn advance(context: &Context, from: &NodeId, id: &str) {
     let control = &context.control;
     let Some(moving) =
@@ -36,7 +37,8 @@ pub(crate) async fn advance(context: &Context, from: &NodeId, id: &str) {
         MovePhase::Stopping => finish(control, from, &moving).await.map(|()| Some(MovePhase::Removing)),
         MovePhase::Removing => {
             let removed = clean(control, from, &moving, (Method::POST, "moved")).await;
-            // A removed copy must not count until its node has reported it gone. One that stays is in use again.
+            // Wait until the node reports the removal, so that the removed copy is not mistaken for a live one. A copy
+            // that stays listed is in use again.
             let is_reported = || Ok(control.node(from.as_str())?.volumes.is_disjoint(&removed));
             drop(tokio::time::timeout(REPORT_MAX, wait(control, &[], is_reported)).await);
             Ok(None)
@@ -73,7 +75,7 @@ struct Space {
     reserve_bytes: u64,
 }
 
-/// Fails if the volumes would take the reserve of the target's disk.
+/// Fails if the volumes do not fit on the target node's disk without using its reserved space.
 async fn check_space(control: &Control, from: &NodeId, moving: &VolumeMove) -> Result<()> {
     let Some(first) = moving.volumes.first() else { return Ok(()) };
     let mut bytes = 0;
@@ -115,7 +117,7 @@ async fn finish(control: &Control, from: &NodeId, moving: &VolumeMove) -> Result
     copy(control, from, moving, true).await?;
     // The scheduler must know of the new copy before the old one stops counting.
     wait(control, &[&moving.to], || Ok(moving.volumes.is_subset(&control.node(moving.to.as_str())?.volumes))).await?;
-    // A plan that was made before this phase began may have been stored after it.
+    // A scheduling plan computed before this phase began may have been committed afterwards.
     if users()?.is_subset(&stopped) {
         Ok(())
     } else {
@@ -123,7 +125,7 @@ async fn finish(control: &Control, from: &NodeId, moving: &VolumeMove) -> Result
     }
 }
 
-/// Waits for a fact of the store, while none of the `nodes` is down.
+/// Waits until `holds` returns `true`, rechecking on every store change. Fails if one of `nodes` is down.
 async fn wait(control: &Control, nodes: &[&NodeId], holds: impl Fn() -> Result<bool>) -> Result<()> {
     let mut changes = control.version();
     while !holds()? {
@@ -138,7 +140,7 @@ async fn wait(control: &Control, nodes: &[&NodeId], holds: impl Fn() -> Result<b
     Ok(())
 }
 
-/// Streams a pass of each volume from one node to the other, through their tunnels.
+/// Streams one copy pass of each volume from the source node to the target node, through their tunnels.
 async fn copy(control: &Control, from: &NodeId, moving: &VolumeMove, is_last: bool) -> Result<()> {
     let flag = |is_set| if is_set { "1" } else { "0" };
     let query = [
@@ -158,7 +160,7 @@ async fn pass(control: &Control, from: &NodeId, to: &NodeId, path: &str) -> Resu
     nodes::tell(control, to, Method::PUT, path, content).await
 }
 
-/// Repeats a step that fails, unless a node has refused it.
+/// Retries a failing step, unless a node rejects it with a conflict.
 async fn with_retries<F: Future<Output = Result<()>>>(step: impl Fn() -> F) -> Result<()> {
     let mut attempt = 1;
     loop {
@@ -177,7 +179,8 @@ fn is_current(control: &Control, node: &NodeId, volume: &str) -> bool {
     copies.any(|copy| copy.status == CopyStatus::Current && copy.node_id == *node && copy.name == volume)
 }
 
-/// Has a node remove its copy of each volume, as soon as it can be asked. Returns those that are gone.
+/// Tells a node to remove its copy of each volume, retrying until the node is reachable. Returns the volumes that were
+/// removed.
 async fn clean(
     control: &Control,
     node: &NodeId,
@@ -187,7 +190,7 @@ async fn clean(
     let mut removed = moving.volumes.clone();
     for volume in &moving.volumes {
         let path = path(&format!("/skep/volumes/{volume}/{verb}"), &[("move", &moving.id)]);
-        // While the node was away, a user may have made this copy the current one.
+        // While the node was unreachable, a user may have made this copy the current one.
         while !is_current(control, node, volume)
             && let Err(error) = ask_node(control, node, method.clone(), &path, Body::empty()).await
         {

@@ -1,4 +1,4 @@
-//! Requests to nodes, with errors that name the node.
+//! Sends requests to nodes and adds the node's name to errors.
 
 use axum::body::Body;
 use http::Method;
@@ -15,7 +15,7 @@ pub(crate) fn hostname(control: &Control, node: &NodeId) -> String {
     control.node(node.as_str()).map_or_else(|_| node.to_string(), |node| node.description.hostname.clone())
 }
 
-/// Whether a node has the endpoints for sizes, and for backups of several volumes. Version 0.3 has not.
+/// Returns whether a node has the API endpoints for volume sizes and multi-volume backups. Version 0.3 lacks them.
 pub(crate) fn is_current(control: &Control, node: &NodeId) -> bool {
     control.node(node.as_str()).is_ok_and(|node| node.level() >= Some(Level::VOLUME_COPIES))
 }
@@ -24,12 +24,12 @@ pub(crate) async fn ask(control: &Control, node: &NodeId, method: Method, path: 
     Box::pin(ask_node(control, node, method, path, body)).await.map_err(|error| on_node(control, node, error))
 }
 
-/// As [`ask`], for a request whose response has nothing to read.
+/// Sends a request to a node and discards the response body.
 pub(crate) async fn tell(control: &Control, node: &NodeId, method: Method, path: &str, body: Body) -> Result<()> {
     ask(control, node, method, path, body).await.map(|_response| ())
 }
 
-/// Adds the node's name to an error that does not begin with it.
+/// Prefixes an error with the node's name, unless it already starts with it.
 pub(crate) fn on_node(control: &Control, node: &NodeId, error: Error) -> Error {
     let name = format!("node {}", hostname(control, node));
     if error.message.starts_with(&format!("{name} ")) { error } else { error.context(name) }

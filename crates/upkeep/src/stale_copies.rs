@@ -1,5 +1,5 @@
-//! Marks stale copies of volumes on their own nodes, so that a swarm that is restored from an older backup does not
-//! take them for current.
+//! Marks stale volume copies on the nodes that hold them, so that a swarm restored from an older backup does not treat
+//! them as current.
 
 use crate::context::{Context, path};
 use axum::body::Body;
@@ -8,10 +8,10 @@ use skep_api::ask_node;
 use skep_manager::volumes::StaleMark;
 use std::time::Duration;
 
-/// Delay before a mark that is still wanted is set again.
+/// Delay before retrying a mark that is still needed.
 const RETRY_DELAY: Duration = Duration::from_secs(2);
 
-/// The node's next report shows the mark, which ends this chore.
+/// Asks a node to mark its copy as stale. The job ends once the node's next report shows the mark.
 pub(crate) async fn mark(context: &Context, mark: &StaleMark) {
     let created = mark.created.0.to_string();
     let since = mark.stale_since.0.to_string();

@@ -1,4 +1,4 @@
-//! Rolls out a service's image when its tag has moved, and back when that fails.
+//! Updates a service when its image tag points to a new image, and rolls back if the update fails.
 
 use crate::context::{Context, TICK};
 use skep_api::{Occasion, Pinned, pin_image, registry_auth};
@@ -34,7 +34,7 @@ pub(crate) async fn follow(context: &Context, id: &ServiceId) {
     }
 }
 
-/// Returns the digest, or the pinned content, that a spec runs.
+/// Returns the pinned content or the digest of the image that a container spec runs.
 fn version(container: &TaskContainer) -> Option<String> {
     let pinned = container.image_pin.as_ref().map(|pin| pin.content.clone());
     pinned.or_else(|| Reference::parse(&container.image).ok()?.digest)
@@ -56,7 +56,7 @@ async fn look(context: &Context, service: &Service) -> Result<()> {
     };
     match (built, &present.image_pin) {
         (Pinned::To { pin, .. }, Some(own)) if pin.content == own.content => {
-            // A pin cannot get a later time without restarting the tasks, so the service keeps it.
+            // Updating the pin's timestamp would restart the tasks, so store the timestamp on the service instead.
             if own.named_at.max(service.followed_build_at) < pin.named_at && pin.named_at < looked_at {
                 let note = |service: &mut Service| service.followed_build_at = pin.named_at;
                 context.control.note_service(&service.id, &note).await?;
@@ -66,7 +66,7 @@ async fn look(context: &Context, service: &Service) -> Result<()> {
         (Pinned::To { pin, .. }, _) => next.image_pin = Some(pin),
         (Pinned::Refused { pin, .. }, Some(own)) if pin.content == own.content => return Ok(()),
         (Pinned::Refused { reason, .. }, Some(_)) => return Err(Error::forbidden(reason)),
-        // A worker's build must not keep the service from following a slow registry.
+        // An image built on a worker must not keep the service from following a slow registry.
         (Pinned::Refused { reason, .. }, None) => {
             let digest = registry_digest(context, service, &tag).await;
             next.image = format!("{tag}@{}", digest.map_err(|error| error.context(reason))?);
@@ -86,7 +86,8 @@ async fn look(context: &Context, service: &Service) -> Result<()> {
     context.control.follow_tag(service, (&next.image, next.image_pin.as_ref()), &found).await
 }
 
-/// Asks with HEAD, and fetches the manifest only for a new digest: registries count each GET against a limit of pulls.
+/// Resolves a tag's digest with HEAD, and fetches the manifest only if the digest is new, because registries count each
+/// GET against a pull limit.
 async fn registry_digest(context: &Context, service: &Service, tag: &str) -> Result<String> {
     let (images, present) = (context.engine.images(), &service.spec.task.container);
     let asked = async {

@@ -1,20 +1,20 @@
-//! Placement constraints: the daemon takes any key, as the reference does, and then finds no node.
+//! Validates placement constraints on the client. Like Docker, the daemon accepts any key and then matches no node.
 
 use anyhow::{Result, bail};
 
-/// All that is known of a node.
+/// The node attributes that constraints can use.
 const KEYS: [&str; 6] = ["node.id", "node.hostname", "node.ip", "node.role", "node.platform.os", "node.platform.arch"];
-/// Before the name of a label.
+/// The prefixes of constraint keys that refer to labels.
 const LABELS: [&str; 2] = ["node.labels", "engine.labels"];
-/// The similarity from which an existing key is suggested.
+/// The minimum similarity for suggesting a valid key.
 const LIKENESS_MIN: f32 = 0.6;
 
-/// Refuses a constraint that no node can ever meet, with the key that was probably meant.
+/// Rejects a constraint with an unknown key, and suggests the closest valid key.
 ///
 /// # Errors
-/// Its key is none of a node's.
+/// The key is not a node attribute or label.
 pub(crate) fn constraint(text: &str) -> Result<()> {
-    // What is malformed otherwise, the daemon says.
+    // The daemon reports other syntax errors.
     let Some(at) = [text.find("=="), text.find("!=")].into_iter().flatten().min() else { return Ok(()) };
     let key = text[..at].trim().to_ascii_lowercase();
     let mut parts = key.splitn(3, '.');

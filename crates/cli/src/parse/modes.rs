@@ -1,12 +1,11 @@
-//! Namespace modes, by which a container shares with the host or with other containers.
+//! Validation of namespace modes and DNS search domains.
 
 use anyhow::{Result, bail};
 
-/// Checks the values of `--pid`, `--uts`, `--cgroupns` and `--userns`, which the daemon would take for something
-/// else or pass over.
+/// Validates `--pid`, `--uts`, `--cgroupns` and `--userns`, whose invalid values the daemon would misread or ignore.
 ///
 /// # Errors
-/// A word that the flag does not know.
+/// A flag has an unknown value.
 pub(crate) fn modes(pid: &str, uts: &str, cgroupns: &str, userns: &str) -> Result<()> {
     let is_container = pid.strip_prefix("container:").is_some_and(|name| !name.is_empty());
     if !matches!(pid, "" | "host") && !is_container {
@@ -24,10 +23,10 @@ pub(crate) fn modes(pid: &str, uts: &str, cgroupns: &str, userns: &str) -> Resul
     Ok(())
 }
 
-/// Domains to search for short names; a lone dot stands for none.
+/// Validates DNS search domains. A single dot means no search domain.
 ///
 /// # Errors
-/// A domain with a blank in it, or without a letter or digit.
+/// A domain contains whitespace or has no letter or digit.
 pub(crate) fn search_domains(given: &[String]) -> Result<Vec<String>> {
     let check = |text: &String| match text.trim() {
         "." => Ok(text.clone()),

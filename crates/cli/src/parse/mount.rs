@@ -1,10 +1,10 @@
-//! The long form of mounts.
+//! Parses the long form of mounts (`--mount`).
 
 use super::{boolean, bytes, fields, mount_source};
 use anyhow::{Context, Result, anyhow, bail};
 use serde_json::{Map, Value};
 
-/// `--mount type=...,source=...,target=...` as a Mount object.
+/// Parses `--mount type=...,source=...,target=...` into a `Mount` object.
 pub(crate) fn mount(text: &str) -> Result<Value> {
     let flag = |value: &str| {
         let value = if value.is_empty() { Ok(true) } else { boolean(value) };

@@ -1,11 +1,11 @@
-//! `NAME=VALUE`: options, labels and environment, as flags and from files.
+//! Parses `NAME=VALUE` options, labels and environment variables from flags and files.
 
 use anyhow::{Context, Result, anyhow, bail};
 use serde_json::Value;
 
 const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 
-/// Flags as a map; a bare name has an empty value.
+/// Converts `NAME=VALUE` flags to a JSON map. A bare name gets an empty value.
 pub(crate) fn options(given: &[String]) -> Value {
     let pair = |text: &String| {
         let (name, value) = text.split_once('=').unwrap_or((text, ""));
@@ -14,10 +14,10 @@ pub(crate) fn options(given: &[String]) -> Value {
     Value::Object(given.iter().map(pair).collect())
 }
 
-/// Labels as a map.
+/// Converts label flags to a JSON map.
 ///
 /// # Errors
-/// One without a name, or with a blank in it, which no filter would find.
+/// A name is empty or contains whitespace, which no filter could match.
 pub(crate) fn labels(given: &[String]) -> Result<Value> {
     for text in given {
         let name = text.split_once('=').map_or(text.as_str(), |(name, _)| name);
@@ -31,7 +31,7 @@ pub(crate) fn labels(given: &[String]) -> Result<Value> {
     Ok(options(given))
 }
 
-/// The lines of files, before what was given by itself.
+/// Returns the lines of `files`, followed by the values in `given`.
 ///
 /// # Errors
 /// A file cannot be read, or has a line without a name.
@@ -45,7 +45,7 @@ pub(crate) fn with_files(given: &[String], files: &[String]) -> Result<Vec<Strin
     Ok(found)
 }
 
-/// The lines of a file that are neither empty nor a comment, whichever editor wrote it.
+/// Returns a file's lines without blank lines and comments, tolerating a byte order mark and CRLF.
 fn lines(bytes: &[u8]) -> Result<Vec<String>> {
     if bytes.starts_with(b"\xff\xfe") || bytes.starts_with(b"\xfe\xff") {
         bail!("it is UTF-16 text: save it as UTF-8");
@@ -71,10 +71,10 @@ fn lines(bytes: &[u8]) -> Result<Vec<String>> {
     Ok(found)
 }
 
-/// Environment of flags and files: a bare name takes the value of our own, if it is set.
+/// Builds the environment from flags and files. A bare name takes its value from this process's environment, if set.
 ///
 /// # Errors
-/// As [`with_files`], and a flag without a name.
+/// Those of [`with_files`], or a flag has no name.
 pub(crate) fn environment(given: &[String], files: &[String]) -> Result<Vec<String>> {
     if let Some(bad) = given.iter().find(|text| text.is_empty() || text.starts_with('=')) {
         bail!("invalid environment variable: {bad}");

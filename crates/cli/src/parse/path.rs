@@ -1,9 +1,8 @@
-//! Paths that mean this command's folder and not the daemon's.
+//! Resolves relative paths against the client's working directory rather than the daemon's.
 
 use std::path::{Component, Path, PathBuf};
 
-/// A source of a mount: one that begins with a dot is a path from here, and is made absolute before the daemon
-/// sees it. Anything else is as it was typed: a whole path, or the name of a volume.
+/// Makes a mount source absolute if it starts with a dot. Absolute paths and volume names are returned unchanged.
 pub(crate) fn mount_source(typed: &str) -> String {
     match typed.starts_with('.') {
         true => here().map_or_else(|| typed.to_owned(), |folder| joined(&folder, typed)),
@@ -11,7 +10,7 @@ pub(crate) fn mount_source(typed: &str) -> String {
     }
 }
 
-/// The folder by the name that the shell has for it, if that is still true, else by its own.
+/// Returns the working directory, preferring `$PWD` if it still refers to it.
 fn here() -> Option<PathBuf> {
     let same = |a: &Path, b: &Path| {
         use std::os::unix::fs::MetadataExt as _;
@@ -22,7 +21,7 @@ fn here() -> Option<PathBuf> {
     shells.filter(|path| path.is_absolute() && same(path, Path::new("."))).or_else(|| std::env::current_dir().ok())
 }
 
-/// A path below a folder, with `.` and `..` resolved by their names.
+/// Joins a relative path to a directory, resolving `.` and `..` lexically.
 fn joined(folder: &Path, relative: &str) -> String {
     let mut path = PathBuf::new();
     for part in folder.join(relative).components() {

@@ -1,5 +1,5 @@
-//! Every short form becomes the long one, so that merging and converting know one shape.
-//! Relative paths become paths below the file's folder.
+//! Rewrites every short syntax to the long syntax, so that merging and conversion handle only one form. Relative paths
+//! are resolved against the file's directory.
 
 mod values;
 
@@ -12,21 +12,23 @@ use std::cell::Cell;
 use std::path::{Component, Path, PathBuf};
 use values::{dependencies, health_test, labels, list, long_forms, named, pairs, references, ulimits, words};
 
-/// Ports that all services together may have.
+/// Maximum number of ports across all services.
 const PORTS_MAX: usize = 100_000;
 
-/// Where relative paths begin, and where `~` leads.
+/// The context for canonicalizing one file: the base directory for relative paths, the home directory for `~`, and
+/// options.
 pub(crate) struct Base<'a> {
     pub(crate) folder: &'a Path,
     pub(crate) home: Option<&'a str>,
-    /// Ports written so far, ranges in full.
+    /// The number of ports seen so far, counting each port of a range.
     pub(crate) ports: Cell<usize>,
     pub(crate) purpose: Purpose,
-    /// Variables have their values.
+    /// Whether variables have been interpolated.
     pub(crate) interpolated: bool,
-    /// Leaves what makes no sense in a service as it is written, until that service is made ([`check_service`]).
+    /// Whether to leave a service's invalid values unchanged, deferring the error until the service is created
+    /// ([`check_service`]).
     pub(crate) lenient: bool,
-    /// Leaves relative paths as they are written, where nothing is read from them.
+    /// Whether to leave relative paths unresolved, unless a file is read from them.
     pub(crate) keep_paths: bool,
 }
 
@@ -36,12 +38,12 @@ impl<'a> Base<'a> {
         Self { folder, home, ports: Cell::new(0), purpose, interpolated: true, lenient, keep_paths: false }
     }
 
-    /// A short form can only be taken apart where all of it is known.
+    /// Whether a short form still contains uninterpolated variables, so that it cannot be parsed.
     fn is_open(&self, short: &Node) -> bool {
         !self.interpolated && short.as_text().is_some_and(|text| text.contains('$'))
     }
 
-    /// The long form, or what is written where that makes no sense.
+    /// Returns the long form. In lenient mode, falls back to the value as written if it is invalid.
     fn or<T>(&self, written: impl FnOnce() -> T, long: Result<T>) -> Result<T> {
         match long {
             Err(_) if self.lenient => Ok(written()),
@@ -49,26 +51,26 @@ impl<'a> Base<'a> {
         }
     }
 
-    /// A path of the file, for others to use.
+    /// Resolves a path from the file, unless `keep_paths` is set.
     fn path(&self, path: &str) -> String {
         if self.keep_paths { path.to_owned() } else { below(self, path) }
     }
 }
 
-/// Checks the values that [`rewrite`] left as written in a local service.
+/// Validates the values that [`rewrite`] left unchanged in a local service.
 ///
 /// # Errors
-/// The first value that makes no sense.
+/// Reports the first invalid value.
 pub(crate) fn check_service(node: &Node, interpolated: bool) -> Result<()> {
     let base =
         Base { interpolated, lenient: false, keep_paths: true, ..Base::new(Path::new("/"), None, Purpose::Local) };
     service(&mut node.clone(), &base)
 }
 
-/// Rewrites a checked file in place.
+/// Rewrites a schema-checked file to the long syntax in place.
 ///
 /// # Errors
-/// A malformed short form, a contradiction between `external` and other keys.
+/// A short form is malformed, or `external` conflicts with other keys.
 pub(crate) fn rewrite(root: &mut Node, base: &Base<'_>) -> Result<()> {
     each(root, "services", |_, node| service(node, base))?;
     each(root, "networks", |name, node| top_level(node, "network", name, base))?;
@@ -99,7 +101,7 @@ fn service(node: &mut Node, base: &Base<'_>) -> Result<()> {
     for key in ["tmpfs", "dns", "dns_search", "label_file"] {
         replace(node, key, |value| Ok(list(value)))?;
     }
-    // `dns: ${DNS:-}` names no server where the variable is not set.
+    // `dns: ${DNS:-}` adds no server if the variable is unset.
     replace(node, "dns", |value| {
         let is_server = |item: &&Node| item.as_text().is_none_or(|text| !text.is_empty());
         Ok(Value::List(value.items().iter().filter(is_server).cloned().collect()))
@@ -140,7 +142,8 @@ fn service(node: &mut Node, base: &Base<'_>) -> Result<()> {
     Ok(())
 }
 
-/// The later of two entries for the same thing counts. A swarm takes none of them, after it made half a stack.
+/// Handles duplicate list entries. In a local project the later entry wins. In a stack, duplicate ports and volumes are
+/// an error, because the swarm would reject them midway through the deployment.
 fn each_once(key: &str, value: &Node, base: &Base<'_>) -> Result<Value> {
     match first_double(key, value.items()) {
         Some(double) if base.purpose == Purpose::Stack && matches!(key, "ports" | "volumes") => {
@@ -179,7 +182,8 @@ fn hook(node: &mut Node, base: &Base<'_>) -> Result<()> {
     replace(node, "environment", |value| Ok(pairs(value)))
 }
 
-/// Networks, volumes, secrets and configs: labels as a mapping, `external: {name: x}` as two keys.
+/// Canonicalizes a network, volume, secret or config: labels become a mapping, and `external: {name: x}` becomes two
+/// keys.
 fn top_level(node: &mut Node, kind: &str, name: &str, base: &Base<'_>) -> Result<()> {
     replace(node, "labels", |value| Ok(labels(value)))?;
     if let Some(file) = node.get("file").and_then(Node::as_text) {
@@ -218,7 +222,7 @@ fn top_level(node: &mut Node, kind: &str, name: &str, base: &Base<'_>) -> Result
     Ok(())
 }
 
-/// The folder that a volume binds; a device of another kind (`:/exported`) is no path here.
+/// Resolves the `device` path of a bind volume. Other devices, such as `:/exported`, are not local paths.
 fn volume_device(options: &mut Node, base: &Base<'_>) -> Result<()> {
     if !options.text_of("o").split(',').any(|option| matches!(option, "bind" | "rbind")) {
         return Ok(());
@@ -226,7 +230,7 @@ fn volume_device(options: &mut Node, base: &Base<'_>) -> Result<()> {
     replace(options, "device", |device| Ok(Value::Text(base.path(&device.as_text().unwrap_or_default()))))
 }
 
-/// Takes the file's folder as the context where a build names none.
+/// Sets the context of each build that has none to the file's directory.
 pub(crate) fn fill_contexts(root: &mut Node, folder: &Path) -> Result<()> {
     each(root, "services", |_, service| {
         if let Some(build) = child_mut(service, "build").filter(|build| build.get("context").is_none()) {
@@ -236,7 +240,7 @@ pub(crate) fn fill_contexts(root: &mut Node, folder: &Path) -> Result<()> {
     })
 }
 
-/// Rewrites one key, if it is there.
+/// Rewrites the value of `key`, if it is present.
 fn replace(node: &mut Node, key: &str, change: impl FnOnce(&Node) -> Result<Value>) -> Result<()> {
     let Some(entry) = node.map_mut().and_then(|map| map.get_mut(key)) else { return Ok(()) };
     if !entry.node.is_null() {
@@ -277,7 +281,7 @@ fn extends(node: &Node, base: &Base<'_>) -> Result<Value> {
     Ok(long.value)
 }
 
-/// A folder alone, or the mapping with its pairs in one shape.
+/// Canonicalizes `build`, which is either a context path or a mapping.
 fn build(node: &Node, base: &Base<'_>) -> Result<Value> {
     let mut long = if node.is_scalar() { table(&node.at, vec![("context", node.value.clone())]) } else { node.clone() };
     for key in ["args", "additional_contexts"] {
@@ -291,7 +295,7 @@ fn build(node: &Node, base: &Base<'_>) -> Result<Value> {
     replace(&mut long, "no_cache_filter", |value| Ok(list(value)))?;
     ulimits(&mut long);
     replace(&mut long, "extra_hosts", |value| Ok(Value::List(hosts(value))))?;
-    // One that is not given must not hide the one of an earlier file.
+    // Do not add a default context here, or it would override that of an earlier file.
     if let Some(context) = long.get("context").and_then(Node::as_text).filter(|context| !is_remote(context)) {
         set(&mut long, "context", Value::Text(base.path(&context)));
     }
@@ -305,7 +309,7 @@ fn build(node: &Node, base: &Base<'_>) -> Result<Value> {
     Ok(long.value)
 }
 
-/// A context that is fetched instead of read from a folder.
+/// Whether a build context is a URL or Git remote rather than a directory.
 pub(crate) fn is_remote(context: &str) -> bool {
     ["http://", "https://", "git://", "ssh://", "github.com/", "git@"].iter().any(|start| context.starts_with(start))
 }
@@ -342,7 +346,7 @@ fn env_file(item: &Node, base: &Base<'_>) -> Result<Node> {
     Ok(table(&item.at, fields))
 }
 
-/// Single ports, from ranges in either form.
+/// Expands port ranges, in short or long syntax, into single ports.
 fn all_ports(node: &Node, base: &Base<'_>) -> Result<Value> {
     let mut items = Vec::new();
     for item in node.items() {
@@ -375,7 +379,7 @@ fn mount_paths(mount: &mut Node, base: &Base<'_>) -> Result<()> {
     }
 }
 
-/// A path as seen from the file's folder, without `.` and `..` where that is possible.
+/// Resolves a path against the file's directory, expanding `~` and removing `.` and `..` where possible.
 pub(crate) fn below(base: &Base<'_>, path: &str) -> String {
     let expanded = match (path.strip_prefix('~'), base.home) {
         (Some(rest), Some(home)) if rest.is_empty() || rest.starts_with('/') => format!("{home}{rest}"),

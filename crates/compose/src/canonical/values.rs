@@ -1,4 +1,4 @@
-//! Single values in their one shape.
+//! Converts individual values to their canonical form.
 
 use super::child_mut;
 use crate::error::Result;
@@ -7,12 +7,12 @@ use crate::short::table;
 use crate::tree::{Entry, Map, Merge, Node, Value};
 use crate::words;
 
-/// `[A=b, C]` and `{A: b, C: null}` as a mapping of texts; a name alone has null.
+/// Converts `[A=b, C]` or `{A: b, C: null}` to a mapping of strings. A bare name maps to null.
 pub(super) fn pairs(node: &Node) -> Value {
     let entry = |at: &crate::error::Position, value| Entry { key_at: at.clone(), node: Node::new(at, value) };
     let text = |node: &Node| node.as_text().map_or(Value::Null, Value::Text);
     if let Some(map) = node.map() {
-        // Changed in place, so that `!reset` and `!override` stay with their values.
+        // Modify in place, so that `!reset` and `!override` tags stay with their values.
         let mut map = map.clone();
         map.values_mut().for_each(|entry| entry.node.value = text(&entry.node));
         return Value::Map(map);
@@ -27,7 +27,7 @@ pub(super) fn pairs(node: &Node) -> Value {
     Value::Map(node.items().iter().map(split).collect())
 }
 
-/// The same where a name alone has the empty text.
+/// Like `pairs`, but a bare name maps to an empty string.
 pub(super) fn labels(node: &Node) -> Value {
     let mut all = Node::new(&node.at, pairs(node));
     for (_, entry) in all.map_mut().into_iter().flatten() {
@@ -38,7 +38,7 @@ pub(super) fn labels(node: &Node) -> Value {
     all.value
 }
 
-/// A line or a list of words.
+/// Converts a command, given as a string or a list, to a list of words.
 pub(super) fn words(node: &Node, purpose: Purpose) -> Result<Value> {
     let texts = match &node.value {
         Value::List(items) => {
@@ -61,7 +61,7 @@ pub(super) fn list(node: &Node) -> Value {
     }
 }
 
-/// A list of names as a mapping of names to nothing.
+/// Converts a list of names to a mapping with null values.
 pub(super) fn named(node: &Node) -> Value {
     match &node.value {
         Value::List(items) => {
@@ -90,7 +90,7 @@ pub(super) fn dependencies(node: &Node) -> Value {
     Value::Map(map)
 }
 
-/// Secrets and configs that something uses.
+/// Converts references to secrets or configs to the long syntax.
 pub(super) fn references(value: &Node) -> Result<Value> {
     long_forms(value, |item| Ok(vec![table(&item.at, vec![("source", item.value.clone())])]))
 }

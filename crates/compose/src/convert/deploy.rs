@@ -1,4 +1,4 @@
-//! `deploy` and the older keys that say the same: mode, resources, restarts, updates, placement.
+//! Converts `deploy` and its legacy equivalents: mode, resources, restart policy, update config and placement.
 
 use super::list;
 use super::set;
@@ -8,8 +8,10 @@ use crate::units;
 use serde_json::Value as Json;
 use skep_json::json;
 
+/// Converts a service's mode and replica count.
+///
 /// # Errors
-/// An unknown mode, or replicas where there are none.
+/// The mode is unknown, or a global mode has replicas.
 pub(super) fn mode(service: &Node) -> Result<Json> {
     let plan = service.get("deploy");
     let replicas = plan.and_then(|plan| plan.get("replicas")).or_else(|| service.get("scale"));
@@ -27,12 +29,14 @@ pub(super) fn mode(service: &Node) -> Result<Json> {
     }
 }
 
+/// Converts a service's resource limits and reservations.
+///
 /// # Errors
-/// Malformed sizes and counts.
+/// A size or count is malformed.
 pub(super) fn resources(service: &Node) -> Result<Json> {
     let group = |name: &str| service.get("deploy").and_then(|plan| plan.get("resources")).and_then(|all| all.get(name));
     let (limits, reservations) = (group("limits"), group("reservations"));
-    // The older key counts where `deploy` is silent.
+    // The legacy key applies if `deploy` does not set the value.
     let pick = |group: Option<&Node>, key: &str, older: &str| {
         group.and_then(|group| group.get(key)).or_else(|| service.get(older).filter(|_| !older.is_empty())).cloned()
     };
@@ -48,7 +52,7 @@ pub(super) fn resources(service: &Node) -> Result<Json> {
         pick(limits, "memory", "mem_limit").as_ref().map(units::bytes).transpose()?.map(Json::from),
     );
     let pids = pick(limits, "pids", "pids_limit").as_ref().map(Node::as_int).transpose()?;
-    // Compose's word for no limit is -1, the swarm's 0.
+    // Compose uses -1 for unlimited, and the swarm uses 0.
     set(&mut limit, "Pids", pids.map(|count| count.max(0).into()));
     let mut reservation = json!({});
     set(
@@ -77,10 +81,10 @@ pub(super) fn resources(service: &Node) -> Result<Json> {
     Ok(all)
 }
 
-/// `deploy.restart_policy`, else what `restart` says.
+/// Converts `deploy.restart_policy`, falling back to `restart`.
 ///
 /// # Errors
-/// Unknown words, malformed durations.
+/// A value is unknown or a duration is malformed.
 pub(super) fn restart_policy(service: &Node) -> Result<Option<Json>> {
     if let Some(policy) = service.get("deploy").and_then(|plan| plan.get("restart_policy")) {
         let condition = policy.text_of("condition");
@@ -96,7 +100,7 @@ pub(super) fn restart_policy(service: &Node) -> Result<Option<Json>> {
         return Ok(Some(wire));
     }
     let Some(node) = service.get("restart") else { return Ok(None) };
-    // YAML reads an unquoted `no` as a truth value in some tools; both mean the same.
+    // Some YAML tools turn an unquoted `no` into `false`, so accept both.
     let word = node.as_text().filter(|word| word != "false").unwrap_or_else(|| "no".into());
     let (name, attempts) = word.split_once(':').unwrap_or((&word, ""));
     let attempts = match attempts {
@@ -114,8 +118,10 @@ pub(super) fn restart_policy(service: &Node) -> Result<Option<Json>> {
     Ok(Some(wire))
 }
 
+/// Converts an `update_config` or `rollback_config`.
+///
 /// # Errors
-/// Malformed counts, durations and ratios.
+/// A count, duration or ratio is malformed.
 pub(super) fn update_config(node: &Node) -> Result<Json> {
     let mut wire = json!({
         "Parallelism": node.get("parallelism").map_or(Ok(1), Node::as_count)?,
@@ -128,8 +134,10 @@ pub(super) fn update_config(node: &Node) -> Result<Json> {
     Ok(wire)
 }
 
+/// Converts `deploy.placement`.
+///
 /// # Errors
-/// A malformed count.
+/// The replica limit is malformed.
 pub(super) fn placement(service: &Node) -> Result<Json> {
     let Some(node) = service.get("deploy").and_then(|plan| plan.get("placement")) else { return Ok(json!({})) };
     let preferences: Vec<Json> = node

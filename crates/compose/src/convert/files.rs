@@ -1,4 +1,4 @@
-//! Secrets and configs: their content, and how services see them.
+//! Converts secrets and configs, and the services' references to them.
 
 use super::{FileObject, Namespace};
 use crate::error::Result;
@@ -13,9 +13,9 @@ use skep_json::json;
 use std::collections::BTreeSet;
 use std::path::Path;
 
-/// Larger files are refused here, before they are sent; the swarm has its own, lower limit.
+/// Maximum content size that is sent. The swarm has its own, lower limit.
 const CONTENT_BYTES_MAX: usize = 4 << 20;
-/// Permissions where none are given.
+/// The default file mode of secrets and configs.
 const MODE_DEFAULT: u32 = 0o444;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -60,7 +60,7 @@ pub(super) fn convert(
         let driver = node.text_of("driver");
         if driver.is_empty() {
             let content = content(project, kind, key, node, files)?;
-            // Sent to one that is there, it would say that the content stays.
+            // In an update, empty data would mean "keep the existing content".
             if content.is_empty() {
                 return Err(
                     node.wrong(&format!("{} {key}: its content is empty, which a swarm does not store", kind.word()))
@@ -98,20 +98,20 @@ fn content(project: &Project, kind: Kind, key: &str, node: &Node, files: &dyn Fi
     }
 }
 
-/// Content that is no file: a variable's value, or what the compose file itself says.
+/// Returns the inline or environment-sourced content of a secret or config.
 ///
 /// # Errors
-/// There is none, or more than one.
+/// It has no content source, or more than one.
 pub(super) fn own_content(project: &Project, section: &str, key: &str, node: &Node) -> Result<Vec<u8>> {
     let kind = if section == Kind::Secret.section() { Kind::Secret } else { Kind::Config };
     let nothing = crate::files::NoFiles;
     content(project, kind, key, node, &nothing)
 }
 
-/// References of a service, sorted by name, with the ids left to whoever knows the swarm.
+/// Converts a service's secret or config references, sorted by name. The caller fills in the IDs.
 ///
 /// # Errors
-/// One that is not defined, or two in one place.
+/// A reference is undefined, or two have the same target.
 pub(super) fn references(
     project: &Project,
     kind: Kind,

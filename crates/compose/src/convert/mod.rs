@@ -1,4 +1,4 @@
-//! A project as the API's objects: the same ones that `docker stack deploy` makes.
+//! Converts a project to the same API objects that `docker stack deploy` creates.
 
 mod deploy;
 mod files;
@@ -16,21 +16,21 @@ pub use local::{Action, Build, Hook, Local, LocalNetwork, LocalService, LocalVol
 use serde_json::{Map, Value as Json};
 use std::fmt;
 
-/// Label that says to which stack an object belongs.
+/// The label that names the stack an object belongs to.
 pub const NAMESPACE_LABEL: &str = "com.docker.stack.namespace";
-/// Label of a service with its image as the file names it.
+/// The service label that holds the image name as written in the file.
 pub const IMAGE_LABEL: &str = "com.docker.stack.image";
 
-/// Everything a stack consists of. Names are the objects' own, with the stack's in front.
+/// The objects of a stack, under their full names including the stack prefix.
 #[derive(Debug)]
 pub struct Stack {
-    /// Networks to make where they are missing, with the body of `/networks/create`.
+    /// The networks to create if missing, each with its name and `/networks/create` body.
     pub networks: Vec<(String, Json)>,
-    /// Networks that must be there.
+    /// External networks, which must already exist.
     pub external_networks: Vec<String>,
     pub secrets: Vec<FileObject>,
     pub configs: Vec<FileObject>,
-    /// Each after those it depends on.
+    /// The services in dependency order.
     pub services: Vec<Service>,
 }
 
@@ -40,7 +40,7 @@ pub struct FileObject {
     pub body: Json,
 }
 
-/// The body may hold a secret.
+/// Omits the body, which may contain a secret.
 impl fmt::Debug for FileObject {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("FileObject").field("name", &self.name).finish_non_exhaustive()
@@ -50,23 +50,24 @@ impl fmt::Debug for FileObject {
 /// A service to create or update.
 #[derive(Debug)]
 pub struct Service {
-    /// Its key in the file.
+    /// The service's key in the compose file.
     pub key: String,
     pub name: String,
-    /// As the file names it.
+    /// The image name as written in the file.
     pub image: String,
-    /// Body of `/services/create`. `SecretID` and `ConfigID` are still to be filled in by
-    /// `SecretName` and `ConfigName`.
+    /// The body of `/services/create`. `SecretID` and `ConfigID` must still be filled in from `SecretName` and
+    /// `ConfigName`.
     pub spec: Json,
     pub depends_on: Vec<Dependency>,
-    /// The file gives it a health check.
+    /// Whether the file defines a health check for the service.
     pub has_health_check: bool,
 }
 
 impl Project {
+    /// Converts the project to the objects of the stack `stack`.
+    ///
     /// # Errors
-    /// A value that makes no sense, an object that is named and not defined, a file that
-    /// cannot be read.
+    /// A value is invalid, a referenced object is undefined, or a file cannot be read.
     pub fn to_stack(&self, stack: &str, files: &dyn Files) -> Result<Stack> {
         let namespace = Namespace(stack);
         let mut services = Vec::new();
@@ -84,7 +85,7 @@ impl Project {
     }
 }
 
-/// The stack's name, put before the names of its objects.
+/// The stack's name, which prefixes the names of its objects.
 struct Namespace<'a>(&'a str);
 
 impl Namespace<'_> {
@@ -92,7 +93,7 @@ impl Namespace<'_> {
         format!("{}_{name}", self.0)
     }
 
-    /// The labels of a node, and the stack's.
+    /// Returns the labels in `node` plus the stack's namespace label.
     fn labels(&self, node: Option<&crate::tree::Node>) -> Map<String, Json> {
         let mut labels = texts(node);
         labels.insert(NAMESPACE_LABEL.into(), self.0.into());
@@ -100,13 +101,13 @@ impl Namespace<'_> {
     }
 }
 
-/// A mapping of scalars as a mapping of texts; null is the empty text.
+/// Converts a mapping of scalars to a map of strings. Null becomes an empty string.
 fn texts(node: Option<&crate::tree::Node>) -> Map<String, Json> {
     let entries = node.into_iter().flat_map(crate::tree::Node::entries);
     entries.map(|(key, value)| (key.clone(), value.as_text().unwrap_or_default().into())).collect()
 }
 
-/// A list of scalars as texts.
+/// Converts a list of scalars to strings.
 fn list(node: Option<&crate::tree::Node>) -> Vec<String> {
     node.map_or(&[][..], crate::tree::Node::items).iter().filter_map(crate::tree::Node::as_text).collect()
 }

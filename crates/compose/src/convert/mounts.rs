@@ -1,4 +1,4 @@
-//! Mounts of a service.
+//! Converts the mounts of a stack's service.
 
 use super::set;
 use super::{Namespace, list, texts};
@@ -9,8 +9,10 @@ use crate::units;
 use serde_json::Value as Json;
 use skep_json::json;
 
+/// Converts a service's mounts.
+///
 /// # Errors
-/// A volume that is not defined, options of another kind of mount.
+/// A volume is undefined, or a mount has options for another mount type.
 pub(super) fn convert(project: &Project, service: &Node, namespace: &Namespace<'_>) -> Result<Vec<Json>> {
     let mut mounts = Vec::new();
     for node in service.get("volumes").map_or(&[][..], Node::items) {
@@ -22,7 +24,7 @@ pub(super) fn convert(project: &Project, service: &Node, namespace: &Namespace<'
     Ok(mounts)
 }
 
-/// `target[:option,key=value]`, as `mount` takes it.
+/// Converts a tmpfs entry of the form `target[:option,key=value]`, with options as for `mount`.
 fn tmpfs(service: &Node, text: &str) -> Result<Json> {
     let (target, options) = text.split_once(':').unwrap_or((text, ""));
     let mut mount = json!({"Type": "tmpfs", "Target": target});

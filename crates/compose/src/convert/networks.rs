@@ -1,4 +1,4 @@
-//! Networks: those a stack makes, and how services connect to them.
+//! Converts a stack's networks and its services' network attachments.
 
 use super::set;
 use super::{Namespace, list, texts};
@@ -9,18 +9,19 @@ use serde_json::Value as Json;
 use skep_json::json;
 use std::collections::BTreeSet;
 
-/// The network of services that name none.
+/// The network for services that specify none.
 const DEFAULT: &str = "default";
-/// Driver of networks that name none.
+/// The default network driver.
 const DEFAULT_DRIVER: &str = "overlay";
 
-/// Networks to make: name and body.
+/// Networks to create, as pairs of name and request body.
 pub(super) type Made = Vec<(String, Json)>;
 
-/// Networks to make, by name, and names of those that must be there: only what services use.
+/// Returns the networks to create, sorted by name, and the names of the external ones. Only networks that services use
+/// are included.
 ///
 /// # Errors
-/// Values that make no sense.
+/// A value is invalid.
 pub(super) fn convert(project: &Project, namespace: &Namespace<'_>) -> Result<(Made, Vec<String>)> {
     let used: BTreeSet<String> = project.section("services").flat_map(|(_, service)| names(service)).collect();
     let (mut made, mut external) = (Vec::new(), Vec::new());
@@ -36,10 +37,10 @@ pub(super) fn convert(project: &Project, namespace: &Namespace<'_>) -> Result<(M
     Ok((made, external))
 }
 
-/// Attachments of one service, by the networks' names.
+/// Converts a service's network attachments, sorted by network name.
 ///
 /// # Errors
-/// A network that is not defined.
+/// A network is undefined.
 pub(super) fn attachments(
     project: &Project,
     key: &str,
@@ -54,7 +55,7 @@ pub(super) fn attachments(
         let given = service.get("networks").and_then(|networks| networks.get(&name));
         let target = target(project, &name, namespace);
         let mut aliases = list(given.and_then(|given| given.get("aliases")));
-        // Networks that every node has by itself know no aliases.
+        // The predefined node-local networks do not support aliases.
         if !matches!(target.as_str(), "host" | "bridge" | "none" | "default") {
             aliases.push(key.to_owned());
         }
@@ -70,7 +71,7 @@ pub(super) fn attachments(
 fn names(service: &Node) -> Vec<String> {
     let named: Vec<String> =
         service.get("networks").into_iter().flat_map(Node::entries).map(|(name, _)| name.clone()).collect();
-    // A network without settings is null, which `entries` gives too.
+    // A network without settings has a null value, and `entries` includes it.
     if named.is_empty() { vec![DEFAULT.to_owned()] } else { named }
 }
 

@@ -1,11 +1,11 @@
-//! A service's key `x-skep`, and its HTTPS ports, as the `skep.*` labels that they stand for.
+//! Converts a service's `x-skep` extension and its HTTPS ports to `skep.*` labels.
 
 use super::list;
 use crate::error::Result;
 use crate::tree::Node;
 use serde_json::{Map, Value as Json};
 
-/// Each is the label `skep.KEY`; the managers check the values.
+/// The keys of `x-skep`. Each becomes the label `skep.KEY`, whose value the managers validate.
 const KEYS: [&str; 24] = [
     "backup",
     "backup-command",
@@ -38,8 +38,10 @@ pub(super) fn is_route(port: &Node) -> bool {
     port.text_of("protocol") == "https"
 }
 
+/// Returns the `skep.*` labels for a service.
+///
 /// # Errors
-/// A key that is not known, or a value that is neither a scalar nor a list of them.
+/// A key is unknown, or a value is neither a scalar nor a list of scalars.
 pub(super) fn labels(service: &Node) -> Result<Map<String, Json>> {
     let mut labels = Map::new();
     let given = service.get("x-skep").filter(|own| !own.is_null());
@@ -47,7 +49,7 @@ pub(super) fn labels(service: &Node) -> Result<Map<String, Json>> {
         return Err(own.wrong("x-skep must be a mapping"));
     }
     for (key, value) in given.into_iter().flat_map(Node::entries) {
-        // Compose's own keys have underscores.
+        // Accept underscores too, as in Compose's own keys.
         let name = key.replace('_', "-");
         if !KEYS.contains(&name.as_str()) {
             return Err(value.wrong(&format!("x-skep has no key \"{key}\": it has {}", KEYS.join(", "))));

@@ -1,4 +1,4 @@
-//! One service as the API's ServiceSpec.
+//! Converts a compose service to the API's `ServiceSpec`.
 
 use super::{IMAGE_LABEL, Namespace, Service, deploy, files, list, mounts, networks, set, texts};
 use crate::error::Result;
@@ -8,8 +8,10 @@ use crate::units;
 use serde_json::{Map, Value as Json};
 use skep_json::json;
 
+/// Converts the service `key` for a stack.
+///
 /// # Errors
-/// A value that makes no sense or names what is not defined.
+/// A value is invalid or refers to something undefined.
 pub(super) fn convert(project: &Project, key: &str, namespace: &Namespace<'_>) -> Result<Service> {
     let Some(node) = project.object("services", key) else {
         return Err(crate::error::Error::Whole(format!("undefined service \"{key}\"")));
@@ -106,7 +108,7 @@ fn container(project: &Project, node: &Node, namespace: &Namespace<'_>, health: 
     Ok(spec)
 }
 
-/// Sorted, so that the order in the file does not restart anything.
+/// Returns a service's environment, sorted so that reordering it in the file causes no restart.
 pub(super) fn environment(node: &Node) -> Vec<String> {
     let line = |(name, value): (&String, &Node)| match value.as_text() {
         Some(text) => format!("{name}={text}"),
@@ -117,13 +119,13 @@ pub(super) fn environment(node: &Node) -> Vec<String> {
     lines
 }
 
-/// `name:address` as the API has it: `address name`.
+/// Converts `extra_hosts` from `name:address` to the API's `address name`.
 fn hosts(node: &Node) -> Vec<String> {
     let swap = |line: String| line.split_once(':').map(|(name, address)| format!("{address} {name}"));
     list(node.get("extra_hosts")).into_iter().filter_map(swap).collect()
 }
 
-/// Whether there is a test to run.
+/// Whether a health check has a test to run.
 pub(super) fn checks(health: Option<&Json>) -> bool {
     let test = health.and_then(|health| health["Test"].as_array());
     test.is_some_and(|test| test.first().is_some_and(|first| first != "NONE"))
@@ -158,7 +160,8 @@ pub(super) fn ulimits(node: &Node) -> Result<Vec<Json>> {
     node.get("ulimits").into_iter().flat_map(Node::entries).map(one).collect()
 }
 
-/// Upper case with `CAP_`; what is both added and dropped is added; `ALL` covers the rest.
+/// Normalizes capability lists to upper case with a `CAP_` prefix. A capability in both lists is added, and `ALL`
+/// replaces the rest of its list.
 fn capabilities(add: Vec<String>, drop: Vec<String>) -> (Vec<String>, Vec<String>) {
     let normal = |list: Vec<String>| {
         let one = |name: String| {
@@ -177,7 +180,7 @@ fn capabilities(add: Vec<String>, drop: Vec<String>) -> (Vec<String>, Vec<String
     (add, drop)
 }
 
-/// By published port, as the reference sorts them.
+/// Converts a service's ports, sorted by published port as Docker does.
 fn ports(node: &Node) -> Result<Vec<Json>> {
     let mut ports = Vec::new();
     for port in node.get("ports").map_or(&[][..], Node::items).iter().filter(|port| !super::own::is_route(port)) {
@@ -211,7 +214,7 @@ fn ports(node: &Node) -> Result<Vec<Json>> {
     Ok(ports)
 }
 
-/// 0 where the swarm chooses.
+/// Returns the published port, or 0 to let the swarm choose.
 fn published(port: &Node) -> Result<u16> {
     match port.get("published") {
         None => Ok(0),

@@ -1,4 +1,4 @@
-//! `extends`: a service laid over another one, of the same file or of another.
+//! Resolves `extends`, which merges a service onto a base service from the same file or another file.
 
 use super::Loader;
 use crate::error::{Error, Position, Result};
@@ -6,18 +6,18 @@ use crate::merge::merge_service;
 use crate::tree::{Entry, Map, Node, Value};
 use std::path::{Path, PathBuf};
 
-/// Services that extend each other in a row.
+/// Maximum length of an `extends` chain.
 const DEPTH_MAX: usize = 64;
-/// Values that all copies together may have.
+/// Maximum total number of values that `extends` may copy.
 const COPIED_VALUES_MAX: usize = 200_000;
 
-/// Gives the canonical form of another file.
+/// Callback that loads another file in canonical form.
 pub(crate) type Open<'o, 'l> = &'o mut dyn FnMut(&mut Loader<'l>, &Path) -> Result<Node>;
 
-/// Replaces every `extends` of a file by what it stands for.
+/// Replaces every service that uses `extends` with the merged result.
 ///
 /// # Errors
-/// A service or file that is not there, or a circle.
+/// A referenced service or file does not exist, or the references form a cycle.
 pub(crate) fn resolve<'l>(root: &mut Node, loader: &mut Loader<'l>, file: &Path, open: Open<'_, 'l>) -> Result<()> {
     let Some(services) = root.get("services").and_then(Node::map) else { return Ok(()) };
     if !services.values().any(|entry| entry.node.get("extends").is_some()) {

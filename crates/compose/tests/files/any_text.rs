@@ -1,4 +1,4 @@
-//! Any text in a file, in a variable or on standard input gets an answer within limits, never a panic.
+//! Arbitrary text in a file, a variable or standard input is handled within resource limits and never causes a panic.
 
 use crate::common::Memory;
 use proptest::prelude::*;
@@ -6,10 +6,10 @@ use skep_compose::{Input, LocalRequest, Request, load};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// More than any text of these tests may take of a slow processor.
+/// CPU time limit for any input of these tests, generous enough for a slow CPU.
 const WORK_MAX: Duration = Duration::from_secs(5);
 
-/// Returns this thread's CPU time: how busy the machine is does not count.
+/// Returns this thread's CPU time, which does not depend on the host's load.
 fn work() -> Duration {
     nix::time::clock_gettime(nix::time::ClockId::CLOCK_THREAD_CPUTIME_ID).unwrap().into()
 }
@@ -45,7 +45,7 @@ fn read(text: &str, dotenv: &str) -> Option<String> {
     yaml
 }
 
-/// Pieces that mean something to a compose file, in any order.
+/// Generates compose syntax fragments in random order.
 fn pieces() -> impl Strategy<Value = String> {
     let piece = prop::sample::select(vec![
         "services:",
@@ -147,7 +147,7 @@ proptest! {
         read(&format!("services: {{w: {{image: '{quoted}'}}}}"), &format!("B={word}"));
     }
 
-    /// The same for a project of one machine, whose variables are replaced again.
+    /// Values of a local project survive being printed and loaded again, which substitutes variables a second time.
     #[test]
     fn any_value_of_a_service_survives_being_printed(value in "[a-z0-9$#{}:'\"\\\\ .,&|-]{0,24}") {
         let json = serde_json::json!({"services": {"w": {

@@ -1,4 +1,4 @@
-//! A file system that exists only in a test.
+//! An in-memory file system for tests.
 
 use skep_compose::{Error, Files, Input, Project, Request, Stack, load};
 use std::collections::BTreeMap;
@@ -26,7 +26,7 @@ impl Files for Memory {
     }
 }
 
-/// Loads files of `/p`.
+/// Loads a project from in-memory files in `/p`.
 pub(crate) fn project(files: &[(&str, &str)], inputs: &[&str], environment: &[(&str, &str)]) -> Result<Project, Error> {
     let request = Request {
         inputs: inputs.iter().map(|path| Input { path: path.into(), text: None }).collect(),
@@ -39,7 +39,7 @@ pub(crate) fn project(files: &[(&str, &str)], inputs: &[&str], environment: &[(&
     load(&request, &Memory::new(files))
 }
 
-/// One file as the stack `s`.
+/// Converts one file to a stack named `s`.
 pub(crate) fn stack(text: &str) -> Stack {
     try_stack(text).unwrap_or_else(|error| panic!("{error}\n{text}"))
 }

@@ -1,4 +1,4 @@
-//! A file as containers, networks and volumes of one machine.
+//! Tests the conversion of a compose file to local containers, networks and volumes.
 
 use crate::common::Memory;
 use serde_json::{Value, json};
@@ -32,7 +32,7 @@ pub(crate) fn local(text: &str) -> Local {
     project.to_local(&Memory::new(&files)).unwrap_or_else(|error| panic!("{error}\n{text}"))
 }
 
-/// Fields of the one service's create body.
+/// Asserts that a service's container create request has the expected fields.
 pub(crate) fn check(service: &str, expect: Value) {
     let indented: String = service.lines().map(|line| format!("    {line}\n")).collect();
     let body =

@@ -1,4 +1,4 @@
-//! Compose files from text to objects, with files that exist only in memory.
+//! Tests the conversion of in-memory compose files to objects.
 
 #![allow(clippy::unwrap_used, reason = "a test's unwrap is its assertion")]
 

@@ -1,10 +1,10 @@
-//! A file as the API's objects.
+//! Tests the conversion of a compose file to swarm API objects.
 
 use crate::common::{stack, try_stack};
 use serde_json::{Value, json};
 use skep_compose::Condition;
 
-/// The spec of the one service of a file.
+/// Returns the spec of a file's only service.
 fn spec(service: &str) -> Value {
     let text = format!("services:\n  web:\n    image: x\n{}", indent(service));
     stack(&text).services.remove(0).spec
@@ -19,7 +19,7 @@ fn indent(text: &str) -> String {
     text.lines().map(|line| format!("    {line}\n")).collect()
 }
 
-/// Fields below the container spec.
+/// Asserts that a service's container spec has the expected fields.
 fn check(service: &str, expect: Value) {
     same(&spec(service)["TaskTemplate"]["ContainerSpec"], &expect, service);
 }

@@ -4,7 +4,7 @@ use crate::common::Memory;
 use crate::local::{check, local, project};
 use serde_json::{Value, json};
 
-/// The first service's reason, where a second one beside it can be made.
+/// Returns the error of an invalid service, and asserts that a valid service in the same file is unaffected.
 fn refused(service: &str, others: &str) -> String {
     let shop = local(&format!("services:\n  a: {service}\n  b: {{image: y}}\n{others}\n"));
     let [a, b] = shop.services.as_slice() else { panic!("two services") };

@@ -1,5 +1,5 @@
-//! Defaults for containers and networks, in the form of dockerd's options: on the command line `name=value`, in the
-//! file JSON.
+//! Parses the defaults for containers and networks in dockerd's formats: `name=value` on the command line, JSON in the
+//! file.
 
 use crate::options::Values;
 use anyhow::{Context, Result, ensure};
@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::path::PathBuf;
 
-/// As setrlimit(2) has them, in small letters.
+/// The resource limit names of setrlimit(2), in lower case.
 const LIMITS: [&str; 15] = [
     "core",
     "cpu",
@@ -31,10 +31,10 @@ const LIMITS: [&str; 15] = [
     "sigpending",
     "stack",
 ];
-/// The default bridge's own name, which may be said.
+/// The default bridge's name. Passing it to `--bridge` selects the default behavior.
 const BRIDGE: &str = "docker0";
 
-/// Reads them, and adds to the warnings what cannot be had.
+/// Reads the container and network defaults, and adds a warning for each unsupported setting.
 pub(super) fn read(values: &Values, warnings: &mut Vec<String>) -> Result<Defaults> {
     let text = |name: &str| values.get(name).and_then(|given| given.last()).map(String::as_str);
     let list = |name: &str| values.get(name).map(Vec::as_slice).unwrap_or_default();
@@ -77,7 +77,7 @@ pub(super) fn read(values: &Values, warnings: &mut Vec<String>) -> Result<Defaul
         cgroupns_mode: word("default-cgroupns-mode", text("default-cgroupns-mode"), &["host", "private"])?,
         ipc_mode: word("default-ipc-mode", text("default-ipc-mode"), &["private", "shareable"])?,
         seccomp_profile: text("seccomp-profile").map(seccomp_profile).transpose()?.unwrap_or_default(),
-        // Found by the daemon, who may have to reserve one.
+        // The daemon sets this later, because it may have to reserve an ID range.
         users: None,
         host_gateways: list("host-gateway-ip").iter().map(|text| host_gateway(text)).collect::<Result<_>>()?,
         device_folders: list("cdi-spec-dir").iter().filter(|text| !text.is_empty()).map(PathBuf::from).collect(),
@@ -90,7 +90,7 @@ pub(super) fn read(values: &Values, warnings: &mut Vec<String>) -> Result<Defaul
     })
 }
 
-/// A subnet of the same family as `like`.
+/// Parses a subnet, which must have the same address family as `like`.
 fn subnet(option: &str, text: Option<&str>, like: IpNet) -> Result<Option<IpNet>> {
     let family = if like.addr().is_ipv4() { "IPv4" } else { "IPv6" };
     let malformed = |text: &str| format!("invalid {option} \"{text}\": want an {family} subnet");
@@ -112,7 +112,7 @@ fn host_gateway(text: &str) -> Result<IpAddr> {
     text.parse().with_context(|| format!("invalid host-gateway-ip \"{text}\": it is no address"))
 }
 
-/// `builtin`, `unconfined` or a file.
+/// Loads the default seccomp profile. `text` is `builtin`, `unconfined` or a file path.
 fn seccomp_profile(text: &str) -> Result<String> {
     match text {
         "" | "builtin" => Ok(String::new()),
@@ -138,7 +138,7 @@ fn log(driver: Option<&str>, options: &[String], warnings: &mut Vec<String>) -> 
     Ok(LogConfig { driver: driver.to_owned(), options, unknown: Unknown::NONE })
 }
 
-/// `bridge=KEY=VALUE`, or `bridge={"KEY": "VALUE"}`.
+/// Parses default network options of the form `bridge=KEY=VALUE` or `bridge={"KEY": "VALUE"}`.
 fn network_options(given: &[String], warnings: &mut Vec<String>) -> Result<BTreeMap<String, String>> {
     let mut options = BTreeMap::new();
     for text in given {
@@ -162,7 +162,7 @@ fn pair(text: &str, option: &str) -> Result<(String, String)> {
     Ok((key.to_owned(), value.to_owned()))
 }
 
-/// `base=10.200.0.0/16,size=24`, or `{"base": "10.200.0.0/16", "size": 24}`.
+/// Parses an address pool: `base=10.200.0.0/16,size=24` or `{"base": "10.200.0.0/16", "size": 24}`.
 fn parse_pool(text: &str) -> Result<AddressPool> {
     #[derive(Deserialize)]
     struct Pool {
@@ -187,7 +187,7 @@ fn parse_pool(text: &str) -> Result<AddressPool> {
     Ok(AddressPool { base: base.trunc(), size: pool.size })
 }
 
-/// `nofile=1024:2048`, or `nofile={"Name": "nofile", "Soft": 1024, "Hard": 2048}`.
+/// Parses a ulimit: `nofile=1024:2048` or `nofile={"Name": "nofile", "Soft": 1024, "Hard": 2048}`.
 fn parse_limit(text: &str) -> Result<Ulimit> {
     #[derive(Deserialize)]
     #[serde(rename_all = "PascalCase", default)]

@@ -1,4 +1,4 @@
-//! Where clients come in, and who of them is let in.
+//! Configuration of the API's listen addresses and of client authentication.
 
 use super::absolute;
 use crate::options::Values;
@@ -9,29 +9,29 @@ use std::net::{SocketAddr, ToSocketAddrs};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// Where dockerd looks for `ca.pem`, `cert.pem` and `key.pem`, below the user's home.
+/// The directory under the user's home in which dockerd looks for `ca.pem`, `cert.pem` and `key.pem`.
 const KEY_FOLDER: &str = ".docker";
 const PORT: u16 = 2375;
 const TLS_PORT: u16 = 2376;
 
-/// Where clients come in.
+/// An address on which the API listens.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Host {
     Unix(PathBuf),
     Tcp(SocketAddr),
-    /// Sockets that systemd made, by name or number; empty for all.
+    /// Sockets from systemd socket activation, selected by name or number. An empty string selects all.
     Systemd(String),
 }
 
-/// How clients on the network are met.
+/// TLS settings for the API's TCP listeners.
 #[derive(Debug, Clone)]
 pub(crate) struct Tls {
     pub(crate) server: Arc<ServerConfig>,
-    /// Whether each must show a certificate.
+    /// Whether clients must present a certificate.
     checks_clients: bool,
 }
 
-/// The sockets, and TLS for those on the network.
+/// Reads the listen addresses and the TLS settings for TCP listeners.
 pub(super) fn read(values: &Values, exec_root: &Path) -> Result<(Vec<Host>, Option<Tls>)> {
     let tls = read_tls(values)?;
     let hosts = match values.get("host") {
@@ -43,7 +43,7 @@ pub(super) fn read(values: &Values, exec_root: &Path) -> Result<(Vec<Host>, Opti
     Ok((hosts, tls))
 }
 
-/// As dockerd has it, clients must show a certificate unless `tlsverify` is false.
+/// Reads the TLS options. As in dockerd, clients must present a certificate unless `tlsverify` is false.
 fn read_tls(values: &Values) -> Result<Option<Tls>> {
     let text = |name: &str| values.get(name).and_then(|given| given.last()).map(String::as_str);
     let names_files = ["tlscacert", "tlscert", "tlskey"].into_iter().any(|name| text(name).is_some());
@@ -65,8 +65,8 @@ fn read_tls(values: &Values) -> Result<Option<Tls>> {
     Ok(Some(Tls { server: Arc::new(server), checks_clients }))
 }
 
-/// Everybody who gets through to the API is root on this machine: on the network only clients with a
-/// certificate are served.
+/// Parses a `--host` value. API access is equivalent to root on this host, so a non-loopback TCP address requires
+/// client certificates.
 fn parse(text: &str, exec_root: &Path, tls: Option<&Tls>) -> Result<Host> {
     let Some((scheme, rest)) = text.split_once("://") else {
         bail!("unable to parse host {text}: want unix://PATH, tcp://ADDRESS:PORT or fd://")
@@ -90,7 +90,7 @@ fn parse(text: &str, exec_root: &Path, tls: Option<&Tls>) -> Result<Host> {
     }
 }
 
-/// `ADDRESS:PORT`, of which either may be missing; a name is looked up.
+/// Parses `ADDRESS:PORT`, where either part may be missing, and resolves a host name.
 fn resolve(text: &str, port: u16) -> Result<SocketAddr> {
     let text = text.trim_end_matches('/');
     if let Ok(address) = text.parse() {
@@ -105,7 +105,7 @@ fn resolve(text: &str, port: u16) -> Result<SocketAddr> {
     };
     let name = if name.is_empty() { "localhost" } else { name };
     let mut found: Vec<SocketAddr> = (name, port).to_socket_addrs()?.collect();
-    // dockerd listens on the first one too.
+    // dockerd also listens on the first address only.
     found.sort_by_key(SocketAddr::is_ipv6);
     found.into_iter().next().context("it has no address")
 }

@@ -1,4 +1,4 @@
-//! Options for services' access to the machine, for room on its disk, and for certificates.
+//! Parses the options for services' host access, image pruning and ACME certificates.
 
 use anyhow::{Context, Result, ensure};
 use skep_model::host_access::GRANT_WORDS;

@@ -1,4 +1,4 @@
-//! `swarm init`: a new swarm, one of a backup, or the present one with this manager alone.
+//! `swarm init`: creates a new swarm, restores one from a backup, or forces a new cluster with only this manager.
 
 use super::rules::{ALREADY_IN_SWARM, LOCKED, check_init, not_ready};
 use super::{Participant, Shared, State, on_runtime};
@@ -14,7 +14,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long founding waits for the node's own session.
+/// Time that `swarm init` waits for the node's own agent session.
 const FIRST_SESSION_MAX: Duration = Duration::from_secs(5);
 
 impl Shared {
@@ -30,7 +30,7 @@ impl Shared {
                 return Err(Error::unavailable(ALREADY_IN_SWARM));
             }
         };
-        // The first look at the swarm should find its node ready; the swarm is there in any case.
+        // Wait so that the next command sees this node as ready. The swarm exists even if this times out.
         let mut view = participant.view.clone();
         let _ = tokio::time::timeout(FIRST_SESSION_MAX, view.wait_for(|view| view.connected)).await;
         Ok(participant.node_id.clone())
@@ -69,8 +69,8 @@ impl Shared {
         self.participate(settings, identity, Some(manager)).await
     }
 
-    /// `--force-new-cluster`: keeps this manager and what it knows, and drops the others. Its own
-    /// manager may be down, for example because this machine has another address now.
+    /// Implements `--force-new-cluster`: keeps this manager and its state, and drops the other managers. Works even if
+    /// this manager is down, for example because the host's address has changed.
     async fn found_anew(&self, former: &Participant, request: &InitRequest) -> Result<Arc<Participant>> {
         let settings = self.moved(&former.settings, request)?;
         let Some(parts) = former.parts.lock().await.take() else { return Err(not_ready()) };
@@ -80,7 +80,7 @@ impl Shared {
         let alone = self.go_on_alone(&settings, &identity).await;
         let (settings, manager, failure) = match alone {
             Ok(manager) => (settings, Some(manager), None),
-            // It goes on as it was.
+            // Continue with the previous settings.
             Err(error) => (former.settings.clone(), None, Some(error)),
         };
         let participant = self.participate(settings, identity, manager).await;
@@ -103,8 +103,9 @@ impl Shared {
         }
     }
 
-    /// Where a manager that goes on alone is found: as a new one would be if the user says anything
-    /// of it, else where it was. Clients always send the listen address, so its default says nothing.
+    /// Returns the settings for `--force-new-cluster`. If the user gives an address, they are resolved as for a new
+    /// swarm; otherwise the current addresses are kept. Clients always send a listen address, so its default value does
+    /// not count as given.
     fn moved(&self, present: &SwarmSettings, request: &InitRequest) -> Result<SwarmSettings> {
         let is_kept = request.advertise_addr.is_empty()
             && address::is_default_listen(&request.listen_addr)
@@ -117,7 +118,7 @@ impl Shared {
         Ok(SwarmSettings { data_path_addr, managers: Vec::new(), moved_from: None, ..present.clone() })
     }
 
-    /// The addresses of a swarm's first manager.
+    /// Resolves the addresses of a new swarm's first manager.
     fn founding(&self, request: &InitRequest) -> Result<SwarmSettings> {
         let interfaces = address::interfaces();
         let ours = self.own_subnets();

@@ -1,4 +1,4 @@
-//! `swarm join`: a certificate first; what comes after it may take its time.
+//! `swarm join`: obtains a certificate first. The remaining steps may finish in the background.
 
 use super::rules::{ALREADY_IN_SWARM, JOIN_TIMEOUT};
 use super::{Participant, Shared, State};
@@ -10,7 +10,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A join that takes longer goes on in the background.
+/// Time that a join request waits. A slower join continues in the background.
 const JOIN_MAX: Duration = Duration::from_secs(20);
 
 impl Shared {
@@ -28,9 +28,9 @@ impl Shared {
         if is_up(&*joined?).await { Ok(()) } else { Err(Error::unavailable(JOIN_TIMEOUT)) }
     }
 
-    /// With its certificate the node is in the swarm, whatever it still waits for. A manager that
-    /// others let in must not disappear again because it heard of that too late: they may be no
-    /// majority without it.
+    /// Obtains a certificate and starts the roles. From then on the node is a member, whatever it still waits for: a
+    /// manager that the others have admitted must not back out after a timeout, because they may lose quorum without
+    /// it.
     async fn try_join(&self, request: JoinRequest, settings: SwarmSettings) -> Result<Arc<Participant>> {
         self.around.store.save(&settings)?;
         let certificates = self.certificates();
@@ -61,7 +61,7 @@ impl Shared {
         })
     }
 
-    /// Resolves the address to advertise: the user's, else the source address towards the managers.
+    /// Resolves the address to advertise: the one that the user gave, or else the source address towards the managers.
     pub(super) async fn advertise_to(
         &self,
         wanted: &str,
@@ -78,7 +78,7 @@ impl Shared {
     }
 }
 
-/// Waits a moment until the node has a session, and its manager takes part if it is to have one.
+/// Waits until the node has a session and, on a manager node, its manager is running. Returns `false` on timeout.
 async fn is_up(participant: &Participant) -> bool {
     let (mut view, mut manager) = (participant.view.clone(), participant.manager.clone());
     let up = async {

@@ -1,4 +1,4 @@
-//! A machine that gets another address, by DHCP or because it was moved: its node tells the swarm.
+//! Handles a change of the host's address, for example by DHCP or a move, and reports the new address to the swarm.
 
 use super::rules::{not_ready, outside};
 use super::{Participant, Shared, State};
@@ -10,11 +10,11 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How often the addresses of this machine are looked at.
+/// Interval between checks of the host's addresses.
 const LOOK_INTERVAL: Duration = Duration::from_secs(5);
 
 impl Shared {
-    /// Starts the roles again with another address whenever the one that they told is gone. Tasks go on.
+    /// Restarts the roles with a new address whenever the advertised one disappears. Tasks keep running.
     pub(super) async fn follow_addresses(self: Arc<Self>) {
         loop {
             tokio::time::sleep(LOOK_INTERVAL).await;
@@ -35,7 +35,8 @@ impl Shared {
         if settings == participant.settings { Ok(()) } else { self.go_on_as(&participant, settings).await }
     }
 
-    /// Takes other addresses from the user, named as when the node joined; empty ones stay.
+    /// Changes the node's addresses at the user's request. They have the same forms as for `swarm join`, and an empty
+    /// one stays unchanged.
     pub(crate) async fn readdress(&self, request: &AddressRequest) -> Result<()> {
         let AddressRequest { advertise_addr: advertise, data_path_addr: data_path, manager_addr } = request;
         let participant = match self.state() {
@@ -65,7 +66,7 @@ impl Shared {
         self.go_on_as(&participant, settings).await
     }
 
-    /// Starts the roles again with other addresses.
+    /// Restarts the roles with new address settings.
     async fn go_on_as(&self, participant: &Participant, settings: SwarmSettings) -> Result<()> {
         let Some(parts) = participant.parts.lock().await.take() else { return Ok(()) };
         self.set(State::Pending);
@@ -79,7 +80,8 @@ impl Shared {
         participant.map(drop)
     }
 
-    /// Finds addresses anew that this machine has no more, unless the user gave them.
+    /// Returns the settings with newly detected addresses in place of those that the host no longer has. Addresses that
+    /// the user gave explicitly are kept.
     pub(super) async fn with_present_addresses(&self, settings: SwarmSettings) -> Result<SwarmSettings> {
         let interfaces = address::interfaces();
         if !is_gone(&settings, &interfaces) {
@@ -95,8 +97,8 @@ impl Shared {
         Ok(moved)
     }
 
-    /// The address that a joining node would advertise. `None` while there is no way to the swarm, or several
-    /// addresses to choose from.
+    /// Detects the address that a joining node would advertise. Returns `None` if there is no route to the swarm or
+    /// there are several candidates.
     async fn found_again(
         &self,
         present: &SwarmSettings,
@@ -114,7 +116,7 @@ impl Shared {
     }
 }
 
-/// Completes what the user typed to `host:port`, at which a manager of this swarm must answer.
+/// Normalizes a manager address to `host:port` and verifies that a manager of this swarm responds there.
 async fn checked_manager(participant: &Participant, typed: &str) -> Result<String> {
     let address = address::remote(typed)?;
     let identity = participant.parts.lock().await.as_ref().map(|parts| parts.identity.clone()).ok_or_else(not_ready)?;
@@ -126,7 +128,7 @@ async fn checked_manager(participant: &Participant, typed: &str) -> Result<Strin
     }
 }
 
-/// Whether an address that was found, not given, is on no interface any more.
+/// Returns whether an automatically detected address is no longer on any interface.
 fn is_gone(settings: &SwarmSettings, interfaces: &[Interface]) -> bool {
     let is_here = |text: &str| {
         let ip = host_of(text).parse::<IpAddr>();
@@ -139,13 +141,13 @@ fn is_gone(settings: &SwarmSettings, interfaces: &[Interface]) -> bool {
         || gone(&settings.named.data_path, &settings.data_path_addr)
 }
 
-/// Whether the user named no address, at most an interface.
+/// Returns whether an address is detected automatically, which is the case if the flag was empty or named an interface.
 fn is_found(named: &str) -> bool {
     let host = named.rsplit_once(':').map_or(named, |(host, _)| host);
     named.parse::<IpAddr>().is_err() && host.trim_matches(['[', ']']).parse::<IpAddr>().is_err()
 }
 
-/// The settings with `found` in place of what is gone.
+/// Returns the settings with the automatically detected addresses updated to `found`.
 fn moved(present: &SwarmSettings, found: Endpoint, interfaces: &[Interface]) -> SwarmSettings {
     let mut moved = present.clone();
     if present.named.advertise.as_deref().is_some_and(is_found) {

@@ -1,5 +1,5 @@
-//! Sends a leader's new address to the workers that have no session with it. They may know no other
-//! manager to ask, and one that was switched off during the move comes back days later.
+//! Sends the leader's new address to workers that have no session with it. They may know no other manager, and a worker
+//! that was off during the move may return days later.
 
 use crate::address::DEFAULT_PORT;
 use crate::manager_keeper::ManagerState;
@@ -12,17 +12,17 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 use tokio::sync::watch;
 
-/// Pause between rounds at first: workers must be back before their tasks are given to others.
+/// Initial delay between rounds. It is short because workers must reconnect before their tasks are rescheduled.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(15);
-/// The pause is the time since the start, divided by this.
+/// The delay between rounds is the elapsed time divided by this number.
 const PAUSE_DIVISOR: u32 = 30;
 const CALLS_AT_ONCE: usize = 128;
 
-/// Runs until the node's roles end; returns at once on a node that never moved.
+/// Notifies disconnected workers until the node's roles stop. Returns immediately if the node's address never changed.
 pub(super) async fn send(settings: SwarmSettings, identity: Identity, manager: watch::Receiver<ManagerState>) {
     let (Some(former), Ok(present)) = (settings.moved_from, settings.advertise_addr.parse()) else { return };
-    // A copy of a manager's disk looks moved too, and must not take the original's workers away.
+    // A clone of a manager's disk also looks like a moved manager, and must not take over the original's workers.
     if identity.connect(&former).await.is_ok() {
         tracing::info!(address = former, "a manager answers at this node's former address; workers are left to it");
         return;
@@ -40,7 +40,7 @@ pub(super) async fn send(settings: SwarmSettings, identity: Identity, manager: w
     }
 }
 
-/// Lists where workers without a session were seen last; none unless this manager leads.
+/// Returns the last known addresses of workers without a session. Empty unless this manager is the leader.
 fn missing_workers(control: &Control) -> Vec<SocketAddr> {
     if control.leader().as_ref() != Some(control.node_id()) {
         return Vec::new();

@@ -1,4 +1,4 @@
-//! Preconditions for founding, joining and leaving a swarm, and Docker's error texts for them.
+//! Preconditions for creating, joining and leaving a swarm, with Docker's error messages.
 
 use super::State;
 use ipnet::IpNet;
@@ -7,7 +7,7 @@ use skep_manager::Control;
 use skep_model::{Error, Result};
 
 const SUBNET_SIZE_MAX: u8 = 29;
-/// Prefix length of subnets that are taken from the pools.
+/// Default prefix length of the subnets allocated from the address pools.
 const SUBNET_SIZE_DEFAULT: u8 = 24;
 const DATA_PATH_PORTS: std::ops::RangeInclusive<u16> = 1024..=49151;
 const NOT_A_MANAGER: &str = "This node is not a swarm manager.";
@@ -23,14 +23,14 @@ pub(crate) const LOCKED: &str = "Swarm is encrypted and needs to be unlocked bef
 const LEAVING_LOCKED: &str = "Swarm is encrypted and locked. Please unlock it first or use `--force` to \
      ignore this message.";
 
-/// A node that is in no swarm was asked for one.
+/// Returns the error for a swarm request to a node that is not in a swarm.
 pub(crate) fn outside() -> Error {
     Error::unavailable(format!(
         "{NOT_A_MANAGER} Use \"docker swarm init\" or \"docker swarm join\" to connect this node to swarm and try again."
     ))
 }
 
-/// A worker was asked for what only managers know.
+/// Returns the error for a manager-only request to a worker.
 pub(crate) fn worker() -> Error {
     Error::unavailable(format!(
         "{NOT_A_MANAGER} Worker nodes can't be used to view or modify cluster state. Please run this command on a \
@@ -42,8 +42,8 @@ pub(crate) fn not_ready() -> Error {
     Error::unavailable(format!("{NOT_A_MANAGER} Manager is being prepared or has trouble connecting to the cluster."))
 }
 
-/// A manager leaves only with `--force`, also one that is not up: `has_manager` says that its files
-/// are there, which may be the last with the swarm's state.
+/// Checks whether the node may leave the swarm. A manager needs `--force`, even if it is not running: `has_manager`
+/// means that its files exist, and they may be the last copy of the swarm's state.
 pub(crate) fn may_leave(state: &State, has_manager: bool, force: bool) -> Result<()> {
     match state {
         State::Outside => Err(Error::unavailable(NOT_IN_SWARM)),

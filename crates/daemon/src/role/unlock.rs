@@ -1,4 +1,4 @@
-//! A locked manager hears its key.
+//! `swarm unlock`: unlocks a locked manager with its key.
 
 use super::rules::{not_ready, outside, worker};
 use super::{Shared, State};
@@ -7,7 +7,7 @@ use skep_identity::{IdentityError, UnlockKey};
 use skep_model::{Error, Result};
 
 impl Shared {
-    /// Takes up the roles that waited for the key.
+    /// Unlocks the manager and resumes the roles that were waiting for the key.
     pub(crate) async fn unlock(&self, key: &str) -> Result<()> {
         let settings = match self.state() {
             State::Locked(settings) => settings,

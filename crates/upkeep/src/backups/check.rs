@@ -1,4 +1,4 @@
-//! Tests the destination of a plan without writing a backup.
+//! Tests a backup plan's destination without writing a backup.
 
 use super::run::open_bucket;
 use super::units::units;
@@ -15,7 +15,7 @@ use skep_model::{Error, ErrorKind, Result};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// A user's request waits for the check.
+/// Timeout for the check. It is short because a user's request waits for it.
 const CHECK_MAX: Duration = Duration::from_secs(4);
 const NODES_MAX: usize = 32;
 const REASONS_MAX: usize = 3;
@@ -32,7 +32,7 @@ pub(super) async fn destination(context: &Context, service: &Service, plan: &Bac
     if reasons.is_empty() { Ok(()) } else { Err(Error::unavailable(reasons.join("; "))) }
 }
 
-/// Lists the nodes that need the plan's directory and can test it.
+/// Lists the nodes that need the plan's backup directory and support testing it.
 pub(super) fn nodes_to_check(context: &Context, service: &Service, plan: &BackupPlan) -> BTreeSet<NodeId> {
     if !plan.is_to_directory() {
         return BTreeSet::new();
@@ -49,7 +49,7 @@ async fn directory(context: &Context, node: &NodeId, directory: &str) -> Result<
     let check = async {
         match nodes::tell(&context.control, node, Method::POST, &path, Body::empty()).await {
             Err(error) if error.kind != ErrorKind::Unavailable => Err(error),
-            // A node that cannot be reached says nothing about its directory.
+            // An unreachable node does not mean that its directory is unusable.
             _ => Ok(()),
         }
     };

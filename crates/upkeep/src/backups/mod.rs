@@ -1,4 +1,4 @@
-//! Backs up a service's volumes, by the clock or on request, into a directory of their node or into a bucket.
+//! Backs up a service's volumes, on a schedule or on request, to a directory on their node or to an S3 bucket.
 
 mod check;
 mod requests;
@@ -18,18 +18,18 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 use units::{note_backed_up, units};
 
-/// The last run has failed.
+/// Key in a service's `troubles` for a failed last backup.
 const FAILURE_TOPIC: &str = "backup";
-/// The next run would fail.
+/// Key in a service's `troubles` for an unusable backup destination.
 const DESTINATION_TOPIC: &str = "backup destination";
-/// The last run has succeeded, with a limitation.
+/// Key in a service's `troubles` for a backup that succeeded with a warning.
 const NOTE_TOPIC: &str = "backup note";
 pub(crate) const TOPICS: [&str; 3] = [FAILURE_TOPIC, DESTINATION_TOPIC, NOTE_TOPIC];
 
 const RETRY: Backoff = Backoff::new(Duration::from_secs(5), Duration::from_secs(3600));
 const RECHECK: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(300));
 
-/// Why a run is due.
+/// The reason why a backup is due.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Occasion {
     Schedule,
@@ -37,10 +37,11 @@ enum Occasion {
     Retry,
 }
 
-/// The state of one plan that only this leader has.
+/// The leader's in-memory state for one backup plan.
 #[derive(Default)]
 struct Memory {
-    /// Slots that a retry leaves out. Otherwise one failing slot would rotate out the history of all others.
+    /// Slots that are already backed up, which a retry skips. Otherwise one failing slot would rotate out the history
+    /// of all others.
     backed_up: BTreeSet<String>,
     /// The nodes for which the destination was last checked.
     checked_nodes: Option<BTreeSet<NodeId>>,
@@ -48,7 +49,7 @@ struct Memory {
     recheck_at: Option<Instant>,
 }
 
-/// A run counts as done only afterwards, so a new leader repeats one that the last leader did not finish.
+/// Runs a service's backup plan. A run is recorded only when it finishes, so a new leader repeats an interrupted one.
 pub(crate) async fn keep(context: &Context, id: &ServiceId) {
     let mut memory = Memory::default();
     let mut last_plan: Option<BackupPlan> = None;
@@ -88,7 +89,7 @@ fn due(plan: &BackupPlan, status: &BackupStatus, now: Timestamp) -> Option<Occas
     (status.tried_at.plus(delay) <= now).then_some(Occasion::Retry)
 }
 
-/// Backs up each unit that is not yet `backed_up`, also after another has failed. Returns notes for the user.
+/// Backs up each unit that is not yet in `backed_up`, continuing after failures. Returns warnings for the user.
 async fn back_up(
     context: &Context,
     service: &Service,
@@ -118,8 +119,8 @@ async fn back_up(
     if failures.is_empty() { Ok(notes) } else { Err(Error::unavailable(failures.join("; "))) }
 }
 
-/// Stores the result of the run that began `at`, when `requested` was the number of the last request. The status comes
-/// last, because a waiting user reads the reason when it changes.
+/// Records the result of the run that started at `at`, when the latest request number was `requested`. The status is
+/// written last, because a waiting user reads the error as soon as the status changes.
 async fn record(context: &Context, id: &ServiceId, requested: u64, at: Timestamp, outcome: Result<BTreeSet<String>>) {
     let has_succeeded = outcome.is_ok();
     if let Ok(notes) = &outcome {
@@ -143,7 +144,7 @@ async fn record(context: &Context, id: &ServiceId, requested: u64, at: Timestamp
     }
 }
 
-/// Checks the destination when the plan or the nodes of the volumes are new, and again for as long as it fails.
+/// Checks the destination whenever the plan or the volumes' nodes change, and rechecks it for as long as it fails.
 async fn watch_destination(context: &Context, service: &Service, plan: &BackupPlan, memory: &mut Memory) {
     let nodes = check::nodes_to_check(context, service, plan);
     if memory.checked_nodes.as_ref() == Some(&nodes) && memory.recheck_at.is_none_or(|at| at > Instant::now()) {
@@ -160,7 +161,7 @@ async fn watch_destination(context: &Context, service: &Service, plan: &BackupPl
 mod tests {
     use super::*;
 
-    /// Returns what is due so many seconds after a run of a daily plan.
+    /// Returns which backup is due `seconds` after a run of a daily plan.
     fn due_after(seconds: u64, status: BackupStatus) -> Option<Occasion> {
         let labels = [("skep.backup", "0 3 * * *"), ("skep.backup-to", "/mnt")];
         let plan = backup_plan(&labels.map(|(key, value)| (key.into(), value.into())).into()).unwrap().unwrap();

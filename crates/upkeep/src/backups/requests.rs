@@ -1,4 +1,4 @@
-//! Serves users' requests about a backup plan, on any manager.
+//! Handles users' requests about backup plans. Runs on any manager.
 
 use super::units::{Unit, units};
 use super::{FAILURE_TOPIC, NOTE_TOPIC, check};
@@ -17,10 +17,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// After so long without a change in the store, a waiting request makes sure that there is still a leader.
+/// Time without a store change after which a waiting request confirms that there is still a leader.
 const QUIET_MAX: Duration = Duration::from_secs(30);
 
-/// The backup plans of a swarm's services.
+/// Implements the API's operations on the backup plans of a swarm's services.
 pub struct Backups(Context);
 
 #[async_trait]
@@ -40,7 +40,7 @@ impl BackupPlans for Backups {
             let reason = service.troubles.get(FAILURE_TOPIC).map_or("see the leader's log", String::as_str);
             return Err(Error::internal(format!("the backup of service {} failed: {reason}", service.spec.name)));
         }
-        // A slot that came or went meanwhile may not have been part of the run.
+        // A slot that was added or removed in the meantime may not have been part of the run.
         let done = units(&self.0, &service).into_iter().filter(|unit| planned.contains(unit));
         let written = done.flat_map(|unit| self.locations(&plan, &unit, status.succeeded_at)).collect();
         Ok(BackupReport { written, warnings: service.troubles.get(NOTE_TOPIC).cloned().into_iter().collect() })
@@ -53,7 +53,7 @@ impl Backups {
         Self(Context::new(engine, control, acme))
     }
 
-    /// Fails if no leader would ever serve a request.
+    /// Checks that the service has a backup plan and that the leader's version can run it on request.
     fn check_can_run(&self, service: &Service) -> Result<()> {
         plan_of(service)?;
         if service.level > Level::OWN {
@@ -70,7 +70,7 @@ impl Backups {
         Ok(())
     }
 
-    /// Asks the leader for a run, and returns the number of the request.
+    /// Asks the leader to run a backup and returns the request's sequence number.
     async fn request(&self, id: &ServiceId) -> Result<u64> {
         let number = AtomicU64::new(u64::MAX);
         let count = |service: &mut Service| {
@@ -112,7 +112,7 @@ impl Backups {
         {
             (false, _) => format!("{place}/{}", series.file_name(at)),
             (true, true) => format!("{node}:{place}/{}", series.file_name(at)),
-            // Version 0.3 chooses the time itself.
+            // A version 0.3 node chooses the timestamp itself.
             (true, false) => format!("{node}:{place}/{}*", series.prefix()),
         };
         unit.series().into_iter().map(location).collect()

@@ -1,4 +1,4 @@
-//! Backs up one unit.
+//! Backs up one unit, which is the set of volumes of one service slot.
 
 use super::units::Unit;
 use crate::bucket::{Bucket, Patience, Upload};
@@ -19,10 +19,10 @@ use std::time::{Duration, Instant};
 use tokio::io::AsyncReadExt;
 use tokio_util::io::StreamReader;
 
-/// Time in which a node connects to a new leader.
+/// Time that a node gets to connect to a new leader.
 const CONNECT_MAX: Duration = Duration::from_secs(20);
 
-/// Backs up all volumes of a unit, then removes their oldest backups. Returns notes for the user.
+/// Backs up all volumes of a unit, then removes their oldest backups. Returns warnings for the user.
 pub(super) async fn back_up_unit(
     context: &Context,
     service: &Service,
@@ -45,7 +45,7 @@ pub(super) async fn back_up_unit(
     };
     let is_current = nodes::is_current(control, node);
     let rotation_error = if !plan.is_to_directory() {
-        // The keys stay with the leader, so the content passes through it.
+        // The bucket credentials stay on the leader, so the data passes through it.
         let bucket = open_bucket(context, service, plan, Patience::Backup).await?;
         Box::pin(to_bucket(control, node, &bucket, &backup)).await?
     } else if is_current {
@@ -74,7 +74,7 @@ pub(super) async fn open_bucket(
     Bucket::open(plan, &secret.spec, &service.spec.name, patience).await
 }
 
-/// Gives a node that is up the time to connect to a leader that has just been elected.
+/// Waits for a node that is up to connect to a newly elected leader.
 async fn wait_for_connection(control: &Control, node: &NodeId) -> Result<()> {
     let deadline = Instant::now() + CONNECT_MAX;
     while let Err(error) = control.reach(node).await {
@@ -91,7 +91,7 @@ async fn post(control: &Control, node: &NodeId, path: &str, backup: &NodeBackup)
     nodes::ask(control, node, Method::POST, path, body.into()).await
 }
 
-/// Returns why old backups were not removed, if they were not.
+/// Backs up to a directory on a version 0.3 node. Returns the reason if old backups were not removed.
 async fn to_directory_of_old_node(control: &Control, node: &NodeId, backup: &NodeBackup) -> Result<Option<String>> {
     // Version 0.3 would rotate out the backups of an earlier volume too.
     let must_keep_all = backup.series.iter().any(|series| series.since.is_set());
@@ -107,9 +107,9 @@ async fn to_directory_of_old_node(control: &Control, node: &NodeId, backup: &Nod
     Ok(must_keep_all.then(|| format!("node {name} cannot tell them from those of an earlier volume: upgrade it")))
 }
 
-/// Returns why old backups were not removed, if they were not.
+/// Streams a unit's volumes from their node to a bucket. Returns the reason if old backups were not removed.
 async fn to_bucket(control: &Control, node: &NodeId, bucket: &Bucket, backup: &NodeBackup) -> Result<Option<String>> {
-    // The uploads begin first, so that nothing is paused for a bucket that takes no backup.
+    // Start the uploads first, so that no container is paused for a bucket that rejects the backup.
     let mut uploads = Vec::new();
     for series in &backup.series {
         bucket.abort_unfinished(series).await;

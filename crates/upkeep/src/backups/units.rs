@@ -1,4 +1,4 @@
-//! The volumes of a service, grouped into those that are backed up at one instant.
+//! Groups a service's volumes into units, which are backed up at the same instant.
 
 use crate::context::Context;
 use skep_api::Series;
@@ -9,14 +9,14 @@ use skep_model::service::Service;
 use skep_model::volume::Volume;
 use std::sync::Arc;
 
-/// The volumes of one slot.
+/// The volumes of one service slot, which are backed up together.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Unit {
-    /// Such as `db.1`. The names of the slot's containers and backups begin with it.
+    /// The slot's name, such as `db.1`. The names of its containers and backups start with it.
     pub(super) slot_name: String,
     pub(super) node: NodeId,
     pub(super) volumes: Vec<UnitVolume>,
-    /// Why the current copy cannot be backed up.
+    /// The reason why the current copy of the volumes cannot be backed up, if any.
     pub(super) problem: Option<String>,
 }
 
@@ -24,12 +24,12 @@ pub(super) struct Unit {
 pub(super) struct UnitVolume {
     pub(super) name: String,
     pub(super) id: VolumeId,
-    /// See [`Series::since`].
+    /// The start time of this volume's backup series; see [`Series::since`].
     pub(super) backups_since: Timestamp,
 }
 
 impl Unit {
-    /// Returns the series of each volume.
+    /// Returns the backup series of each volume.
     pub(super) fn series(&self) -> Vec<Series> {
         let series = |volume: &UnitVolume| Series {
             volume: volume.name.clone(),
@@ -56,7 +56,7 @@ pub(super) fn units(context: &Context, service: &Service) -> Vec<Unit> {
     context.control.backup_units(service).into_iter().map(unit).collect()
 }
 
-/// Records that all volumes of a unit have a backup from the time `at`.
+/// Records that all volumes of a unit were backed up at `at`.
 pub(super) async fn note_backed_up(context: &Context, unit: &Unit, at: Timestamp) {
     let ids: Vec<VolumeId> = unit.volumes.iter().map(|volume| volume.id.clone()).collect();
     if let Err(error) = context.control.note_backup(&ids, at).await {

@@ -1,4 +1,4 @@
-//! Removes expired backups with their versions, and unfinished uploads.
+//! Removes expired backups, their object versions and unfinished uploads from a bucket.
 
 use super::Bucket;
 use super::transport::Failure;
@@ -12,7 +12,7 @@ use skep_api::Series;
 use skep_model::{Result, Timestamp};
 use std::collections::BTreeSet;
 
-/// Pages of one listing, each of about 1000 keys.
+/// Maximum number of pages to read for one listing. A page has about 1000 keys.
 const PAGES_MAX: usize = 1000;
 
 #[derive(Default, Deserialize)]
@@ -50,7 +50,7 @@ fn file_name(key: &str) -> &str {
 }
 
 impl Bucket {
-    /// Removes the backups of a series beyond `keep`, after one has been written `at`.
+    /// Removes all but the newest `keep` backups of a series, after a backup was written at `at`.
     pub(crate) async fn rotate(&self, series: &Series, at: Timestamp, keep: usize) -> Result<()> {
         let objects = self.list(series).await.map_err(|failure| self.failed(&failure))?;
         let names: BTreeSet<&str> = objects.iter().map(|path| file_name(path.as_ref())).collect();
@@ -67,7 +67,7 @@ impl Bucket {
             .map_err(|failure| self.failed(&failure).context("old versions"))
     }
 
-    /// Whether a key is that of a backup of the series, and not of a file in a directory with a similar name.
+    /// Returns whether `key` is a backup of the series, rather than a file in a directory with a similar name.
     fn is_of_series(&self, key: &str, series: &Series) -> bool {
         self.location
             .directories()
@@ -81,7 +81,7 @@ impl Bucket {
 
     async fn list(&self, series: &Series) -> Result<Vec<Path>, Failure> {
         let mut paths = Vec::new();
-        // The library cannot read keys with an empty segment; those go with the versions.
+        // `object_store` cannot handle keys with an empty segment. Those are removed along with the versions.
         for prefix in self.prefixes(series).iter().filter(|prefix| !prefix.contains("//")) {
             let mut page_token = None;
             for _ in 0..PAGES_MAX {
@@ -99,8 +99,8 @@ impl Bucket {
         Ok(paths)
     }
 
-    /// In a bucket with versions, deleting only hides an object. A backup that somebody else has hidden stays until
-    /// it would have expired.
+    /// Removes the object versions of expired backups, because in a versioned bucket a delete only hides an object. A
+    /// backup that another client has hidden is kept until it would have expired.
     async fn remove_versions(
         &self,
         series: &Series,
@@ -121,7 +121,8 @@ impl Bucket {
         Ok(())
     }
 
-    /// Lists delete markers last: removing one first would bring its object back.
+    /// Lists the object versions of a series with the delete markers last, because removing a marker first would
+    /// restore its object.
     async fn list_versions(&self, series: &Series) -> Result<Vec<Version>, Failure> {
         let mut versions = Vec::new();
         let mut markers = Vec::new();
@@ -143,14 +144,15 @@ impl Bucket {
         Ok(versions.into_iter().chain(markers).filter(|version| self.is_of_series(&version.key, series)).collect())
     }
 
-    /// Aborts the uploads that earlier leaders left unfinished. A backup does not depend on it.
+    /// Aborts uploads that previous leaders left unfinished. Failures are only logged, because a backup does not depend
+    /// on this.
     pub(crate) async fn abort_unfinished(&self, series: &Series) {
         if let Err(failure) = self.try_abort_unfinished(series).await {
             tracing::debug!(series = series.name, %failure, "cannot abort unfinished uploads");
         }
     }
 
-    /// Takes one page; the next backup takes the next.
+    /// Aborts one page of unfinished uploads. The next backup handles the next page.
     async fn try_abort_unfinished(&self, series: &Series) -> Result<(), Failure> {
         for prefix in self.prefixes(series) {
             let page: UploadPage = self.read_page(&[("uploads", ""), ("prefix", &prefix)]).await?;

@@ -1,4 +1,4 @@
-//! Reads the credentials of a bucket from a secret. They come from nowhere else.
+//! Reads a bucket's credentials from a swarm secret, which is their only source.
 
 use object_store::aws::AwsCredential;
 use skep_model::secret::SecretSpec;
@@ -17,14 +17,14 @@ pub(super) fn read(secret: &SecretSpec) -> Result<(AwsCredential, Option<String>
     };
     let token = first_of(&["AWS_SESSION_TOKEN", "AWS_SECURITY_TOKEN"]);
     let region = first_of(&["AWS_REGION", "AWS_DEFAULT_REGION", "region"]);
-    // These become headers, and the signer panics on a value that is no valid header.
+    // These values become headers, and the signer panics on an invalid header value.
     if token.iter().chain(&region).chain([&key_id]).any(|value| value.chars().any(char::is_control)) {
         return Err(Error::invalid(format!("secret {name} has a control character in a value: create it again")));
     }
     Ok((AwsCredential { key_id, secret_key, token }, region))
 }
 
-/// Reads a value of a file of variables, or of AWS's credentials file.
+/// Reads one setting from text in the format of an env file or an AWS credentials file.
 fn setting<'a>(text: &'a str, name: &str) -> Option<&'a str> {
     let pairs = text
         .trim_start_matches('\u{feff}')

@@ -1,10 +1,10 @@
-//! Finds the bucket, the directory and the region in a URL.
+//! Extracts the bucket, directory and region from an S3 URL.
 
 use percent_encoding::percent_decode_str;
 use skep_model::{Error, Result};
 use url::Url;
 
-/// Domains of stores whose host names have the region as the label before them.
+/// Domains of S3 providers whose host names have the region as the label just before the domain.
 const REGIONAL_DOMAINS: [&str; 9] = [
     ".amazonaws.com",
     ".amazonaws.com.cn",
@@ -17,20 +17,22 @@ const REGIONAL_DOMAINS: [&str; 9] = [
     ".your-objectstorage.com",
 ];
 
-/// One reading of a URL. Both readings give an object the same URL; they differ in how the bucket is listed.
+/// One interpretation of a bucket URL: virtual-hosted style or path style. Both give an object the same URL, but they
+/// list the bucket differently.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Location {
-    /// URL of the bucket, without a slash at its end.
+    /// The bucket's URL, without a trailing slash.
     pub(super) bucket_url: String,
-    /// The bucket as errors name it.
+    /// The bucket's name as shown in error messages.
     pub(super) name: String,
-    /// Empty, or with a slash at its end.
+    /// The directory within the bucket. Empty, or ends with a slash.
     pub(super) directory: String,
-    /// The directory in which version 0.3 stored backups, if it is another one: it kept the URL's percent-encoding.
+    /// The directory in which version 0.3 stored backups, if it differs. That version did not decode the URL's
+    /// percent-encoding.
     pub(super) old_directory: Option<String>,
 }
 
-/// Returns the possible readings of a URL, the more likely one first.
+/// Returns the possible interpretations of a bucket URL, most likely first.
 pub(super) fn readings(url: &Url, host_names_bucket: bool) -> Result<Vec<Location>> {
     let origin = url.origin().ascii_serialization();
     let path = url.path().trim_matches('/');
@@ -59,7 +61,7 @@ impl Location {
     }
 }
 
-/// Returns the region that the host name of a known store has in it.
+/// Extracts the region from the host name of a known S3 provider.
 pub(super) fn region_of_host(host: &str) -> Option<&str> {
     if host.ends_with(".r2.cloudflarestorage.com") {
         return Some("auto");
@@ -68,7 +70,7 @@ pub(super) fn region_of_host(host: &str) -> Option<&str> {
     Some(label.trim_start_matches("s3-")).filter(|region| !["s3", "accelerate", "external-1", "vpce"].contains(region))
 }
 
-/// Returns the host of AWS that serves a bucket in `region`, if `host` is that of another region.
+/// Returns the AWS host that serves a bucket in `region`, if `host` belongs to a different region.
 pub(super) fn aws_host_in_region(host: &str, region: &str) -> Option<String> {
     let labels: Vec<&str> = host.strip_suffix(".amazonaws.com")?.split('.').collect();
     let service = labels.iter().rposition(|label| *label == "s3" || label.starts_with("s3-"))?;

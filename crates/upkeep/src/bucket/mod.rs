@@ -1,7 +1,7 @@
-//! A directory in a bucket of an S3-compatible store.
+//! Access to a directory in an S3-compatible bucket.
 //!
-//! `object_store` uploads, lists, deletes and retries. It has no calls for versions and unfinished uploads, so those
-//! are plain requests over the same transport.
+//! `object_store` handles uploads, listing, deletion and retries. It has no calls for object versions or unfinished
+//! uploads, so those use raw requests over the same transport.
 
 mod cleanup;
 mod keys;
@@ -30,18 +30,18 @@ use url::Url;
 const DEFAULT_REGION: &str = "us-east-1";
 const RETRY_DELAY_MIN: Duration = Duration::from_millis(250);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(10);
-/// Time after which a request is not retried any more.
+/// Time after which a request is no longer retried.
 const RETRY_TIME_MAX: Duration = Duration::from_secs(15 * 60);
 const PLAIN_RETRY_TIME_MAX: Duration = Duration::from_secs(90);
-/// The characters that S3 encodes in a key or a query.
+/// The characters that S3 percent-encodes in a key or a query.
 const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 
-/// How long a store that is busy or away is waited for.
+/// The retry policy for a busy or unreachable store.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Patience {
-    /// About a second for each request.
+    /// Retries each request for about a second.
     Check,
-    /// About half a minute for each request.
+    /// Retries each request for about half a minute.
     Backup,
 }
 
@@ -50,14 +50,14 @@ pub(crate) struct Bucket {
     store: AmazonS3,
     plain: PlainClient,
     location: Location,
-    /// Name of the secret with the keys.
+    /// The name of the secret that holds the credentials.
     secret: String,
-    /// Start of the names of the service's backups.
+    /// The name prefix of the service's backups.
     prefix: String,
 }
 
 impl Bucket {
-    /// Connects to the bucket of a plan. Keys that may not list it are accepted.
+    /// Connects to a plan's bucket. Accepts credentials that lack permission to list it.
     pub(crate) async fn open(
         plan: &BackupPlan,
         secret: &SecretSpec,
@@ -69,7 +69,7 @@ impl Bucket {
         let readings = location::readings(&url, plan.host_names_bucket())?;
         let (credential, region) = keys::read(secret)?;
         let region = region.as_deref().or_else(|| location::region_of_host(url.host_str()?)).unwrap_or(DEFAULT_REGION);
-        // With keys of its own the library never looks for others, in the environment or in instance metadata.
+        // With explicit credentials, the library never looks for others in the environment or in instance metadata.
         let builder = AmazonS3Builder::new()
             .with_access_key_id(&credential.key_id)
             .with_secret_access_key(&credential.secret_key);
@@ -88,7 +88,7 @@ impl Bucket {
             .with_endpoint(&location.bucket_url)
             .with_virtual_hosted_style_request(true)
             .with_http_connector(transport)
-            // The transport signs, because only it learns the region.
+            // The transport signs requests, because only it learns the bucket's region.
             .with_skip_signature(true)
             .with_disable_bulk_delete(true)
             .with_retry(RetryConfig { backoff, max_retries, retry_timeout: RETRY_TIME_MAX })
@@ -97,7 +97,7 @@ impl Bucket {
         Ok(Self { store, plain, location, secret: secret.name.clone(), prefix })
     }
 
-    /// Tests the right to write, without creating an object.
+    /// Tests write permission without creating an object.
     pub(crate) async fn check_writing(&self) -> Result<()> {
         self.begin_upload(&format!("{}check", self.prefix)).await?.abort().await;
         Ok(())
@@ -128,7 +128,7 @@ fn explain(location: &Location, secret: &str, failure: &Failure) -> Error {
     Error::unavailable(format!("bucket {}: {failure}{advice}", location.name))
 }
 
-/// Sends the requests that the library has no call for.
+/// Sends the S3 requests that `object_store` has no call for.
 #[derive(Clone)]
 struct PlainClient {
     transport: Transport,
@@ -136,14 +136,14 @@ struct PlainClient {
 }
 
 impl PlainClient {
-    /// Finds the reading of the URL by which the store lists a bucket.
+    /// Finds the interpretation of the URL under which the store lists a bucket.
     async fn locate(&self, readings: &[Location], prefix: &str) -> Result<Location, Failure> {
         for location in readings {
             let prefix = format!("{}{prefix}", location.directory);
             let query = [("list-type", "2"), ("max-keys", "1"), ("prefix", &prefix)];
             match self.request(Method::GET, location, "", &query).await {
                 Ok(text) if text.contains("<ListBucketResult") => return Ok(location.clone()),
-                // The keys may be meant for writing only. If they are wrong, the upload says so.
+                // The credentials may be write-only. If they are wrong, the upload reports it.
                 Err(failure) if failure.is_denied() => return Ok(location.clone()),
                 Err(failure) if failure.code != "NoSuchKey" => return Err(failure),
                 Ok(_) | Err(_) => {}
@@ -152,7 +152,7 @@ impl PlainClient {
         Err(Failure::other("the server does not respond as an S3 store does"))
     }
 
-    /// Returns the text of the response. An empty `key` means the bucket itself.
+    /// Sends a request with retries and returns the response body. An empty `key` addresses the bucket itself.
     async fn request(
         &self,
         method: Method,

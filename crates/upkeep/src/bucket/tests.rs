@@ -1,4 +1,4 @@
-//! The behaviour of stores that MinIO does not show, against a mock on loopback.
+//! Tests S3 store behavior that MinIO does not exhibit, against a mock on loopback.
 
 use super::*;
 use axum::response::{IntoResponse, Response};
@@ -12,7 +12,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 const KEYS: &str = "AWS_ACCESS_KEY_ID=key-id\nAWS_SECRET_ACCESS_KEY=hush-key\nAWS_SESSION_TOKEN=hush-token";
 
-/// A request as the mock has seen it.
+/// A request that the mock received.
 #[derive(Clone)]
 struct Seen {
     head: Parts,
@@ -36,7 +36,7 @@ struct Mock {
 }
 
 impl Mock {
-    /// `special` may respond in place of a store that accepts everything.
+    /// Starts a mock store that accepts everything, unless `special` returns a response.
     async fn start(special: impl FnMut(&Seen) -> Option<Response> + Send + 'static) -> Self {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());

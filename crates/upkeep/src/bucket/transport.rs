@@ -1,4 +1,5 @@
-//! Sends single requests to a store: with a checksum, signed for the bucket's region, over our own TLS.
+//! Sends individual S3 requests with a checksum and a signature for the bucket's region, using skep's TLS
+//! configuration.
 
 use super::location::aws_host_in_region;
 use crate::context::http_client;
@@ -23,13 +24,13 @@ use std::time::Duration;
 use url::Url;
 
 const RESPONSE_BYTES_MAX: usize = 8 << 20;
-/// A request times out after this time, and the time that its body takes at the slowest rate.
+/// Base timeout of a request. The time that its body takes at the slowest allowed rate is added.
 const RESPONSE_MAX: Duration = Duration::from_secs(60);
 const BYTES_PER_SECOND_MIN: usize = 32 << 10;
-/// A store may take minutes to join the parts of an upload.
+/// Timeout for completing a multipart upload. A store may take minutes to assemble the parts.
 const COMPLETION_MAX: Duration = Duration::from_secs(600);
 const MESSAGE_LENGTH_MAX: usize = 300;
-/// Codes of throttling and timeouts, which stores send with various statuses.
+/// S3 error codes for throttling and timeouts, which stores send with various HTTP statuses.
 const TRANSIENT_CODES: [&str; 10] = [
     "BadDigest",
     "InternalError",
@@ -43,15 +44,15 @@ const TRANSIENT_CODES: [&str; 10] = [
     "TooManyRequests",
 ];
 
-/// Why a request failed. Its text has no credentials in it.
+/// The error of a failed S3 request. Its text contains no credentials.
 #[derive(Debug, Clone, thiserror::Error)]
 #[error("{text}")]
 pub(super) struct Failure {
-    /// `None` if the store did not respond.
+    /// The HTTP status, or `None` if the store did not respond.
     pub(super) status: Option<StatusCode>,
     pub(super) code: String,
     text: String,
-    /// The bucket's region, if the store has named it.
+    /// The bucket's region, if the store's response named it.
     region: Option<String>,
 }
 
@@ -60,7 +61,7 @@ impl Failure {
         Self { status: None, code: String::new(), text: text.to_string(), region: None }
     }
 
-    /// Finds the failure of a request in an error of the library.
+    /// Extracts the request failure from an `object_store` error.
     pub(super) fn of(error: &object_store::Error) -> Self {
         let first: &(dyn std::error::Error + 'static) = error;
         let mut causes = std::iter::successors(Some(first), |cause| cause.source());
@@ -87,7 +88,7 @@ struct ErrorBody {
     region: Option<String>,
 }
 
-/// The connection to one bucket. Cheap to clone.
+/// The HTTP transport for one bucket. Cheap to clone.
 #[derive(Clone)]
 pub(super) struct Transport(Arc<Shared>);
 
@@ -95,7 +96,7 @@ struct Shared {
     client: reqwest::Client,
     credential: AwsCredential,
     assumed_region: String,
-    /// The region that the store has named in place of the assumed one.
+    /// The region that the store reported, which overrides the assumed one.
     named_region: OnceLock<String>,
     has_seen_version: AtomicBool,
 }
@@ -111,12 +112,12 @@ impl Transport {
         })))
     }
 
-    /// Whether a response has shown that the bucket keeps versions.
+    /// Returns whether any response has shown that the bucket is versioned.
     pub(super) fn has_seen_version(&self) -> bool {
         self.0.has_seen_version.load(Ordering::Relaxed)
     }
 
-    /// Sends a request, and once more if the store says that the bucket is in another region.
+    /// Sends a request, and retries it once if the store reports that the bucket is in another region.
     pub(super) async fn send(&self, request: &Request<Bytes>) -> Result<Response<Bytes>, Failure> {
         let outcome = self.send_once(request).await;
         let named = outcome.as_ref().err().and_then(|failure| failure.region.clone());
@@ -150,7 +151,7 @@ impl Transport {
         *signed.method_mut() = request.method().clone();
         *signed.uri_mut() = url.as_str().parse().map_err(Failure::other)?;
         *signed.headers_mut() = request.headers().clone();
-        // Every store knows this checksum, which is not so for the library's. Object Lock demands one.
+        // Every store supports Content-MD5, unlike the library's checksum. Object Lock requires a checksum.
         if !body.is_empty() {
             let checksum = HeaderValue::try_from(BASE64_STANDARD.encode(Md5::digest(body))).map_err(Failure::other)?;
             signed.headers_mut().insert("content-md5", checksum);
@@ -170,7 +171,7 @@ impl Transport {
     fn failure_in(&self, response: &Response<Bytes>) -> Option<Failure> {
         let status = response.status();
         let text = String::from_utf8_lossy(response.body());
-        // Completing an upload can fail after the status has said 200.
+        // Completing an upload can fail even after a 200 status.
         if status.is_success() && !text.contains("<Error>") {
             return None;
         }
@@ -186,7 +187,7 @@ impl Transport {
         Some(Failure { status: Some(status), text, region: region.map(str::to_owned), code })
     }
 
-    /// A store may quote the request in its message.
+    /// Redacts credentials from an error message, because a store may quote the request in it.
     fn without_credentials(&self, text: &str) -> String {
         let AwsCredential { key_id, secret_key, token } = &self.0.credential;
         let signs = ["Signature=", "Credential="];
@@ -216,7 +217,7 @@ impl HttpService for Transport {
         let request = Request::from_parts(head, body.collect().await?.to_bytes());
         match self.send(&request).await {
             Ok(response) => Ok(response.map(Into::into)),
-            // The library retries the first kind, and never the second.
+            // The library retries `Request` errors and never retries `Unknown` errors.
             Err(failure) if failure.is_transient() => Err(HttpError::new(HttpErrorKind::Request, failure)),
             Err(failure) => Err(HttpError::new(HttpErrorKind::Unknown, failure)),
         }

@@ -7,19 +7,19 @@ use object_store::{MultipartId, ObjectStoreExt};
 use skep_model::{Error, Result};
 
 const PART_BYTES_MIN: u64 = 8 << 20;
-/// Size of the parts when the size of the content is unknown: enough for 625 GiB.
+/// Part size when the content size is unknown, which is enough for 625 GiB.
 const PART_BYTES_DEFAULT: usize = 64 << 20;
 const PARTS_MAX: u64 = 10_000;
-/// An archive can be larger than its volume, which may also grow while it is read.
+/// Safety factor on the expected size. An archive can be larger than its volume, which may also grow while it is read.
 const SIZE_MARGIN_FACTOR: u64 = 2;
 
-/// An upload under way. It is aborted when it is dropped.
+/// A multipart upload in progress. Dropping it aborts the upload.
 pub(crate) struct Upload {
     bucket: Bucket,
     path: Path,
     id: MultipartId,
     is_open: bool,
-    /// All parts but the last have this size, as some stores demand.
+    /// The size of every part but the last. Some stores require equal parts.
     part_bytes: usize,
     parts: Vec<PartId>,
     buffer: Vec<u8>,
@@ -40,7 +40,8 @@ impl Bucket {
         })
     }
 
-    /// Turns flushed uploads into objects: all of them, or none if the keys may delete.
+    /// Completes flushed uploads. If one fails, those already completed are deleted again, provided the credentials
+    /// allow it.
     pub(crate) async fn publish(&self, uploads: Vec<Upload>) -> Result<()> {
         let mut published = Vec::new();
         for mut upload in uploads {
@@ -71,7 +72,7 @@ impl Bucket {
 }
 
 impl Upload {
-    /// Chooses the size of the parts for an archive of a volume of about that size. Call it before the first write.
+    /// Chooses the part size for the archive of a volume of about `bytes` bytes. Call this before the first write.
     pub(crate) fn expect_bytes(&mut self, bytes: u64) {
         self.part_bytes = part_bytes(bytes);
     }
@@ -88,7 +89,7 @@ impl Upload {
         Ok(())
     }
 
-    /// Uploads what has been written as a part. Only the last part may be short, so call it only at the end.
+    /// Uploads the buffered data as one part. Only the last part may be short, so call this only at the end.
     pub(crate) async fn flush(&mut self) -> Result<()> {
         if self.buffer.is_empty() {
             return Ok(());
@@ -112,7 +113,8 @@ impl Upload {
 }
 
 impl Drop for Upload {
-    /// Also covers a backup that is cancelled with the leadership. If the daemon ends, the next backup aborts it.
+    /// Aborts an unfinished upload, for example when a loss of leadership cancels the backup. If the daemon exits
+    /// first, the next backup aborts it.
     fn drop(&mut self) {
         let Some(runtime) = tokio::runtime::Handle::try_current().ok().filter(|_| self.is_open) else { return };
         let bucket = self.bucket.clone();

@@ -1,4 +1,4 @@
-//! `build`: what an image is made of.
+//! Converts a service's `build` section.
 
 use super::mounts;
 use crate::canonical::is_remote;
@@ -10,46 +10,48 @@ use crate::units;
 use serde_json::Value as Json;
 use std::path::Path;
 
-/// One image to build.
+/// The settings for building one image.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Build {
-    /// A folder, or an address that the daemon fetches.
+    /// The build context: a directory, or a URL that the daemon fetches.
     pub context: String,
     pub is_remote: bool,
-    /// Path of the Dockerfile; empty for the context's own.
+    /// The Dockerfile's path, or empty for the context's default.
     pub dockerfile: String,
-    /// The Dockerfile itself, where the compose file holds it.
+    /// The Dockerfile's content, from `dockerfile_inline`.
     pub inline: Option<String>,
-    /// `KEY=value`; a key alone takes its value from outside.
+    /// Build arguments as `KEY=value`. A bare key takes its value from the environment.
     pub arguments: Vec<String>,
-    /// `NAME=FOLDER`, `NAME=docker-image://IMAGE` or `NAME=ADDRESS`, for `FROM` and `--from`.
+    /// Named contexts for `FROM` and `--from`: `NAME=FOLDER`, `NAME=docker-image://IMAGE` or `NAME=ADDRESS`.
     pub named_contexts: Vec<String>,
-    /// The same, where it is the image of a service: name and service.
+    /// Named contexts that refer to another service's image, as (context name, service key).
     pub from_services: Vec<(String, String)>,
     pub labels: Vec<String>,
-    /// Names of the image, the service's own first.
+    /// The image's tags, starting with the service's own image name.
     pub tags: Vec<String>,
     pub target: String,
     pub network: String,
     pub extra_hosts: Vec<String>,
     pub no_cache: bool,
     pub pull: bool,
-    /// Bytes of /dev/shm in RUN steps.
+    /// The size of /dev/shm for RUN steps, in bytes.
     pub shm_bytes: Option<i64>,
     pub platform: String,
-    /// As `docker build --secret` takes them: `id=NAME,src=FILE` or `id=NAME,env=VARIABLE`.
+    /// Build secrets in `docker build --secret` format: `id=NAME,src=FILE` or `id=NAME,env=VARIABLE`.
     pub secrets: Vec<String>,
-    /// As `docker build --ssh` takes them.
+    /// SSH agents in `docker build --ssh` format.
     pub ssh: Vec<String>,
-    /// As `docker build --ulimit` takes them.
+    /// Ulimits in `docker build --ulimit` format.
     pub ulimits: Vec<String>,
     pub cache_from: Vec<String>,
     pub cache_to: Vec<String>,
     pub no_cache_filter: Vec<String>,
 }
 
+/// Converts a service's `build` section, if it has one.
+///
 /// # Errors
-/// Values of the wrong kind, or what the builder cannot do.
+/// A value has the wrong type or is unsupported by the builder.
 pub(super) fn convert(project: &Project, service: &Node, image: &str) -> Result<Option<Build>> {
     let Some(node) = service.get("build") else { return Ok(None) };
     let given = node.text_of("context");
@@ -61,7 +63,7 @@ pub(super) fn convert(project: &Project, service: &Node, image: &str) -> Result<
     }
     let platforms = list(node.get("platforms"));
     let remote = is_remote(&context);
-    // The path is seen from the context, unless it leads elsewhere by itself.
+    // A relative Dockerfile path is relative to the context.
     let dockerfile = if dockerfile.is_empty() || remote {
         dockerfile
     } else {
@@ -96,8 +98,10 @@ pub(super) fn convert(project: &Project, service: &Node, image: &str) -> Result<
     }))
 }
 
+/// Converts a build's secrets to `--secret` values.
+///
 /// # Errors
-/// A secret that nobody defines, or that is neither a file nor a variable.
+/// A secret is undefined, or comes from neither a file nor an environment variable.
 fn secrets(project: &Project, build: &Node) -> Result<Vec<String>> {
     let mut all = Vec::new();
     for reference in build.get("secrets").map_or(&[][..], Node::items) {
@@ -117,7 +121,7 @@ fn secrets(project: &Project, build: &Node) -> Result<Vec<String>> {
     Ok(all)
 }
 
-/// `default`, or an id with the socket or key that it stands for.
+/// Converts `build.ssh` to `--ssh` values: `default`, or an ID with its socket or key path.
 fn agents(build: &Node) -> Vec<String> {
     let one = |(id, path): (&String, &Node)| match path.as_text().filter(|path| !path.is_empty()) {
         Some(path) => format!("{id}={path}"),
@@ -145,7 +149,7 @@ fn named_contexts(node: &Node) -> (Vec<String>, Vec<(String, String)>) {
     (named, from_services)
 }
 
-/// `KEY=value`; a key alone takes its value from outside.
+/// Converts a mapping to `KEY=value` strings. A bare key takes its value from the project's environment.
 pub(super) fn words(project: &Project, node: Option<&Node>) -> Vec<String> {
     let line = |(name, value): (&String, &Node)| match value.as_text().or_else(|| project.variable(name).cloned()) {
         Some(text) => format!("{name}={text}"),

@@ -1,4 +1,4 @@
-//! The body of `/containers/create`.
+//! Builds the body of `/containers/create` for a service.
 
 use super::{files, host, mounts, networks, seconds};
 use crate::convert::service::environment;
@@ -14,9 +14,9 @@ use serde_json::{Map, Value as Json};
 use skep_json::json;
 use std::fmt;
 
-/// Ports that one service may expose.
+/// Maximum number of ports that one service may expose.
 const EXPOSED_MAX: u32 = 65_536;
-/// Permissions of a placed file where none are given.
+/// The default mode of a file that is copied into a container.
 const MODE_DEFAULT: u32 = 0o444;
 
 /// A file to put into a container before it starts.
@@ -30,15 +30,17 @@ pub struct PlacedFile {
     pub content: Vec<u8>,
 }
 
-/// The content may be a secret.
+/// Omits the content, which may be a secret.
 impl fmt::Debug for PlacedFile {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("PlacedFile").field("path", &self.path).finish_non_exhaustive()
     }
 }
 
+/// Builds the create request for a service's containers.
+///
 /// # Errors
-/// Values that make no sense, files that cannot be read.
+/// A value is invalid, or a file cannot be read.
 pub(super) fn body(
     project: &Project,
     key: &str,
@@ -67,7 +69,7 @@ pub(super) fn body(
         "HostConfig": host::config(node, network_mode, ports, mounts, project.folder(), files)?,
         "NetworkingConfig": {"EndpointsConfig": endpoints},
     });
-    // An empty list resets what the image says.
+    // An empty list resets the image's value.
     for (name, field) in [("command", "Cmd"), ("entrypoint", "Entrypoint")] {
         set(&mut body, field, node.get(name).map(|words| list(Some(words)).into()));
     }
@@ -78,15 +80,15 @@ pub(super) fn body(
     Ok(body)
 }
 
-/// A name without a value anywhere is no variable.
+/// Returns the service's environment, dropping names that have no value.
 fn variables(node: &Node) -> Vec<String> {
     environment(node).into_iter().filter(|line| line.contains('=')).collect()
 }
 
-/// Ports and ranges of them, each with its protocol.
+/// Converts `expose` to the API's `ExposedPorts`, expanding ranges.
 ///
 /// # Errors
-/// Not a port, or too many.
+/// A port is invalid, or there are too many.
 fn expose(node: &Node) -> Result<Map<String, Json>> {
     let mut all = Map::new();
     let mut count = 0;
@@ -105,10 +107,10 @@ fn expose(node: &Node) -> Result<Map<String, Json>> {
     Ok(all)
 }
 
-/// Secrets and configs whose content the project holds itself.
+/// Returns the secrets and configs with inline or environment-sourced content, which are copied into containers.
 ///
 /// # Errors
-/// One that is not defined or has no content, or an owner that is no number.
+/// One is undefined or has no content, or its owner is not numeric.
 pub(super) fn placed_files(project: &Project, node: &Node) -> Result<Vec<PlacedFile>> {
     let mut placed = Vec::new();
     for section in ["secrets", "configs"] {

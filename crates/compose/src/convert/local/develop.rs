@@ -1,4 +1,4 @@
-//! Actions in running containers: hooks, and rules of `develop.watch`.
+//! Converts lifecycle hooks and `develop.watch` rules.
 
 use super::build::words;
 use crate::convert::list;
@@ -14,18 +14,18 @@ pub struct Hook {
     pub user: String,
     pub privileged: bool,
     pub working_dir: String,
-    /// `KEY=value`
+    /// Environment variables as `KEY=value`.
     pub environment: Vec<String>,
 }
 
 /// The action that a file change triggers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Action {
-    /// Copies them into the containers.
+    /// Copies the changed files into the containers.
     Sync,
-    /// Copies them, then restarts the containers.
+    /// Copies the changed files, then restarts the containers.
     SyncRestart,
-    /// Copies them, then runs `Watch::exec` in the containers.
+    /// Copies the changed files, then runs `Watch::exec` in the containers.
     SyncExec,
     Restart,
     /// Builds the image and replaces the containers.
@@ -35,24 +35,24 @@ pub enum Action {
 /// One rule of `develop.watch`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Watch {
-    /// Absolute path of the file or folder.
+    /// The absolute path of the watched file or directory.
     pub path: PathBuf,
     pub action: Action,
-    /// Where it is in the containers; empty for actions that copy nothing.
+    /// The destination path in the containers. Empty for actions that copy nothing.
     pub target: String,
-    /// Patterns like those of .dockerignore, below `path`.
+    /// Patterns to ignore, in .dockerignore syntax and relative to `path`.
     pub ignore: Vec<String>,
-    /// If there are any, only what matches one counts.
+    /// If not empty, only files that match one of these patterns are watched.
     pub include: Vec<String>,
     pub exec: Option<Hook>,
-    /// Copies all of `path` when watching begins.
+    /// Whether to copy all of `path` when watching starts.
     pub initial_sync: bool,
 }
 
-/// Hooks below a key, in their order.
+/// Converts the hooks listed under `key`, in order.
 ///
 /// # Errors
-/// One without a command.
+/// A hook has no command.
 pub(super) fn hooks(project: &Project, service: &Node, key: &str) -> Result<Vec<Hook>> {
     service.get(key).map_or(&[][..], Node::items).iter().map(|node| hook(project, node)).collect()
 }
@@ -71,8 +71,10 @@ fn hook(project: &Project, node: &Node) -> Result<Hook> {
     })
 }
 
+/// Converts a service's `develop.watch` rules.
+///
 /// # Errors
-/// A rule without a path, with an unknown action, or without what its action needs.
+/// A rule has no path, has an unknown action, or lacks a field that its action needs.
 pub(super) fn watch(project: &Project, service: &Node) -> Result<Vec<Watch>> {
     let rules = service.get("develop").and_then(|develop| develop.get("watch"));
     rules.map_or(&[][..], Node::items).iter().map(|node| rule(project, node)).collect()

@@ -1,4 +1,4 @@
-//! The body's `HostConfig`: limits, privileges, namespaces, ports.
+//! Builds a container's `HostConfig`: limits, privileges, namespaces and ports.
 
 use super::mounts::Mounts;
 use crate::convert::service::{number, ulimits};
@@ -13,16 +13,18 @@ use skep_json::json;
 use std::collections::BTreeMap;
 use std::path::Path;
 
-/// Bytes of a seccomp profile.
+/// Maximum size of a seccomp profile in bytes.
 const PROFILE_BYTES_MAX: usize = 1 << 20;
-/// `Count` that stands for all devices there are.
+/// The `Count` value that requests all devices.
 const ALL_DEVICES: i64 = -1;
 
-/// `80/tcp` with the addresses and ports it is reached at.
+/// Host bindings by container port, such as `80/tcp`.
 pub(super) type Ports = BTreeMap<String, Vec<Json>>;
 
+/// Converts a service's `ports` to port bindings.
+///
 /// # Errors
-/// Not a port, or a protocol that is not known.
+/// A port or protocol is invalid.
 pub(super) fn ports(node: &Node) -> Result<Ports> {
     let mut all = Ports::new();
     for port in node.get("ports").map_or(&[][..], Node::items) {
@@ -41,8 +43,10 @@ pub(super) fn ports(node: &Node) -> Result<Ports> {
     Ok(all)
 }
 
+/// Builds the `HostConfig` for a service's containers.
+///
 /// # Errors
-/// Values that make no sense, a profile that cannot be read.
+/// A value is invalid, or a seccomp profile cannot be read.
 pub(super) fn config(
     node: &Node,
     network_mode: String,
@@ -100,7 +104,7 @@ pub(super) fn config(
     Ok(host)
 }
 
-/// `blkio_config`: rates of devices.
+/// Converts `blkio_config`: the block IO weight and device rate limits.
 fn input_and_output(node: &Node, host: &mut Json) -> Result<()> {
     let Some(wish) = node.get("blkio_config") else { return Ok(()) };
     set(host, "BlkioWeight", wish.get("weight").map(Node::as_count).transpose()?.map(Json::from));
@@ -130,11 +134,11 @@ fn first(node: &Node, keys: &[&str]) -> String {
 fn limits(node: &Node, host: &mut Json) -> Result<()> {
     let group = |name: &str| node.get("deploy").and_then(|plan| plan.get("resources")).and_then(|all| all.get(name));
     let (limits, reservations) = (group("limits"), group("reservations"));
-    // The plan's word counts before the older key's.
+    // The value under `deploy` takes precedence over the legacy key.
     let pick = |group: Option<&Node>, key: &str, older: &str| {
         group.and_then(|group| group.get(key)).or_else(|| node.get(older)).cloned()
     };
-    // No limit may be written as one.
+    // -1 means unlimited.
     let is_limit = |value: &Node| value.as_text().is_none_or(|text| text != "-1");
     let bytes = |value: Option<Node>| value.filter(is_limit).as_ref().map(units::bytes).transpose();
     let int = |key: &str| node.get(key).map(Node::as_int).transpose();
@@ -163,7 +167,7 @@ fn limits(node: &Node, host: &mut Json) -> Result<()> {
     Ok(())
 }
 
-/// A plain number is microseconds; everything else a duration.
+/// Parses a duration into microseconds. A plain number is already in microseconds.
 fn microseconds(node: &Node) -> Result<i64> {
     node.as_int().or_else(|_| units::duration_ns(node).map(|ns| ns / 1000))
 }
@@ -185,7 +189,7 @@ fn restart(node: &Node) -> Result<Json> {
         (None, None) => return Ok(json!({"Name": "no"})),
     };
     Ok(match word.as_str() {
-        // Some tools read an unquoted `no` as a truth value, and a variable may be empty.
+        // Some YAML tools turn an unquoted `no` into `false`, and a variable may be empty.
         "" | "no" | "none" | "false" => json!({"Name": "no"}),
         "any" | "always" => json!({"Name": "always"}),
         "unless-stopped" => json!({"Name": "unless-stopped"}),
@@ -197,7 +201,8 @@ fn restart(node: &Node) -> Result<Json> {
     })
 }
 
-/// A seccomp profile is sent by value, since the daemon may not see our files.
+/// Converts `security_opt`. A seccomp profile is read and sent inline, because the daemon may not have access to local
+/// files.
 fn security(node: &Node, folder: &Path, files: &dyn Files) -> Result<Vec<String>> {
     let mut all = Vec::new();
     for option in list(node.get("security_opt")) {
@@ -206,7 +211,7 @@ fn security(node: &Node, folder: &Path, files: &dyn Files) -> Result<Vec<String>
                 let profile = read_text(files, &folder.join(path), PROFILE_BYTES_MAX);
                 format!("seccomp={}", profile.map_err(|error| node.wrong(&format!("seccomp profile: {error}")))?)
             }
-            // The daemon knows the newer form only.
+            // The daemon only accepts the newer `name=value` form.
             Some((name, value)) => format!("{name}={value}"),
             None => option,
         });
@@ -225,7 +230,7 @@ fn devices(node: &Node) -> Vec<Json> {
     node.get("devices").map_or(&[][..], Node::items).iter().map(one).collect()
 }
 
-/// `gpus` and `deploy.resources.reservations.devices`.
+/// Converts `gpus` and `deploy.resources.reservations.devices` to device requests.
 fn device_requests(node: &Node) -> Result<Vec<Json>> {
     let reserved = node
         .get("deploy")

@@ -1,5 +1,5 @@
-//! A project as the containers, networks and volumes of one machine, named and shaped as
-//! `docker compose` names and shapes them.
+//! Converts a project to containers, networks and volumes on a single host, with the same names and settings as `docker
+//! compose`.
 
 mod build;
 mod container;
@@ -25,75 +25,75 @@ use serde_json::Value as Json;
 use skep_json::json;
 use std::collections::BTreeMap;
 
-/// Everything that a project consists of.
+/// The networks, volumes and services of a single-host project.
 #[derive(Debug)]
 pub struct Local {
     pub name: String,
-    /// Only those that a service uses.
+    /// The networks that at least one service uses.
     pub networks: Vec<LocalNetwork>,
-    /// Only those that a service uses.
+    /// The volumes that at least one service uses.
     pub volumes: Vec<LocalVolume>,
-    /// Each after those it depends on.
+    /// The services in dependency order.
     pub services: Vec<LocalService>,
 }
 
-/// A network to make, or one that must be there.
+/// A network to create, or an external one that must exist.
 #[derive(Debug, Clone)]
 pub struct LocalNetwork {
-    /// Its key in the file.
+    /// The network's key in the compose file.
     pub key: String,
     pub name: String,
-    /// Body of `/networks/create`; `None` for an external one.
+    /// The body of `/networks/create`, or `None` for an external network.
     pub body: Option<Json>,
 }
 
-/// A volume to make, or one that must be there.
+/// A volume to create, or an external one that must exist.
 #[derive(Debug, Clone)]
 pub struct LocalVolume {
-    /// Its key in the file.
+    /// The volume's key in the compose file.
     pub key: String,
     pub name: String,
-    /// Body of `/volumes/create`; `None` for an external one.
+    /// The body of `/volumes/create`, or `None` for an external volume.
     pub body: Option<Json>,
 }
 
-/// A service and its containers' body. Not `Debug` in full: the body may hold secrets.
+/// A service of a single-host project. Its `Debug` output omits the create request, which may contain secrets.
 #[derive(Clone, Default)]
 pub struct LocalService {
-    /// Its key in the file.
+    /// The service's key in the compose file.
     pub key: String,
-    /// As the file names it, else made of the project's name and the key.
+    /// The image name from the file, or else one derived from the project name and the service key.
     pub image: String,
     pub build: Option<Build>,
-    /// As it is written: `always`, `missing`, `never`, `build`, `daily`, `every_12h` and others, or empty.
+    /// The pull policy as written, such as `always`, `missing`, `never`, `build`, `daily` or `every_12h`. May be empty.
     pub pull_policy: String,
     pub platform: String,
-    /// How many containers.
+    /// The number of containers.
     pub scale: u64,
-    /// The one container's name, where the file gives it.
+    /// The fixed name of the service's single container, if the file sets one.
     pub container_name: Option<String>,
-    /// Body of `/containers/create` without the project's labels. Spaces shared with another
-    /// service read `service:KEY`, and `VolumesFrom` names keys; both are still to be
-    /// replaced by ids.
+    /// The body of `/containers/create`, without the project labels. Shared namespaces (`service:KEY`) and
+    /// `VolumesFrom` still refer to service keys, which must be replaced by container IDs.
     pub body: Json,
     pub depends_on: Vec<Dependency>,
     pub has_health_check: bool,
-    /// Files whose content is part of the project; put into each container before it starts.
+    /// Files with content from the project, copied into each container before it starts.
     pub files: Vec<PlacedFile>,
-    /// Whether `up` shows its output.
+    /// Whether `up` shows the service's output.
     pub attach: bool,
-    /// The service as the files define it, in one canonical text: another text is another service.
+    /// The service's definition in canonical form. If this text changes, the service has changed.
     pub definition: String,
-    /// The same with its values as they are written, by which containers of the first releases are known.
+    /// The definition with values as written rather than normalized, used to recognize containers from skep's first
+    /// releases.
     pub written_definition: String,
-    /// Why it can be neither made nor built, while its project can be listed, stopped and removed. Then
-    /// `body` is null.
+    /// The reason why the service can be neither created nor built, in which case `body` is null. Its project can still
+    /// be listed, stopped and removed.
     pub refused: Option<String>,
-    /// Run in each container after its start, one after the other.
+    /// Hooks that run in order in each container after it starts.
     pub post_start: Vec<Hook>,
-    /// Run in each container before it is stopped.
+    /// Hooks that run in each container before it is stopped.
     pub pre_stop: Vec<Hook>,
-    /// `develop.watch`: what to do when files change.
+    /// The `develop.watch` rules for reacting to file changes.
     pub watch: Vec<Watch>,
 }
 
@@ -103,18 +103,18 @@ impl std::fmt::Debug for LocalService {
     }
 }
 
-/// Keys that say how containers are made, not what they are.
+/// Service keys that affect how containers are managed but not their configuration.
 const NOT_DEFINING: [&str; 9] =
     ["attach", "build", "depends_on", "deploy", "develop", "profiles", "pull_policy", "pull_refresh_after", "scale"];
 
 impl Project {
-    /// Services that cannot be made say so in [`LocalService::refused`].
+    /// Converts the project for a single host. Services that cannot be created are marked by [`LocalService::refused`].
     ///
     /// # Errors
-    /// Services that wait for each other in a circle.
+    /// The services have a dependency cycle.
     pub fn to_local(&self, files: &dyn Files) -> Result<Local> {
         let services = order::names(self)?.iter().map(|key| convert(self, key, files)).collect();
-        // What makes no sense is said by the services that use it.
+        // Invalid networks and volumes are reported by the services that use them.
         let (mut networks, mut volumes) = (BTreeMap::new(), BTreeMap::new());
         for (_, service) in self.section("services") {
             let joined =
@@ -128,7 +128,7 @@ impl Project {
     }
 }
 
-/// A service, or as much of it as `ps`, `stop` and `down` need and the reason why it cannot be made.
+/// Converts a service. If it is invalid, returns what `ps`, `stop` and `down` need, along with the reason.
 fn convert(project: &Project, key: &str, files: &dyn Files) -> LocalService {
     let nothing = Node::new(&project.root().at, Value::Null);
     let node = project.object("services", key).unwrap_or(&nothing);
@@ -155,8 +155,10 @@ fn convert(project: &Project, key: &str, files: &dyn Files) -> LocalService {
     service
 }
 
+/// Validates a service and fills in its remaining fields.
+///
 /// # Errors
-/// A setting is invalid or unsupported, or names something undefined.
+/// A setting is invalid or unsupported, or refers to something undefined.
 fn fill(project: &Project, node: &Node, files: &dyn Files, service: &mut LocalService) -> Result<()> {
     scale(node)?;
     build::convert(project, node, &service.image)?;
@@ -194,10 +196,10 @@ fn fill(project: &Project, node: &Node, files: &dyn Files, service: &mut LocalSe
     Ok(())
 }
 
-/// Converts a health check; a disabled one may still have a test.
+/// Converts a health check. A disabled check may still specify a test.
 ///
 /// # Errors
-/// Values that make no sense.
+/// A value is invalid.
 fn health_check(node: &Node) -> Result<Json> {
     let test = list(node.get("test"));
     if node.flag("disable")? || test.first().is_some_and(|word| word == "NONE") {
@@ -209,8 +211,10 @@ fn health_check(node: &Node) -> Result<Json> {
     service::health_check(node)
 }
 
+/// Validates a service's `pull_policy`.
+///
 /// # Errors
-/// None of the specification's words.
+/// The policy is not in the Compose specification.
 fn pull_policy(node: &Node) -> Result<()> {
     let Some(given) = node.get("pull_policy") else { return Ok(()) };
     let word = given.as_text().unwrap_or_default();
@@ -234,7 +238,7 @@ fn defining(node: &Node) -> Json {
     let mut json = node.to_json();
     if let Some(object) = json.as_object_mut() {
         object.retain(|key, _| !NOT_DEFINING.contains(&key.as_str()) && !key.starts_with("x-"));
-        // Of the plan only limits and restarts reach a container.
+        // Only the resources and the restart policy under `deploy` affect a container.
         for key in ["resources", "restart_policy"] {
             if let Some(part) = node.get("deploy").and_then(|plan| plan.get(key)) {
                 object.insert(format!("deploy.{key}"), part.to_json());
@@ -244,21 +248,21 @@ fn defining(node: &Node) -> Json {
     json
 }
 
-/// One text for it, however the values are written. Which networks and volumes its keys stand for is seen in what is
-/// there.
+/// Serializes a service's definition canonically, regardless of how its values are written. Which networks and volumes
+/// its keys refer to is compared separately, against the existing containers.
 fn definition(node: &Node) -> String {
     let mut node = node.clone();
     typed::settle(&mut node, &Shape::Table(SERVICE));
     defining(&node).to_string()
 }
 
-/// The name of a network or volume: its own, or the key behind the project's name.
+/// Returns the name of a network or volume: its explicit name, or else `PROJECT_KEY`.
 fn name_of(project: &Project, node: Option<&Node>, key: &str) -> String {
     let given = node.map(|node| node.text_of("name")).unwrap_or_default();
     if given.is_empty() { format!("{}_{key}", project.name()) } else { given }
 }
 
-/// Whole seconds, at least one where any time is given.
+/// Parses a duration into seconds, rounding up.
 fn seconds(node: &Node) -> Result<i64> {
     Ok((units::duration_ns(node)? + 999_999_999) / 1_000_000_000)
 }

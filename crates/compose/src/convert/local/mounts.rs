@@ -1,4 +1,4 @@
-//! Volumes of a project, and mounts of its containers.
+//! Converts a project's volumes and its containers' mounts.
 
 use super::{LocalVolume, name_of};
 use crate::convert::{list, set, texts};
@@ -9,7 +9,7 @@ use crate::units;
 use serde_json::{Map, Value as Json};
 use skep_json::json;
 
-/// Folder in which secrets appear.
+/// The directory in which secrets are mounted.
 const SECRETS: &str = "/run/secrets";
 
 /// Keys of the volumes that a service uses.
@@ -18,10 +18,10 @@ pub(super) fn sources(service: &Node) -> impl Iterator<Item = String> {
     mounts.filter(|node| is_volume(node)).map(|node| node.text_of("source")).filter(|key| !key.is_empty())
 }
 
-/// A volume that something at `user` uses.
+/// Converts the volume `key`. `user` is the node that refers to it, for error positions.
 ///
 /// # Errors
-/// Nobody defines it, or values of the wrong kind.
+/// The volume is undefined, or a value has the wrong type.
 pub(super) fn volume(project: &Project, key: &str, user: &Node) -> Result<LocalVolume> {
     let node = project.defined("volumes", key, user)?;
     let driver = node.map(|node| node.text_of("driver")).unwrap_or_default();
@@ -42,14 +42,16 @@ fn is_volume(node: &Node) -> bool {
 /// A container's mounts, in the API's three forms.
 #[derive(Debug, Default)]
 pub(super) struct Mounts {
-    /// `source:target:options`
+    /// Short-form mounts as `source:target:options`.
     pub(super) binds: Vec<String>,
     pub(super) mounts: Vec<Json>,
     pub(super) tmpfs: Map<String, Json>,
 }
 
+/// Converts a service's mounts.
+///
 /// # Errors
-/// A volume that is not defined, options of another kind of mount.
+/// A volume is undefined, or a mount has options for another mount type.
 pub(super) fn convert(project: &Project, service: &Node) -> Result<Mounts> {
     let mut all = Mounts::default();
     for text in list(service.get("tmpfs")) {
@@ -157,7 +159,7 @@ fn mount(kind: &str, source: &str, target: &str, read_only: bool, field: &str, o
     wire
 }
 
-/// A secret or config that is a file of this machine is mounted; others are put in later.
+/// Returns the bind mount for a file-based secret or config. Returns `None` for the others, which are copied in later.
 fn file(project: &Project, section: &str, folder: &str, node: &Node) -> Result<Option<Json>> {
     let (source, Some(defined)) = referenced(project, section, node)? else { return Ok(None) };
     if defined.flag("external")? {
@@ -183,14 +185,14 @@ pub(super) fn referenced<'p>(project: &'p Project, section: &str, node: &Node) -
     Ok((source, defined))
 }
 
-/// Where the file appears: names without a folder are below `folder`.
+/// Returns the container path of a secret or config. Relative targets are placed under `folder`.
 pub(super) fn target(node: &Node, source: &str, folder: &str) -> String {
     let given = node.text_of("target");
     let name = if given.is_empty() { source } else { &given };
     if name.starts_with('/') { name.to_owned() } else { format!("{folder}/{name}") }
 }
 
-/// Folder of a section's files.
+/// Returns the default container directory for secrets or configs.
 pub(super) fn folder(section: &str) -> &'static str {
     if section == "secrets" { SECRETS } else { "" }
 }

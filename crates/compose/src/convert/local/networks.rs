@@ -8,15 +8,15 @@ use crate::tree::Node;
 use serde_json::{Map, Value as Json};
 use skep_json::json;
 
-/// The network of services that name none.
+/// The network for services that specify none.
 pub(super) const DEFAULT: &str = "default";
-/// Driver of networks that name none.
+/// The default network driver.
 const DRIVER: &str = "bridge";
 
-/// A network that the service `user` joins.
+/// Converts the network `key`, which the service `user` joins.
 ///
 /// # Errors
-/// Nobody defines it, or values that make no sense.
+/// The network is undefined, or a value is invalid.
 pub(super) fn network(project: &Project, key: &str, user: &Node) -> Result<LocalNetwork> {
     let node = if key == DEFAULT { project.object("networks", key) } else { project.defined("networks", key, user)? };
     let external = node.map_or(Ok(false), |node| node.flag("external"))?;
@@ -42,7 +42,7 @@ fn body(node: Option<&Node>) -> Result<Json> {
     Ok(body)
 }
 
-/// Keys of the networks a service joins; none where it shares or shuns all networks.
+/// Returns the keys of the networks that a service joins. Empty if it sets `network_mode`.
 pub(super) fn names(service: &Node) -> Vec<String> {
     if service.get("network_mode").is_some() {
         return Vec::new();
@@ -54,10 +54,10 @@ pub(super) fn names(service: &Node) -> Vec<String> {
     if named.is_empty() { vec![DEFAULT.to_owned()] } else { named }
 }
 
-/// `NetworkMode` and the endpoints of a service's containers, by the networks' names.
+/// Returns a service's `NetworkMode` and its endpoints by network name.
 ///
 /// # Errors
-/// A network that is not defined, or both `networks` and `network_mode`.
+/// A network is undefined, or both `networks` and `network_mode` are set.
 pub(super) fn endpoints(project: &Project, key: &str, service: &Node) -> Result<(String, Map<String, Json>)> {
     if let Some(mode) = service.get("network_mode") {
         if service.get("networks").is_some() {
@@ -65,7 +65,7 @@ pub(super) fn endpoints(project: &Project, key: &str, service: &Node) -> Result<
             return Err(mode.wrong(&format!("{message}: take one of them away")));
         }
         let mode = mode.as_text().unwrap_or_default();
-        // Only this network of all that a mode may name has links.
+        // Of all network modes, only `bridge` supports links.
         let links = list(service.get("external_links").filter(|_| mode == "bridge"));
         let endpoint = (!links.is_empty()).then(|| (mode.clone(), json!({ "Links": links })));
         return Ok((mode, endpoint.into_iter().collect()));

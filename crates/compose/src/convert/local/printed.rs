@@ -1,4 +1,4 @@
-//! A project as `config` prints it: a compose file that reads back as the same project, here and elsewhere.
+//! Renders a project for `compose config`, as a compose file that skep and other tools read back as the same project.
 
 use super::{mounts, name_of, networks};
 use crate::project::{Condition, Project};
@@ -8,17 +8,17 @@ use crate::{emit, typed};
 use serde_json::Value as Json;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Sections of what services use.
+/// The top-level sections of objects that services refer to.
 const OBJECTS: [&str; 4] = ["networks", "volumes", "secrets", "configs"];
 
 impl Project {
-    /// The merged project with its name, and all that is implied written out, as a compose file.
+    /// Renders the merged project as a compose file, with its name and all defaults made explicit.
     #[must_use]
     pub fn to_local_yaml(&self) -> String {
         emit::yaml(&self.explicit())
     }
 
-    /// The same as JSON.
+    /// Renders the merged project as JSON, with its name and all defaults made explicit.
     #[must_use]
     pub fn to_local_json(&self) -> Json {
         self.explicit().to_json()
@@ -43,7 +43,7 @@ impl Project {
                 objects.node.value = Value::Map(Map::new());
             }
             let Some(objects) = objects.node.map_mut() else { continue };
-            // Without values for its variables a service does not say what it uses.
+            // Without interpolation it is unknown which objects are used, so keep them all.
             objects.retain(|key, _| names.contains(key) || !self.is_interpolated());
             if names.contains(networks::DEFAULT) && section == "networks" {
                 objects.entry(networks::DEFAULT.into()).or_insert_with(|| entry(Value::Map(Map::new())));
@@ -63,7 +63,7 @@ impl Project {
         root
     }
 
-    /// Writes out the default network, and what the service waits for without saying so.
+    /// Makes a service's defaults explicit, such as the default network and implicit dependencies.
     fn complete(&self, key: &str, service: &mut Node) {
         let at = service.at.clone();
         let entry = |value: Value| Entry { key_at: at.clone(), node: Node::new(&at, value) };
