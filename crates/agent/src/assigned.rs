@@ -1,4 +1,4 @@
-//! The set of things a manager wants of this node, and how messages change it.
+//! The node's current assignments, and how assignment messages update them.
 
 use crate::contents::{Kind as ContentKind, Named};
 use crate::files::Dependencies;
@@ -13,7 +13,7 @@ use skep_proto::dispatcher::{AssignmentChange, AssignmentsMessage};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Why a message was not taken. The session reconnects and gets a complete set.
+/// Why an assignments message was rejected. The session then reconnects to get a complete set.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Refused {
     #[error("assignments apply to generation {applies_to}, but this node is at {generation}")]
@@ -28,22 +28,22 @@ pub(crate) enum Refused {
     Decode(#[from] DecodeError),
 }
 
-/// All that is assigned to this node.
+/// Everything that is assigned to this node.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct AssignedSet {
     generation: u64,
-    /// A complete set has arrived since the start.
+    /// Whether a complete set has been received since startup.
     complete: bool,
     pub(crate) tasks: BTreeMap<String, Arc<Task>>,
     pub(crate) dependencies: Dependencies,
-    /// Secrets and configs that come by themselves.
+    /// Secrets and configs that are assigned by id and version only; their content is fetched separately.
     pub(crate) named: Named,
     pub(crate) network: Option<ClusterNetState>,
     pub(crate) proxy: Arc<ProxyTable>,
 }
 
 impl AssignedSet {
-    /// The newest message that was taken.
+    /// Returns the generation of the last message applied.
     pub(crate) fn generation(&self) -> u64 {
         self.generation
     }
@@ -52,7 +52,7 @@ impl AssignedSet {
         self.complete
     }
 
-    /// Takes a message, or leaves the set as it was.
+    /// Applies a message. On error, the set is unchanged.
     pub(crate) fn apply(&mut self, message: &AssignmentsMessage) -> Result<(), Refused> {
         let kind = Kind::try_from(message.kind).map_err(|_| Refused::Malformed("unknown kind"))?;
         if message.results_in < self.generation {
@@ -69,7 +69,7 @@ impl AssignedSet {
             next.change(change)?;
         }
         next.generation = message.results_in;
-        // A manager that sends no network state in a complete set says nothing of it.
+        // A complete set without network state leaves the previous network state in place.
         if next.network.is_none() {
             next.network = self.network.take();
         }

@@ -1,7 +1,7 @@
-//! Attachments to the swarm's networks of containers that belong to no task.
+//! Attachments of standalone containers to swarm networks.
 //!
-//! An attachment is asked for before its container is made, and is kept while there is a container
-//! that has it. The managers are told what this node wants, all of it, whenever that changes.
+//! An attachment is requested before its container is created, and kept while a container uses it. The node sends the
+//! managers its full list of requests whenever the list changes.
 
 use crate::executor::Executor;
 use crate::network::NetworkKeeper;
@@ -15,9 +15,9 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{broadcast, watch};
 
-/// How long managers may take to give an attachment.
+/// Timeout for the managers to grant an attachment.
 const ANSWER_WAIT_MAX: Duration = Duration::from_secs(10);
-/// Between two questions about what cannot be given yet.
+/// Delay before retrying a request that cannot be granted yet.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 type Wishes = BTreeMap<AttachmentId, AttachmentWish>;
@@ -27,14 +27,14 @@ type Wishes = BTreeMap<AttachmentId, AttachmentWish>;
 pub struct Attachments {
     executor: Arc<dyn Executor>,
     network: Arc<NetworkKeeper>,
-    /// Wishes for containers that are being created.
+    /// Requests for containers that are being created.
     pending: Arc<watch::Sender<Wishes>>,
-    /// The managers' last answer.
+    /// The managers' most recent response.
     attached: Arc<watch::Sender<GrantedAttachments>>,
 }
 
-/// An attachment to a network that is on this node. When this is dropped it is given back, unless a
-/// container has it by then.
+/// An attachment to a network that is set up on this node. Dropping it releases the attachment, unless a container uses
+/// it by then.
 pub struct Attachment {
     pub id: AttachmentId,
     pub network: NetworkId,
@@ -53,11 +53,11 @@ impl Attachments {
         Self { executor, network, pending: Arc::default(), attached: Arc::default() }
     }
 
-    /// Gets one for a container that is about to be made.
+    /// Requests an attachment for a container that is about to be created.
     ///
     /// # Errors
-    /// There is no such network, it is not open to containers, or it has no such address;
-    /// `Unavailable` when no manager answers.
+    /// The network does not exist, is not attachable, or does not have the requested address. `Unavailable` if no
+    /// manager responds.
     pub async fn request(&self, wish: AttachmentWish) -> Result<Attachment> {
         let id = AttachmentId(swarm_id(rand::random()));
         let mut attached = self.attached.subscribe();
@@ -68,7 +68,7 @@ impl Attachments {
         let answer = attached.wait_for(|attached| {
             attached.attachments.contains_key(&id) || attached.refused.get(&id).is_some_and(is_final)
         });
-        // In time or not: what was said last counts.
+        // Use the latest response, whether or not the wait timed out.
         let _ = tokio::time::timeout(ANSWER_WAIT_MAX, answer).await;
         let last = self.attached.borrow().clone();
         let attachment = last.attachments.get(&id).cloned().ok_or_else(|| {
@@ -80,15 +80,15 @@ impl Attachments {
         Ok(given)
     }
 
-    /// All that this node wants.
+    /// Returns all attachments that this node currently needs.
     pub(crate) fn wishes(&self) -> Wishes {
-        // Those that are being made first: in between a container may have taken its attachment over.
+        // Read the pending ones first: a container may take over its attachment between the two reads.
         let mut wishes = self.pending.borrow().clone();
         wishes.extend(self.executor.attachments());
         wishes
     }
 
-    /// Notes an answer of the managers.
+    /// Records a response from the managers.
     pub(crate) fn note(&self, attached: GrantedAttachments) {
         for (id, error) in &attached.refused {
             tracing::debug!(attachment = %id, %error, "a container is not attached to its network");
@@ -96,20 +96,20 @@ impl Attachments {
         self.attached.send_replace(attached);
     }
 
-    /// Tells when the wishes may have changed since this was called.
+    /// Subscribes to changes of the attachments that this node needs.
     pub(crate) fn changes(&self) -> Changes {
         Changes { pending: self.pending.subscribe(), events: self.executor.container_events() }
     }
 }
 
-/// See [`Attachments::changes`].
+/// A subscription returned by [`Attachments::changes`].
 pub(crate) struct Changes {
     pending: watch::Receiver<Wishes>,
     events: Option<broadcast::Receiver<Event>>,
 }
 
 impl Changes {
-    /// Returns after the next change, and soon if there is something to ask again.
+    /// Waits for the next change. If `ask_again` is set, waits no longer than the retry delay.
     pub(crate) async fn next(&mut self, ask_again: bool) {
         let pause = if ask_again { RETRY_DELAY } else { Duration::MAX };
         tokio::select! {
@@ -120,7 +120,7 @@ impl Changes {
     }
 }
 
-/// A container came, went, started, ended, got another name, or was connected or disconnected.
+/// Waits until a container is created, removed, started, renamed, connected or disconnected, or exits.
 async fn container_change(events: &mut Option<broadcast::Receiver<Event>>) {
     use broadcast::error::RecvError;
     let Some(events) = events else { return std::future::pending().await };

@@ -1,5 +1,4 @@
-//! Delays between attempts: doubling up to a limit, a random part of it, so that nodes
-//! that lost their manager together do not come back together.
+//! Exponential back-off with jitter, so that nodes that lose their manager together do not all reconnect at once.
 
 use rand::Rng;
 use skep_recurring::Backoff;
@@ -20,12 +19,12 @@ impl Default for JitteredBackoff {
 }
 
 impl JitteredBackoff {
-    /// The next delay, between half the ceiling and the ceiling.
+    /// Returns the next delay: a random value between half the current ceiling and the ceiling.
     pub(crate) fn next(&mut self, random: &mut impl Rng) -> Duration {
         self.ceiling.next_delay().mul_f64(random.random_range(0.5..=1.0))
     }
 
-    /// After a success.
+    /// Resets the delay after a success.
     pub(crate) fn reset(&mut self) {
         self.ceiling.reset();
     }

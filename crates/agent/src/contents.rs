@@ -1,5 +1,5 @@
-//! Large secrets and configs, which assignments only name. This node asks for each that it lacks, piece by
-//! piece, keeps what has come through all sessions, and goes on with all else meanwhile.
+//! Fetches large secrets and configs, which assignments reference by id only. Missing ones are downloaded in chunks in
+//! the background and cached across sessions.
 
 use crate::files::Dependencies;
 use skep_model::secret::{Config, Secret};
@@ -18,9 +18,9 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 use tonic::{Status, Streaming};
 
-/// The next piece has this long to come; the connection itself says sooner when it is broken.
+/// Timeout for each chunk. A broken connection is detected sooner by the transport.
 const PIECE_MAX: Duration = Duration::from_secs(30);
-/// A secret or config that claims to be larger is refused.
+/// Maximum accepted size of a secret or config.
 const CONTENT_BYTES_MAX: u64 = 16 * 1024 * 1024;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -31,7 +31,7 @@ pub(crate) enum Kind {
 
 pub(crate) type Key = (Kind, String);
 
-/// The secrets and configs that assignments name, with their versions.
+/// The secrets and configs that assignments reference, with their versions.
 pub(crate) type Named = BTreeMap<Key, u64>;
 
 #[derive(Debug, Clone)]
@@ -52,9 +52,9 @@ impl Object {
 #[derive(Debug, Default)]
 struct Known {
     named: Named,
-    /// One of a later version than was named is good too: the message that names it is on its way.
+    /// Fetched objects. A newer version than the referenced one is accepted, since the assignment for it is on its way.
     objects: BTreeMap<Key, Object>,
-    /// The managers had these no more when they were asked, which their next message says.
+    /// Objects that the managers no longer had when asked. Their next assignment will drop them.
     gone: BTreeSet<Key>,
 }
 
@@ -85,11 +85,11 @@ pub(crate) enum NotFetched {
     Malformed(#[from] DecodeError),
 }
 
-/// Handle to what is named and what has come; cheap to clone.
+/// Handle to the cache of referenced and fetched secrets and configs. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Contents {
     known: watch::Sender<Known>,
-    /// When a piece came last: the line works, however long an answer takes.
+    /// When the last chunk arrived. Shows that the connection is alive even if other responses are slow.
     arrival: watch::Sender<Instant>,
 }
 
@@ -100,7 +100,7 @@ impl Default for Contents {
 }
 
 impl Contents {
-    /// Assignments name these, and no others.
+    /// Replaces the set of referenced objects, dropping cached objects that are no longer referenced.
     pub(crate) fn want(&self, named: &Named) {
         self.known.send_if_modified(|known| {
             let is_new = known.named != *named;
@@ -113,7 +113,7 @@ impl Contents {
         });
     }
 
-    /// Adds what has come to what the assignments brought whole.
+    /// Adds the fetched objects to the dependencies that arrived inline with the assignments.
     pub(crate) fn add_to(&self, dependencies: &mut Dependencies) {
         let known = self.known.borrow();
         for (key, version) in &known.named {
@@ -125,13 +125,13 @@ impl Contents {
         }
     }
 
-    /// Waits until all has come that `task` uses.
+    /// Waits until all secrets and configs that `task` uses have been fetched.
     pub(crate) async fn wait_for(&self, task: &Task) {
-        // It fails only without a sender, and there is one here.
+        // This fails only if the sender is gone, and `self` holds one.
         let _ = self.known.subscribe().wait_for(|known| known.has_all_of(task)).await;
     }
 
-    /// Asks for one after the other of what is named and not here, for as long as the session lasts.
+    /// Fetches the missing objects one at a time, for as long as the session lasts.
     pub(crate) async fn fetch(
         &self,
         mut client: DispatcherClient<Channel>,
@@ -163,7 +163,7 @@ impl Contents {
         }
     }
 
-    /// `None`: the managers have it no more.
+    /// Fetches one object. Returns `None` if the managers no longer have it.
     async fn fetch_one(&self, call: &mut Call, key: &Key) -> Result<Option<Vec<u8>>, Status> {
         let mut bytes = Vec::new();
         loop {
@@ -182,8 +182,8 @@ impl Contents {
         }
     }
 
-    /// Waits for the answer to a call, or until nothing at all has come for `silence_max`: contents keep a
-    /// slow line busy, and answers wait behind them.
+    /// Awaits `call`, and returns `None` only after no chunk has arrived for `silence_max`. On a slow connection,
+    /// responses queue behind content downloads.
     pub(crate) async fn patiently<T>(&self, silence_max: Duration, call: impl Future<Output = T>) -> Option<T> {
         tokio::pin!(call);
         let begin = Instant::now();
@@ -198,7 +198,7 @@ impl Contents {
     }
 }
 
-/// Questions and answers of one session.
+/// A session's bidirectional stream for fetching contents.
 struct Call {
     session_id: String,
     requests: mpsc::Sender<ContentRequest>,
@@ -219,7 +219,7 @@ impl Call {
             Kind::Config => Wanted::Config(content),
         };
         let request = ContentRequest { session_id: self.session_id.clone(), wanted: Some(wanted), offset: has as u64 };
-        // A stream that was closed says why when it is read.
+        // If the stream is closed, the read below returns the reason.
         let _ = self.requests.send(request).await;
         let closed = || Status::unavailable("the manager sends no more secrets and configs");
         within(self.pieces.message()).await?.ok_or_else(closed)

@@ -12,10 +12,10 @@ use tonic::transport::Channel;
 pub(crate) trait Dial: Send + Sync + 'static {
     async fn dial(&self, address: &str) -> Result<Channel, Error>;
 
-    /// Adds to what the node tells of itself whom it trusts and who certified it.
+    /// Adds the node's trust roots and certificate issuer to its description.
     fn describe(&self, _description: &mut NodeDescription) {}
 
-    /// Changes when `describe` would say something else.
+    /// Returns a channel that is notified when the result of `describe` changes.
     fn changed(&self) -> Option<watch::Receiver<u64>> {
         None
     }

@@ -1,4 +1,4 @@
-//! Where decisions become containers: the seam between a task and the machine.
+//! The executor, which carries out task actions on this node's containers and network.
 
 use crate::images::Images;
 use crate::network_info::network_info;
@@ -50,20 +50,20 @@ pub enum Seen {
     Exited { container: TaskContainerStatus, cause: String },
 }
 
-/// Does to one task's container what the step machine says. Every call is idempotent, may
-/// be repeated after a restart of the daemon, and answers `Unavailable` for what may pass.
+/// Performs the actions chosen by the task state machine on a task's container. Every call is idempotent, may be
+/// repeated after a daemon restart, and returns `Unavailable` for transient errors.
 #[async_trait]
 pub trait Executor: Send + Sync + 'static {
-    /// Image and container are here afterwards. Cancelling gives up a pull.
+    /// Pulls the image and creates the container. Cancelling aborts a pull.
     async fn prepare(&self, task: &Task, files: Vec<InjectedFile>, cancel: &CancellationToken) -> Result<()>;
 
     /// Starts the container unless it was started before.
     async fn start(&self, task: &Task, files: Vec<InjectedFile>) -> Result<Started>;
 
-    /// Waits for what `until` names or anything worse. May be dropped at any time.
+    /// Waits for the condition `until`, or until the container becomes unhealthy or exits. Cancel-safe.
     async fn watch(&self, task: &Task, until: Until) -> Result<Seen>;
 
-    /// Stops with the task's grace period. `None`: there is no container.
+    /// Stops the container with the task's grace period. Returns `None` if there is no container.
     async fn stop(&self, task: &Task) -> Result<Option<TaskContainerStatus>>;
 
     /// Removes the container with its anonymous volumes, running or not.
@@ -72,27 +72,27 @@ pub trait Executor: Send + Sync + 'static {
     /// Tasks that have a container on this node.
     async fn tasks(&self) -> Result<BTreeSet<TaskId>>;
 
-    /// Makes this node's share of the swarm's networks so; answers once the kernel agrees.
+    /// Applies this node's swarm network state, and returns once the kernel matches it.
     async fn apply_network(&self, state: &ClusterNetState) -> Result<()>;
 
-    /// Removes all of it.
+    /// Removes all swarm network state from this node.
     async fn clear_network(&self) -> Result<()>;
 
-    /// Notes whether managers have been silent for a while: new names may be unknown here then.
+    /// Records whether the managers have been unreachable for a while, in which case new DNS names may be unknown here.
     async fn note_silence(&self, _managers_are_silent: bool) -> Result<()> {
         Ok(())
     }
 
-    /// Has the node's HTTPS proxy serve this table.
+    /// Sets the routing table for the node's HTTPS proxy.
     fn want_proxy(&self, _table: &Arc<ProxyTable>) {}
 
-    /// Sends an image to the node at the other end of a tunnel; the leader has checked that it may have it.
+    /// Sends an image to the node at the other end of a tunnel. The leader has already authorised the transfer.
     async fn send_image(&self, _granted: Granted<'_>, _receiver: NodeId, _tunnel: DuplexStream) {}
 
-    /// Does the executor's own lasting work, until it is dropped.
+    /// Runs the executor's background work until the future is dropped.
     async fn run(&self, _view: watch::Receiver<SwarmView>) {}
 
-    /// Attachments that containers of no task have.
+    /// Returns the network attachments of standalone containers.
     fn attachments(&self) -> BTreeMap<AttachmentId, AttachmentWish> {
         BTreeMap::new()
     }
@@ -113,7 +113,7 @@ pub struct EngineExecutor {
     engine: Engine,
     netd: NetdClient,
     node: NodeFacts,
-    /// Containers made by this process: their secrets are in the engine's memory.
+    /// Containers created by this process, whose secrets are therefore in the engine's memory.
     created: Mutex<BTreeSet<ContainerId>>,
     images: Images,
     proxy: ProxyKeeper,
@@ -126,8 +126,8 @@ impl EngineExecutor {
         Self { engine, netd, node, created: Mutex::default(), images, proxy, description: None }
     }
 
-    /// Makes it that of a member: it shares images with other nodes, listening on `address` while it sends one,
-    /// and gives tasks the access that `description` grants.
+    /// Configures the executor for a swarm member. It shares images with other nodes, listening on `address` while
+    /// sending one, and gives tasks the host access that `description` grants.
     #[must_use]
     pub fn in_swarm(
         mut self,
@@ -139,7 +139,7 @@ impl EngineExecutor {
         Self { description: Some(description), ..self }
     }
 
-    /// The task's container, whatever its name is by now.
+    /// Finds the task's container, even if it has been renamed.
     fn find_task(&self, task: &Task) -> Option<Arc<ContainerInfo>> {
         let named = self.engine.inspect(&task.container_name()).ok();
         named.filter(|info| task_of(info).as_ref() == Some(&task.id)).or_else(|| self.find(&task.id))
@@ -157,8 +157,8 @@ impl EngineExecutor {
         self.created.lock().unwrap_or_else(PoisonError::into_inner).contains(id)
     }
 
-    /// A container that never ran and that an earlier process made is useless, because its
-    /// secrets went with that process: it is made again.
+    /// Creates the task's container if needed. A container that an earlier daemon process created but never started is
+    /// recreated, because its secrets were lost with that process.
     async fn ensure_container(&self, task: &Task, files: Vec<InjectedFile>) -> Result<()> {
         if let Some(info) = self.find_task(task) {
             if was_started(&info) || self.is_created_here(&info.id) {
@@ -186,7 +186,7 @@ impl EngineExecutor {
         unless(removed, &[ErrorKind::NotFound])
     }
 
-    /// Refuses a task whose access this node's operator has not allowed, whatever the managers think.
+    /// Rejects a task that needs host access the node's operator has not allowed, regardless of the managers' decision.
     fn check_grants(&self, task: &Task) -> Result<()> {
         let granted = self.description.as_ref().map(|node| node.borrow().grants.clone()).unwrap_or_default();
         match task.spec.container.host_access.grants().difference(&granted).next() {
@@ -200,7 +200,7 @@ impl EngineExecutor {
     async fn check_volumes(&self, task: &Task) -> Result<()> {
         let checked = check_copies(task, |name| self.engine.volume_find(name));
         if let (Err(_), Some(sharing)) = (&checked, &self.images.sharing) {
-            // With this report the leader lets the next task wait.
+            // This report makes the leader hold back the next task.
             sharing.report_now().await;
         }
         checked
@@ -214,7 +214,7 @@ impl EngineExecutor {
         }
     }
 
-    /// Containers of no task stay when the node leaves its swarm, without the swarm's networks.
+    /// Disconnects standalone containers, which remain when the node leaves the swarm, from the swarm's networks.
     async fn disconnect_containers(&self) {
         for info in self.engine.list() {
             for leg in legs_with_attachment(&info) {
@@ -226,7 +226,7 @@ impl EngineExecutor {
         }
     }
 
-    /// Makes the engine know the swarm's networks of this node, and no others.
+    /// Syncs the engine's list of swarm networks with `state`.
     async fn adopt_networks(&self, state: &ClusterNetState) {
         let wanted: BTreeMap<NetworkId, NetworkInfo> = state
             .networks
@@ -237,8 +237,7 @@ impl EngineExecutor {
         let known = self.engine.network_list().into_iter().filter(|info| info.scope == NetworkScope::Swarm);
         for info in known.filter(|info| !wanted.contains_key(&info.id)) {
             if let Err(error) = self.engine.network_remove(info.id.as_str()).await {
-                // A container may still end on it; nothing depends on its going, and the next state
-                // tries again.
+                // A container may still be stopping on it. Nothing depends on the removal, and the next state retries.
                 tracing::debug!(network = %info.id, %error, "a network of the swarm stays known");
             }
         }
@@ -266,7 +265,7 @@ impl Executor for EngineExecutor {
         self.ensure_container(task, files).await?;
         let info = self.require(task)?;
         if !was_started(&info) {
-            // Again, because only the container keeps a volume from being removed.
+            // Check again, because only the container prevents a volume from being removed.
             self.check_volumes(task).await?;
             if let Some(sharing) =
                 self.images.sharing.as_ref().filter(|_| task.volumes.values().any(|copy| !copy.is_set()))
@@ -290,7 +289,7 @@ impl Executor for EngineExecutor {
     async fn watch(&self, task: &Task, until: Until) -> Result<Seen> {
         let (_, mut events) = self.engine.events().subscribe(None);
         let id = self.require(task)?.id.clone();
-        // Here and not at the start, so that the tasks of an earlier version count too.
+        // Done here rather than at start, so that tasks started by an earlier version are recorded too.
         self.note_volume_user(task);
         let exited = self.engine.wait(id.as_str(), WaitCondition::NotRunning)?;
         tokio::pin!(exited);
@@ -396,7 +395,7 @@ impl Executor for EngineExecutor {
     }
 }
 
-/// `No such image: x:latest` alone does not say why there is none.
+/// Appends the pull error to a `No such image` error, which otherwise would not say why the image is missing.
 fn with_reason(error: Error, not_pulled: Option<Error>) -> Error {
     match not_pulled {
         Some(reason) if error.message.starts_with("No such image") => {
@@ -406,14 +405,14 @@ fn with_reason(error: Error, not_pulled: Option<Error>) -> Error {
     }
 }
 
-/// Legs of a container of no task on the swarm's networks.
+/// Returns a standalone container's endpoints on swarm networks.
 fn legs_with_attachment(info: &ContainerInfo) -> impl Iterator<Item = &EndpointInfo> {
     info.endpoints.values().filter(|leg| !leg.config.attachment.is_empty())
 }
 
 fn wish(info: &ContainerInfo, leg: &EndpointInfo) -> AttachmentWish {
     let addresses = leg.config.ipv4_address.into_iter().chain(leg.config.ipv6_address);
-    // Names must not lead to a container that does not run.
+    // DNS names must not resolve to a stopped container.
     let names = if leg.endpoint_id.is_empty() { Vec::new() } else { dns_names(info, &leg.config) };
     AttachmentWish { network: leg.network_id.0.clone(), addresses: addresses.collect(), names }
 }
@@ -425,8 +424,7 @@ fn served_ports(task: &Task) -> Vec<PortConfig> {
     task.endpoint.ports.iter().cloned().chain(routed).collect()
 }
 
-/// Returns when the container's health may have changed. For a container without a health
-/// check that is never.
+/// Waits until the container's health may have changed. Never returns for a container without a health check.
 async fn health_change(events: &mut tokio::sync::broadcast::Receiver<skep_engine::events::Event>, id: &ContainerId) {
     use tokio::sync::broadcast::error::RecvError;
     loop {
@@ -439,7 +437,7 @@ async fn health_change(events: &mut tokio::sync::broadcast::Receiver<skep_engine
     }
 }
 
-/// `Ok` for the kinds that mean the wanted state is there already.
+/// Maps errors of the kinds in `fine`, which mean that the desired state already holds, to `Ok`.
 fn unless(result: Result<()>, fine: &[ErrorKind]) -> Result<()> {
     match result {
         Err(error) if fine.contains(&error.kind) => Ok(()),
@@ -457,7 +455,7 @@ fn was_started(info: &ContainerInfo) -> bool {
     info.state.status != ContainerStatus::Created && info.state.started_at.is_set()
 }
 
-/// `None` where nothing checks it.
+/// Returns the container's health, or `HealthStatus::None` if it has no health check.
 fn health_of(info: &ContainerInfo) -> HealthStatus {
     info.state.health.as_ref().map_or(HealthStatus::None, |health| health.status)
 }
@@ -475,7 +473,7 @@ fn container_status(info: &ContainerInfo) -> TaskContainerStatus {
     }
 }
 
-/// The task's host-mode ports with the numbers that were really bound.
+/// Returns the task's host-mode ports with the port numbers that were actually bound.
 fn bound_ports(task: &Task, info: &ContainerInfo) -> Vec<PortConfig> {
     let mut bound: BTreeMap<_, Vec<u16>> = BTreeMap::new();
     for (key, bindings) in &info.ports {

@@ -1,4 +1,4 @@
-//! Secrets and configs of this node's tasks, in memory only, and the files they become.
+//! Turns the secrets and configs of this node's tasks, which are held only in memory, into container files.
 
 use crate::template::{AtHand, NodeFacts, expand, expand_file};
 use skep_model::container::InjectedFile;
@@ -18,16 +18,15 @@ const FILE_MODE: u32 = 0o444;
 pub(crate) struct Dependencies {
     pub(crate) secrets: BTreeMap<String, Arc<Secret>>,
     pub(crate) configs: BTreeMap<String, Arc<Config>>,
-    /// Credentials for the images of tasks, by task. Tasks themselves are written to disk.
+    /// Registry credentials by task. Kept separately because tasks are written to disk.
     pub(crate) pull_auth: BTreeMap<TaskId, PullAuth>,
 }
 
 impl Dependencies {
-    /// The files that `task` refers to, on `node`.
+    /// Builds the secret and config files for `task` on `node`.
     ///
     /// # Errors
-    /// `Unavailable` when one has not arrived yet; `InvalidArgument` for a malformed owner or
-    /// template.
+    /// `Unavailable` if a secret or config has not arrived yet; `InvalidArgument` for a malformed owner or template.
     pub(crate) fn files_of(&self, task: &Task, node: &NodeFacts) -> Result<Vec<InjectedFile>> {
         let secrets = self.secrets_of(task)?;
         let configs = self.configs_of(task)?;
@@ -71,8 +70,8 @@ impl Dependencies {
     }
 }
 
-/// Collects the values that templates may name: the environment as the container gets it, and files by their targets,
-/// as they are in the store.
+/// Collects the values available to templates: the container's expanded environment, and the unexpanded secrets and
+/// configs by target name.
 fn at_hand(
     task: &Task,
     node: &NodeFacts,

@@ -15,16 +15,15 @@ use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
-/// How long a registry may take to say whether a tag has moved. After that the image that
-/// is here is used.
+/// Timeout for asking the registry whether a tag has moved. After that the local image is used.
 const REGISTRY_ANSWER_MAX: Duration = Duration::from_secs(3);
 const PULL_PROGRESS_QUEUE: usize = 64;
 
 pub(crate) struct Images {
     engine: Engine,
-    /// `None` outside of a swarm.
+    /// Image sharing with other nodes; `None` outside a swarm.
     pub(crate) sharing: Option<Arc<Sharing>>,
-    /// By image: its tasks are made again and again.
+    /// Rate-limits the logging of failed pulls per image, since tasks are recreated repeatedly.
     pulls: RecurringEach<String>,
 }
 
@@ -37,15 +36,15 @@ impl Images {
         Self { engine, sharing: None, pulls: RecurringEach::default() }
     }
 
-    /// Returns the id of the pinned image, or of an equal one, if that is here.
+    /// Returns the id of the pinned image, or of an image with the same content, if present locally.
     pub(crate) fn find(&self, pin: &ImagePin) -> Option<String> {
         let images = self.engine.images();
         let equal = || images.inventory().into_iter().find(|held| held.content == pin.content).map(|held| held.id);
         images.resolve(&pin.id).ok().map(|image| image.id).or_else(equal)
     }
 
-    /// As [`Images::ensure`], for the image that the task runs. A pinned one is never stood in for by another of
-    /// its name.
+    /// Like [`Images::ensure`], for the task's own image. A pinned image is never substituted by another image of the
+    /// same name.
     pub(crate) async fn ensure_own(&self, task: &Task, cancel: &CancellationToken) -> Result<Option<Error>> {
         let container = &task.spec.container;
         let (Some(pin), Some(sharing)) = (&container.image_pin, &self.sharing) else {
@@ -64,11 +63,11 @@ impl Images {
         }
     }
 
-    /// An image named by its digest is as good here as anywhere. A tag may have moved, so its registry is asked; but
-    /// a registry that does not answer keeps no task from running when a manager has an image of that name, and
-    /// images that were made here are used as they are.
+    /// Makes `image` available locally. A reference by digest is satisfied by any local copy. For a tag the registry is
+    /// asked, since the tag may have moved, but an unreachable registry does not block the task if a manager has an
+    /// image of that name. Locally built images are used as they are.
     ///
-    /// Answers why a pull failed: the reason to give when it turns out that no image is here.
+    /// Returns the pull error, if any, to be reported if the image turns out to be missing.
     pub(crate) async fn ensure(&self, task: &Task, image: &str, cancel: &CancellationToken) -> Result<Option<Error>> {
         let reference = Reference::parse(image)?.with_default_tag();
         let brought = cancel.run_until_cancelled(Box::pin(self.bring(task, image, reference))).await;
@@ -82,15 +81,15 @@ impl Images {
         Ok(failed)
     }
 
-    /// Makes sure that a copy which has the tag here is a manager's image. It may be a worker's build that came for a
-    /// pinned task, and a user has accepted it only for that service.
+    /// Verifies that a local copy with this tag is a manager's image. The copy may be a worker's build that was fetched
+    /// for a pinned task, which the user accepted only for that service.
     async fn check_copy(&self, task: &Task, image: &str) -> Result<()> {
         let local = self.engine.images().resolve(image).ok().filter(|_| !image.contains('@'));
         let is_unproven = local.is_some_and(|local| {
             !local.last_tag_time.is_set() && !local.repo_tags.is_empty() && local.repo_digests.is_empty()
         });
         let Some(sharing) = self.sharing.as_ref().filter(|_| is_unproven) else { return Ok(()) };
-        // Only missing layers travel, so this costs little if the copy is the right one.
+        // Only missing layers are transferred, so this is cheap if the copy is the right one.
         match sharing.fetch(task, image, None, false, &|| false).await {
             Fetched::Failed(error) if error.kind == ErrorKind::Forbidden => {
                 Err(error.context(format!("No such image: {image}")))
@@ -123,7 +122,7 @@ impl Images {
         let exact = reference.familiar();
         let is_here = || images.resolve(&exact).is_ok();
         if reference.digest.is_none() {
-            // Its registry may only be slow; then it knows better than any node what the tag means.
+            // The registry may just be slow, and it is more authoritative about the tag than any node.
             let Err(error) = self.pull(image, None, auth).await else { return Ok(()) };
             return match sharing.fetch(task, &exact, None, false, &is_here).await {
                 Fetched::Here => Ok(()),
@@ -140,7 +139,7 @@ impl Images {
             Fetched::Pull(_turn) => {
                 let layers = SwarmLayers::new(sharing, task, &exact);
                 self.pull(image, (!is_tag).then_some(&layers), auth).await?;
-                // Before the turn ends, or the next node would pull too.
+                // Report before releasing the turn, or the next node would pull too.
                 sharing.report_now().await;
                 Ok(())
             }
@@ -162,7 +161,7 @@ impl Images {
     }
 }
 
-/// Returns the task's credentials, unless `image` is in another registry than the one that they were given for.
+/// Returns the task's registry credentials, unless `image` is in a different registry than they were given for.
 fn pull_auth(task: &Task, image: &str) -> Option<RegistryAuth> {
     let container = &task.spec.container;
     let PullAuth { username, password, identity_token, .. } = container.pull_auth.clone();

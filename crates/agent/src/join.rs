@@ -1,4 +1,4 @@
-//! Becoming a member: a join token turns into a certificate.
+//! Joining a swarm: exchanges a join token for a node certificate.
 
 use rand::seq::SliceRandom;
 use skep_identity::{CertStore, CertificateRequest, Identity, JoinToken, RootDigest, StoredIdentity, connect_for_join};
@@ -15,12 +15,10 @@ use tonic::{Code, Status};
 /// Issuing writes to the replicated store, so it takes longer than a plain call.
 const ISSUE_MAX: Duration = Duration::from_secs(20);
 
-/// Gets a certificate from one of the managers at `addresses`, saves it in `store`, and
-/// returns the identity it makes.
+/// Gets a certificate from one of the managers at `addresses`, saves it in `store`, and returns the resulting identity.
 ///
 /// # Errors
-/// `InvalidArgument` for a token that is malformed or not this swarm's, otherwise the last
-/// address's failure.
+/// `InvalidArgument` if the token is malformed or for another swarm; otherwise the error of the last address tried.
 pub async fn join(
     store: &CertStore,
     addresses: &[String],
@@ -51,10 +49,10 @@ async fn join_at(store: &CertStore, address: &str, token: &JoinToken, availabili
     save(store, &root_pem, &issued, &request)
 }
 
-/// Renews the certificate over a connection made with the present one.
+/// Renews the certificate over a connection authenticated with the current one.
 ///
 /// # Errors
-/// When the manager refuses or cannot be reached.
+/// The manager rejects the request or is unreachable.
 pub(crate) async fn renew(store: &CertStore, channel: Channel, identity: &Identity) -> Result<()> {
     let request = CertificateRequest::create()?;
     let issued = issue(channel, &request, String::new(), Availability::Active).await?;
@@ -66,16 +64,16 @@ pub(crate) async fn renew(store: &CertStore, channel: Channel, identity: &Identi
     take(store, identity, &parts)
 }
 
-/// From now on this node trusts these roots, and only these.
+/// Replaces the node's trusted roots.
 ///
 /// # Errors
-/// When its own certificate is of none of them: it is to be renewed first.
+/// The node's certificate was not issued by any of the new roots, and must be renewed first.
 pub(crate) fn trust(store: &CertStore, root_pem: &str, identity: &Identity) -> Result<()> {
     let stored = store.load()?.ok_or_else(|| Error::internal("this node's certificate is gone"))?;
     take(store, identity, &StoredIdentity { root_pem: root_pem.to_owned(), ..stored })
 }
 
-/// Checked first, then saved, then used: a crash in between leaves what is good either way.
+/// Validates, saves and then activates the identity, so that a crash at any point leaves a valid one.
 fn take(store: &CertStore, identity: &Identity, parts: &StoredIdentity) -> Result<()> {
     identity.check(parts)?;
     store.save(parts)?;
@@ -83,7 +81,8 @@ fn take(store: &CertStore, identity: &Identity, parts: &StoredIdentity) -> Resul
     Ok(())
 }
 
-/// TLS has proved the manager by the digest already; this proves the bytes that are kept.
+/// Checks the root that will be stored against the token's digest. TLS has already authenticated the manager by that
+/// digest.
 fn check_root(root_pem: &str, token: &JoinToken) -> Result<()> {
     if RootDigest::of_pem(root_pem)? == *token.digest() {
         return Ok(());
@@ -137,7 +136,7 @@ async fn deadline<T>(call: impl Future<Output = Result<tonic::Response<T>, Statu
     }
 }
 
-/// The text that clients of the reference see: `rpc error: code = ... desc = ...`.
+/// Converts a gRPC status to an error with Docker's wording: `rpc error: code = ... desc = ...`.
 fn refused(status: &Status) -> Error {
     let text = format!("rpc error: code = {:?} desc = {}", status.code(), status.message());
     match status.code() {

@@ -1,10 +1,9 @@
-//! The agent: makes the tasks that a manager assigns to this node true, and tells what
-//! became of them.
+//! The agent, which runs the tasks that a manager assigns to this node and reports their status.
 //!
-//! Owns the node's session, the assigned set with its generation, one loop per task, and
-//! the database of task records. Spawns the session loop, the worker, the network keeper,
-//! the renewal loop and the task loops; all end with [`Agent::shutdown`], and no container
-//! with them. Never decides what should run; never reads the replicated store.
+//! Owns the node's session, the assigned set with its generation, one loop per task, and the database of task records.
+//! Spawns the session loop, the worker, the network reconciler, the certificate renewal loop and the task loops.
+//! [`Agent::shutdown`] stops them all but leaves containers running. The agent never decides what should run and never
+//! reads the replicated store.
 
 mod assigned;
 mod attachments;
@@ -72,29 +71,28 @@ use tokio_util::task::TaskTracker;
 use tunnel::Tunnels;
 use worker::Worker;
 
-/// Messages of a session on their way to the worker; the session waits for each anyway.
+/// Capacity of the channel from the session to the worker. The session waits for each message anyway.
 const WORKER_QUEUE: usize = 1;
-/// How long the last reports may take when the agent stops.
+/// Timeout for sending the final status reports when the agent stops.
 const LAST_REPORTS_MAX: Duration = Duration::from_secs(1);
 
 /// Settings and handles that an agent starts with.
 pub struct AgentConfig {
-    /// Its own directory, for the task database.
+    /// Directory for the agent's task database.
     pub state_dir: PathBuf,
     pub identity: Identity,
-    /// Where renewed certificates go.
+    /// Store for renewed certificates.
     pub certificates: CertStore,
-    /// `host:port` of managers to begin with, of which the first is asked first; those last heard of
-    /// are known besides.
+    /// Initial manager addresses (`host:port`), used along with those last recorded. The first is tried first.
     pub managers: Vec<String>,
     /// Address at which a worker without a session listens for a manager that has moved.
     pub listen_addr: Option<SocketAddr>,
     /// The node's description, sent to the managers whenever it changes.
     pub description: watch::Receiver<NodeDescription>,
-    /// `host` peers reach this node's data path at.
+    /// Host address at which peers reach this node's data path.
     pub data_path_address: String,
     pub executor: Arc<dyn Executor>,
-    /// Answers managers that look into the containers of tasks.
+    /// Serves managers' API requests for task containers.
     pub task_api: Arc<dyn TaskApi>,
 }
 
@@ -113,10 +111,11 @@ pub struct Agent {
 }
 
 impl Agent {
-    /// Takes up the node's tasks, then looks for a manager. Answers without waiting for one.
+    /// Resumes the node's recorded tasks and starts connecting to a manager. Returns without waiting for the
+    /// connection.
     ///
     /// # Errors
-    /// When the task database cannot be opened.
+    /// The task database cannot be opened.
     pub fn start(config: AgentConfig) -> BoxFuture<'static, Result<Self>> {
         Box::pin(async move {
             let dial: Arc<dyn Dial> = Arc::new(config.identity.clone());
@@ -196,12 +195,12 @@ impl Agent {
         self.view.borrow().clone()
     }
 
-    /// Follows what is known of the swarm.
+    /// Subscribes to the agent's view of the swarm.
     pub fn watch(&self) -> watch::Receiver<SwarmView> {
         self.view.clone()
     }
 
-    /// Attachments to the swarm's networks for containers that belong to no task.
+    /// Returns the handle for attaching standalone containers to swarm networks.
     pub fn attachments(&self) -> Attachments {
         self.attachments.clone()
     }
@@ -211,23 +210,22 @@ impl Agent {
         self.host_shutdown.clone()
     }
 
-    /// netd has started anew and must be told the swarm's networks again.
+    /// Resends the swarm's network state to netd after netd has restarted.
     pub fn resync_network(&self) {
         self.network.resync();
     }
 
-    /// Ends the agent. Containers go on, and the next start finds them.
+    /// Stops the agent. Containers keep running and are adopted at the next start.
     pub async fn shutdown(self) {
         if let Some(mut worker) = self.end().await {
             worker.end_loops().await;
         }
     }
 
-    /// Ends the agent, removes every container of a task, the swarm's networks and the
-    /// task database.
+    /// Stops the agent and removes all task containers, the swarm's networks and the task database.
     ///
     /// # Errors
-    /// Says what could not be removed; everything else is.
+    /// Something could not be removed. Everything else is still removed.
     pub async fn leave(self) -> Result<()> {
         let (executor, network_db) = (self.executor.clone(), self.db.clone());
         let removed = match self.end().await {
@@ -241,7 +239,7 @@ impl Agent {
 
     async fn end(self) -> Option<Worker> {
         if self.view.borrow().connected && !self.reporter.is_empty() {
-            // The session is still up: what was queued a moment ago may leave with it.
+            // The session is still up, so give recently queued reports a chance to be sent.
             let _ = tokio::time::timeout(LAST_REPORTS_MAX, self.reporter.wait_empty()).await;
         }
         self.stop.cancel();
@@ -251,7 +249,7 @@ impl Agent {
     }
 }
 
-/// The worker's loop; gives the worker back at the end.
+/// Runs the worker's loop, and returns the worker when stopped.
 async fn work(mut worker: Worker, mut messages: mpsc::Receiver<Apply>, stop: CancellationToken) -> Worker {
     loop {
         tokio::select! {
@@ -259,7 +257,7 @@ async fn work(mut worker: Worker, mut messages: mpsc::Receiver<Apply>, stop: Can
             message = messages.recv() => match message {
                 Some(apply) => {
                     let taken = worker.apply(&apply.message).await;
-                    // The session may have ended meanwhile; the set is taken all the same.
+                    // The session may have ended meanwhile; the assignments are applied regardless.
                     let _ = apply.answer.send(taken);
                 }
                 None => stop.cancelled().await,

@@ -1,5 +1,5 @@
-//! This node's task records, kept over restarts: the daemon finds its containers again without asking a manager, and
-//! never starts one twice.
+//! This node's persistent task records. They let the daemon find its containers after a restart without asking a
+//! manager, and never start one twice.
 
 use skep_model::id::TaskId;
 use skep_model::task::Task;
@@ -9,15 +9,15 @@ use skep_records::{Change, OpenError, Records, Settings, View};
 use std::io;
 use std::path::Path;
 
-/// Task records are few and small; sled would otherwise take a gigabyte.
+/// Size of sled's cache. Task records are few and small, and sled would otherwise use a gigabyte.
 const CACHE_BYTES: u64 = 1024 * 1024;
 const SEGMENT_BYTES: usize = 512 * 1024;
-/// Tasks lie anywhere in the tree, and each may take a quarter of a segment.
+/// Flush after every change: tasks are scattered across the tree, and each may take a quarter of a segment.
 const CHANGES_A_FLUSH: usize = 1;
 const TASKS: usize = 0;
 const META: usize = 1;
 const MANAGERS: &[u8] = b"managers";
-/// Above every key, which are ids and names.
+/// Upper bound for range scans; sorts after all keys, which are ids and names.
 const END: &[u8] = &[0xff];
 
 /// The agent's database. Cheap to clone.
@@ -27,8 +27,8 @@ pub(crate) struct LocalDb {
 }
 
 impl LocalDb {
-    /// Opens or makes the database in `directory`. A damaged one is put aside: managers know the
-    /// tasks as well, and their containers are found by their labels.
+    /// Opens or creates the database in `directory`. A corrupt database is moved aside: the managers also know the
+    /// tasks, and containers are found by their labels.
     pub(crate) fn open(directory: &Path) -> Result<Self> {
         let settings = Settings {
             tables: &["tasks", "meta"],
@@ -53,8 +53,8 @@ impl LocalDb {
         Ok(Self { records: records.map_err(|error| Error::internal(error.to_string()))? })
     }
 
-    /// Every record that can be read. One that cannot is left where it is: a newer version may
-    /// have written it, the manager knows the task as well, and its container is found by its label.
+    /// Returns all readable task records. An unreadable record is left in place, since a newer version may have written
+    /// it; the manager also knows the task, and its container is found by label.
     pub(crate) fn tasks(&self) -> Result<Vec<Task>> {
         let all = |view: &View<'_>| view.range(TASKS, &[], END)?.collect::<io::Result<Vec<_>>>();
         let mut tasks = Vec::new();
@@ -69,8 +69,8 @@ impl LocalDb {
         Ok(tasks)
     }
 
-    /// An end is durable when this returns. What comes before need not be: after a crash the
-    /// container and the manager tell it as well, and a start should not wait for a disk.
+    /// Stores a task, waiting for the disk sync only for terminal states. Earlier states can be recovered from the
+    /// container and the manager after a crash, and a start should not wait for the disk.
     pub(crate) async fn put_task(&self, task: &Task) -> Result<()> {
         let change = Change::Put { table: TASKS, key: task.id.as_str().into(), value: codec::encode(task) };
         if task.status.state.is_terminal() {
@@ -84,7 +84,7 @@ impl LocalDb {
         self.write(Change::Remove { table: TASKS, key: id.as_str().into() }).await
     }
 
-    /// Addresses of the managers last heard of.
+    /// Returns the last known manager addresses.
     pub(crate) fn managers(&self) -> Result<Vec<String>> {
         let stored = self.records.read_blocking(|view| view.get(META, MANAGERS)).map_err(failed)?;
         Ok(stored.and_then(|bytes| codec::decode(&bytes).ok()).unwrap_or_default())
@@ -94,7 +94,7 @@ impl LocalDb {
         self.write(Change::Put { table: META, key: MANAGERS.into(), value: codec::encode(&addresses) }).await
     }
 
-    /// Forgets everything: the node left its swarm.
+    /// Deletes all records, after the node has left the swarm.
     pub(crate) async fn clear(&self) -> Result<()> {
         let all = |view: &View<'_>| {
             let mut changes = Vec::new();

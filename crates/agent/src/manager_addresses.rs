@@ -1,5 +1,5 @@
-//! Picks the manager to talk to: any that has not failed, else the one whose failure is longest ago. An address
-//! that nobody has any more costs a time-out, so it is tried once a round and no more often.
+//! Picks the manager to connect to: any that has not failed, otherwise the one that failed longest ago. A dead address
+//! costs a timeout, so it is tried only once per round.
 
 use rand::Rng;
 use rand::seq::IteratorRandom;
@@ -24,7 +24,7 @@ impl ManagerAddresses {
         self.0.insert(address.to_owned(), None).is_none()
     }
 
-    /// Replaces our list by the managers' own; failures of those that stay are kept.
+    /// Replaces the list with the one sent by the managers, keeping the failure records of addresses that remain.
     pub(crate) fn replace(&mut self, listed: &[Manager]) {
         let addresses = listed.iter().map(|manager| &manager.address).filter(|address| !address.is_empty());
         let next: BTreeMap<_, _> =
@@ -41,7 +41,7 @@ impl ManagerAddresses {
         }
     }
 
-    /// Picks the next one; by chance among equals, so that not all nodes ask the same.
+    /// Picks the next address. Ties are broken randomly to spread nodes across managers.
     pub(crate) fn pick(&self, random: &mut impl Rng) -> Option<String> {
         let oldest = self.0.values().min()?;
         self.0.iter().filter(|(_, failure)| *failure == oldest).choose(random).map(|(address, _)| address.clone())

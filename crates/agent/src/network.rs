@@ -1,5 +1,4 @@
-//! Keeps the node's network equal to what the swarm last asked for, and tells tasks when
-//! the networks they need are there.
+//! Reconciles the node's network with the swarm's desired state, and lets tasks wait for the networks they need.
 
 use crate::executor::Executor;
 use crate::serving::drain_max;
@@ -17,10 +16,9 @@ use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 
 const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(8));
-/// A task that waits longer for its networks fails for a passing reason and asks again.
+/// How long a task waits for its networks before it fails with a transient error and retries.
 const NETWORKS_WAIT_MAX: Duration = Duration::from_secs(30);
-/// How long there may be no session before there may be names that nobody told this node. A change of
-/// leader takes less.
+/// Time without a session after which this node may be missing DNS names. A leader change takes less.
 pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(3);
 
 /// The network state that was last applied to the kernel.
@@ -30,18 +28,18 @@ struct Applied {
     networks: BTreeSet<String>,
 }
 
-/// Handle to the keeper; `run` is its loop.
+/// Handle to the network reconciler, whose loop is `run`.
 #[derive(Debug)]
 pub(crate) struct NetworkKeeper {
     wanted: watch::Sender<Option<Arc<ClusterNetState>>>,
     /// This node's tasks that have ended, while the managers still list them as backends.
     ended: Mutex<BTreeSet<TaskId>>,
     applied: watch::Sender<Applied>,
-    /// The newest assignments.
+    /// Generation of the newest assignments.
     assigned: watch::Sender<u64>,
-    /// The generation that some task waits for all nodes to have.
+    /// The highest generation that a task is waiting for all nodes to apply.
     awaited: watch::Sender<u64>,
-    /// The generation that all nodes have, by a manager's word.
+    /// The generation that all nodes have applied, according to a manager.
     everywhere: watch::Sender<u64>,
     resync: Notify,
 }
@@ -59,23 +57,23 @@ impl NetworkKeeper {
         }
     }
 
-    /// Assignments of a generation were taken; tasks that stop wait for the others to follow it.
+    /// Records the generation of newly applied assignments. Stopping tasks wait for other nodes to reach it.
     pub(crate) fn note_assigned(&self, generation: u64) {
         self.assigned.send_replace(generation);
     }
 
-    /// The next generation that this node's kernel has, other than `told`.
+    /// Waits until the kernel has a generation other than `told`, and returns it.
     pub(crate) async fn next_applied(&self, told: Option<u64>) -> u64 {
         let mut applied = self.applied.subscribe();
         let next = applied.wait_for(|applied| applied.generation.is_some() && applied.generation != told).await;
         match next.map(|applied| applied.generation) {
             Ok(Some(generation)) => generation,
-            // The sender lives as long as this.
+            // The sender lives as long as `self`.
             Ok(None) | Err(_) => std::future::pending().await,
         }
     }
 
-    /// The next generation to ask a manager for.
+    /// Waits until a task needs a generation that not all nodes are known to have, and returns it.
     pub(crate) async fn next_awaited(&self) -> u64 {
         let mut awaited = self.awaited.subscribe();
         let next = awaited.wait_for(|awaited| *awaited > *self.everywhere.borrow()).await;
@@ -85,7 +83,7 @@ impl NetworkKeeper {
         }
     }
 
-    /// All nodes have the network state of a generation.
+    /// Records that all nodes have applied the network state of `generation`.
     pub(crate) fn note_everywhere(&self, generation: u64) {
         self.everywhere.send_if_modified(|known| {
             let newer = generation > *known;
@@ -94,8 +92,8 @@ impl NetworkKeeper {
         });
     }
 
-    /// Waits until no node's balancer sends anything new to a task that was told to stop,
-    /// but not for long: nodes and managers may be away.
+    /// Waits until no node's load balancer sends new connections to a stopping task. The wait is limited, since nodes
+    /// and managers may be unreachable.
     pub(crate) async fn drain(&self, task: &Task) {
         self.drain_within(task, drain_max(task)).await;
     }
@@ -117,7 +115,7 @@ impl NetworkKeeper {
         }
     }
 
-    /// Replaces what is wanted.
+    /// Replaces the desired network state.
     pub(crate) fn want(&self, mut state: ClusterNetState) {
         let mut ended = self.ended.lock().unwrap_or_else(PoisonError::into_inner);
         ended.retain(|task| is_backend(&state, task));
@@ -131,7 +129,7 @@ impl NetworkKeeper {
         });
     }
 
-    /// Takes a task that has ended out of this node's balancers and names. The managers do so for all nodes, but only
+    /// Removes a terminated task from this node's load balancers and DNS. The managers do this for all nodes, but only
     /// while they have a quorum.
     pub(crate) fn note_ended(&self, task: &TaskId) {
         let mut ended = self.ended.lock().unwrap_or_else(PoisonError::into_inner);
@@ -143,12 +141,13 @@ impl NetworkKeeper {
         });
     }
 
-    /// netd has started anew and knows nothing: tell it again.
+    /// Resends the network state after netd has restarted.
     pub(crate) fn resync(&self) {
         self.resync.notify_one();
     }
 
-    /// Has the name servers know while managers are silent for longer than `max`. Ends with the sessions.
+    /// Notifies the DNS servers while there has been no manager session for longer than `max`. Returns when the session
+    /// loop stops.
     pub(crate) async fn watch_silence(
         &self,
         executor: &dyn Executor,
@@ -168,8 +167,8 @@ impl NetworkKeeper {
                     return;
                 }
             }
-            // A session begins with all that managers want. If that does not come, what is known is as
-            // good as it was.
+            // A session starts with a complete set of assignments. If none arrives, the known state is as good as
+            // before.
             let _ = tokio::time::timeout(max, assigned.changed()).await;
             note(false).await;
             if view.wait_for(|view| !view.connected).await.is_err() {
@@ -205,7 +204,7 @@ impl NetworkKeeper {
         Err(Error::unavailable(format!("network {missing} has not reached this node yet")))
     }
 
-    /// Applies every new wish until `stop`.
+    /// Applies each new desired state until `stop` is cancelled.
     pub(crate) async fn run(&self, executor: Arc<dyn Executor>, stop: CancellationToken) {
         let mut wanted = self.wanted.subscribe();
         let mut backoff = RETRY_BACKOFF;
@@ -251,7 +250,8 @@ impl NetworkKeeper {
     }
 }
 
-/// Whether this node's balancers send new connections to a task of its own. One that drains needs no change.
+/// Whether this node's load balancers send new connections to a local task. False for a draining task, which needs no
+/// change.
 fn is_backend(state: &ClusterNetState, task: &TaskId) -> bool {
     let mut behind_names = state.services.iter().flat_map(|service| &service.backends);
     let mut behind_ports = state.ingress.iter().flat_map(|port| &port.backends);
@@ -269,7 +269,7 @@ fn remove_backend(state: &mut ClusterNetState, task: &TaskId) {
     }
 }
 
-/// Whether balancers anywhere may lead connections to the task.
+/// Whether a load balancer on any node may forward connections to the task.
 pub(crate) fn takes_connections(task: &Task) -> bool {
     let published = task.endpoint.ports.iter().any(|port| port.publish_mode == PublishMode::Ingress);
     published || task.attachments.iter().any(|leg| !leg.addresses.is_empty())

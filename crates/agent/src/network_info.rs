@@ -9,7 +9,7 @@ use std::net::IpAddr;
 
 const VXLAN_OPTION: &str = "com.docker.network.driver.overlay.vxlanid_list";
 
-/// An overlay as the engine shows it. The node's own networks need no telling.
+/// Describes an overlay for the engine. Returns `None` for node-local networks, which the engine already knows.
 pub(crate) fn network_info(state: &ClusterNetState, network: &DesiredNetwork) -> Option<NetworkInfo> {
     let (vni, ingress) = match network.kind {
         NetworkKind::Overlay { vni, .. } => (vni, false),
@@ -48,7 +48,7 @@ fn balancer_leg(state: &ClusterNetState, network: &DesiredNetwork) -> Option<Net
     let own = *state.load_balancer_addresses.get(&network.id)?;
     Some(NetworkContainer {
         name: format!("{}-endpoint", network.name),
-        // Nothing else has it: an id of an endpoint is as long and is made of the same digits.
+        // A unique id with the same length and alphabet as a real endpoint id.
         endpoint_id: EndpointId(format!("{:0<64.64}", hex_text(network.id.as_str()))),
         mac_address: mac_text(mac_of(own.addr())),
         ipv4: Some(own),
@@ -61,7 +61,7 @@ fn hex_text(text: &str) -> String {
     text.bytes().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// This node and those that have something on the network.
+/// Returns the tunnel addresses of this node and of all nodes with an endpoint on the network.
 fn peers(state: &ClusterNetState, network: &DesiredNetwork) -> Vec<IpAddr> {
     let remotes = state.remotes.get(&network.id).into_iter().flatten().map(|remote| remote.tunnel);
     let nodes: BTreeSet<IpAddr> = remotes.chain(state.data_path_address).collect();

@@ -1,5 +1,5 @@
-//! Listens for a manager's new address while this worker has no session. When the only manager moves,
-//! nobody is left at a known address to ask.
+//! Listens for a manager's new address while this worker has no session. If the only manager moves, there is no known
+//! address left to ask.
 
 use crate::swarm_view::SwarmView;
 use skep_identity::net::TcpListener;
@@ -14,10 +14,10 @@ use tokio::task::JoinSet;
 
 /// Time without a session after which the port opens; a change of leader is over sooner.
 const LISTEN_AFTER: Duration = Duration::from_secs(2);
-/// Callers served at one time; more wait in the kernel's backlog.
+/// Maximum number of concurrent connections; more wait in the kernel's backlog.
 const CALLERS_MAX: usize = 16;
 
-/// Passes the addresses that managers send to `address` on to `heard`, until the agent ends.
+/// Listens on `address` and forwards announced manager addresses to `heard`, until the agent stops.
 pub(crate) async fn run(
     identity: Identity,
     address: SocketAddr,
@@ -27,7 +27,7 @@ pub(crate) async fn run(
     while view.wait_for(|view| !view.connected).await.is_ok() {
         let listening = async {
             tokio::time::sleep(LISTEN_AFTER).await;
-            // A manager has the port itself, and learns addresses through Raft.
+            // A manager already listens on this port, and learns addresses through Raft.
             if identity.role() == Role::Worker {
                 let Err(error) = listen(&identity, address, &heard).await;
                 tracing::debug!(%address, %error, "cannot listen for a manager's new address");

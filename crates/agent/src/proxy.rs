@@ -1,8 +1,8 @@
-//! Keeps this node's HTTPS proxy as the managers' table says: runs one while there are routes, takes up the one
-//! that an earlier daemon left, and replaces one of another version without closing the ports.
+//! Supervises this node's HTTPS proxy according to the managers' routing table. Runs a proxy while there are routes,
+//! adopts one left by an earlier daemon, and replaces one of another version without closing the ports.
 //!
-//! The table names each local task with its address and its process. The proxy stops using the address when that
-//! process ends, also while there is no daemon or no quorum.
+//! The table lists each local task with its address and process. The proxy stops using the address when that process
+//! exits, even without a daemon or a quorum.
 
 use crate::spec::TASK_ID_LABEL;
 use skep_engine::Engine;
@@ -28,7 +28,7 @@ use tokio::sync::{broadcast, watch};
 use tokio::time::timeout;
 
 const START_MAX: Duration = Duration::from_secs(30);
-/// A proxy that takes no table within this time hangs.
+/// Timeout for sending a table to the proxy, after which the proxy is considered hung.
 const ORDER_MAX: Duration = Duration::from_secs(10);
 /// Time for a manager to send the table with which an older proxy is replaced, and the pause between checks after it.
 const FIRST_TABLE_MAX: Duration = Duration::from_secs(5);
@@ -38,9 +38,9 @@ const RESTART_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Durati
 #[derive(Debug, Clone)]
 pub struct ProxyCommand {
     pub program: PathBuf,
-    /// Holds its socket, and its log where there is no journal.
+    /// Directory for the proxy's socket, and for its log if there is no journal.
     pub directory: PathBuf,
-    /// Options of its log.
+    /// Command-line options that configure the proxy's logging.
     pub options: Vec<String>,
 }
 
@@ -54,9 +54,9 @@ impl ProxyCommand {
 pub(crate) struct ProxyKeeper {
     engine: Engine,
     command: ProxyCommand,
-    /// `None` until a manager has spoken: a proxy that runs goes on with the table that it has.
+    /// The desired table. `None` until a manager has sent one; a running proxy keeps its current table meanwhile.
     wanted: watch::Sender<Option<Arc<ProxyTable>>>,
-    /// `None` while it is not known.
+    /// The proxy's last status, or `None` if unknown.
     status: watch::Sender<Option<ProxyStatus>>,
 }
 
@@ -69,14 +69,14 @@ impl ProxyKeeper {
         self.wanted.send_if_modified(|wanted| wanted.replace(table.clone()).as_ref() != Some(table));
     }
 
-    /// Waits until the proxy has no request for a task, and takes none; at most for `limit`.
+    /// Waits up to `limit` until the proxy has no requests in flight for `task` and sends it no new ones.
     pub(crate) async fn drain(&self, task: &TaskId, limit: Duration) {
         let mut status = self.status.subscribe();
         let is_unused = status.wait_for(|status| status.as_ref().is_some_and(|status| !status.in_use.contains(task)));
         drop(timeout(limit, is_unused).await);
     }
 
-    /// Ends the proxy, if one runs.
+    /// Stops the proxy, if one is running.
     pub(crate) async fn retire(&self) {
         if let Ok(proxy) = self.connect().await {
             retire(proxy).await;
@@ -101,7 +101,7 @@ impl ProxyKeeper {
         }
     }
 
-    /// Keeps one proxy until it dies or is retired.
+    /// Supervises one proxy process until it dies or is stopped.
     async fn keep(&self) -> io::Result<()> {
         let mut wanted = self.wanted.subscribe();
         let (proxy, former) = match self.connect().await {
@@ -135,7 +135,8 @@ impl ProxyKeeper {
                         retire(former).await;
                     }
                     if table.sites.is_empty() {
-                        // It ends when its requests have; a new one must not be taken for it.
+                        // The proxy exits once its requests finish. Remove the socket so that it is not mistaken for a
+                        // new proxy.
                         return std::fs::remove_file(self.command.socket());
                     }
                 }
@@ -157,8 +158,8 @@ impl ProxyKeeper {
         }
     }
 
-    /// Returns when a proxy of 0.3 has the address of a task that has ended. It cannot be told so without a whole
-    /// table, which only a manager has, and must not serve whichever container gets that address next.
+    /// Waits until a 0.3 proxy holds the address of a terminated task. Such a proxy can only be updated with a full
+    /// table from a manager, and must not route to the next container that gets the address.
     async fn until_stale(&self) {
         loop {
             tokio::time::sleep(FIRST_TABLE_MAX).await;
@@ -191,7 +192,7 @@ impl ProxyKeeper {
             .arg("--socket")
             .arg(self.command.socket())
             .args(replaces.then_some("--replace"));
-        // The daemon's variables may hold the password of an HTTP proxy.
+        // The daemon's environment may contain the password of an HTTP proxy.
         command.env_clear().stdin(Stdio::null()).stdout(Stdio::piped()).process_group(0);
         match std::env::var_os("JOURNAL_STREAM") {
             Some(journal) => command.env("JOURNAL_STREAM", journal),
@@ -244,11 +245,12 @@ fn address(info: &ContainerInfo) -> Option<IpAddr> {
 }
 
 async fn retire(mut proxy: UnixStream) {
-    // One that takes no order is dead or hangs, and nothing more can be asked of it.
+    // If the write fails, the proxy is dead or hung and nothing more can be done.
     drop(timeout(ORDER_MAX, control::write(&mut proxy, &ProxyTable::default())).await);
 }
 
-/// The file itself counts, not its name: an upgrade replaces the file.
+/// Whether the proxy runs the same executable as this process. Compares inodes rather than paths, since an upgrade
+/// replaces the file.
 fn is_this_program(proxy: &UnixStream) -> bool {
     let file =
         |process: &str| std::fs::metadata(format!("/proc/{process}/exe")).ok().map(|file| (file.dev(), file.ino()));

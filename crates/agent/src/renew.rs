@@ -1,5 +1,4 @@
-//! Keeps the node's certificate fresh, its role what the swarm says, and its trust in the
-//! swarm's roots.
+//! Renews the node's certificate, and keeps its role and trusted roots in line with the swarm.
 
 use crate::backoff::JitteredBackoff;
 use crate::join;
@@ -11,11 +10,11 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-/// The clock may be set meanwhile, so the plan is looked at again at least so often.
+/// Maximum sleep before the renewal time is recomputed, in case the clock was changed.
 const LOOK_AGAIN: Duration = Duration::from_secs(3600);
 
-/// Renews whenever half to four fifths of the certificate's life are over, the swarm gave the
-/// node another role or wants it renewed, and trusts the roots that the managers say. Ends at `stop`.
+/// Renews the certificate after 50 to 80 percent of its lifetime, when the node's role changes, or when the swarm asks
+/// for it. Also updates the trusted roots from the managers. Runs until `stop` is cancelled.
 pub(crate) async fn run(
     identity: Identity,
     store: CertStore,
@@ -30,7 +29,7 @@ pub(crate) async fn run(
         let todo = next(&identity, &view.borrow_and_update(), now, random);
         let done = match &todo {
             Todo::Wait(_) => Ok(()),
-            // A certificate of none of these roots is renewed first, and brings the roots along.
+            // If none of the new roots issued the certificate, renew it instead, which also installs the roots.
             Todo::Trust(root_pem) => match join::trust(&store, root_pem, &identity) {
                 Ok(()) => Ok(()),
                 Err(_) => renew(&identity, &store, &view).await,
@@ -49,7 +48,7 @@ pub(crate) async fn run(
             (Todo::Renew, Ok(())) => {
                 tracing::info!(role = identity.role().as_str(), "node certificate renewed");
                 random = rand::random();
-                // What still differs is asked for again, but not at once.
+                // Back off in case something still differs and needs another renewal.
                 backoff.next(&mut rand::rng())
             }
             (_, Err(error)) => {
@@ -74,7 +73,7 @@ enum Todo {
     Wait(Duration),
 }
 
-/// The next thing to do. `random` chooses the point within the certificate's life.
+/// Decides the next action. `random` selects the renewal time within the certificate's lifetime.
 fn next(identity: &Identity, view: &SwarmView, now: Timestamp, random: u64) -> Todo {
     let roots = &view.trust_root_pem;
     if !roots.is_empty() && **roots != *identity.root_pem() {
@@ -135,7 +134,7 @@ mod tests {
         check(&quiet, 49, 0, Todo::Renew);
         check(&quiet, 78, u64::MAX, Todo::Wait(HOUR));
         check(&quiet, 79, u64::MAX, Todo::Renew);
-        // The clock was away for longer than the certificate lives: try all the same.
+        // The clock jumped past the certificate's expiry: try to renew anyway.
         check(&quiet, 1000, 0, Todo::Renew);
 
         let view = |change: fn(&mut Node)| {

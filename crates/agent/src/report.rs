@@ -1,4 +1,4 @@
-//! Statuses on their way to a manager: the newest of each task, kept until acknowledged.
+//! Queue of task statuses for the manager. Keeps the newest status of each task until it is acknowledged.
 
 use skep_model::id::TaskId;
 use skep_model::task::TaskStatus;
@@ -9,9 +9,9 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::Notify;
 
-/// Statuses that follow each other this closely go in one message.
+/// Delay for collecting further statuses into the same message.
 const BATCH_DELAY: Duration = Duration::from_millis(3);
-/// Updates in one message at most, far below the message size limit.
+/// Maximum number of updates per message, far below the message size limit.
 const BATCH_MAX: usize = 1000;
 
 #[derive(Debug, Default)]
@@ -48,7 +48,7 @@ impl Batch {
 }
 
 impl Reporter {
-    /// Queues a status; it replaces an older one of the task.
+    /// Queues a status, replacing any older status of the same task.
     pub(crate) fn push(&self, id: &TaskId, status: &TaskStatus) {
         let mut pending = self.lock();
         pending.serial += 1;
@@ -58,12 +58,12 @@ impl Reporter {
         self.filled.notify_one();
     }
 
-    /// The task is gone; nobody wants its status any more.
+    /// Discards the queued status of a task that no longer exists.
     pub(crate) fn forget(&self, id: &TaskId) {
         self.lock().statuses.remove(id);
     }
 
-    /// Waits for something to report, and a moment for more.
+    /// Waits until there is something to report, then briefly for more, and returns the batch.
     pub(crate) async fn next_batch(&self) -> Batch {
         loop {
             let filled = self.filled.notified();
@@ -77,7 +77,7 @@ impl Reporter {
         Batch(pending.statuses.iter().take(BATCH_MAX).map(|(id, entry)| (id.clone(), entry.clone())).collect())
     }
 
-    /// A manager has the batch: what changed meanwhile stays queued.
+    /// Removes a delivered batch from the queue. Statuses that changed since stay queued.
     pub(crate) fn acknowledge(&self, batch: &Batch) {
         let mut pending = self.lock();
         for (id, (serial, _)) in &batch.0 {

@@ -1,7 +1,7 @@
-//! When a task without a health check runs: as soon as something listens on its published ports.
-//! Balancers lead clients to it from then on, and a process needs a moment to open its socket.
-//! DNS names do not wait for that: a program may look for its peers before it listens.
-//! Also how long balancers may take to let go of a task that stops.
+//! Readiness of tasks without a health check. Such a task counts as running once it listens on its published ports,
+//! because load balancers then send clients to it and a process needs a moment to open its socket. DNS names do not
+//! wait for this, since a program may look up its peers before it listens. Also defines the drain timeout of stopping
+//! tasks.
 
 use skep_model::Timestamp;
 use skep_model::network::Protocol;
@@ -12,19 +12,19 @@ use skep_netd::nft::expression::Family;
 use skep_recurring::Backoff;
 use std::time::Duration;
 
-/// How long a stop waits for all nodes' balancers to send nothing new to the task, unless the service
-/// gives its tasks more time to end.
+/// How long a stop waits for all nodes' load balancers to drain the task, unless the service has a longer stop grace
+/// period.
 const DRAIN_MAX: Duration = Duration::from_secs(5);
 
-/// A process may never listen itself, as where it leads packets on, or where the port is a mistake.
+/// Time after which a task counts as running even if it does not listen. It may only forward packets, or the port may
+/// be wrong.
 const LISTEN_WITHIN: Duration = Duration::from_secs(10);
-/// The kernel tells nobody that a socket listens. Most do within the first milliseconds.
+/// Polling back-off. The kernel has no notification for new listeners, and most appear within milliseconds.
 const POLL_BACKOFF: Backoff = Backoff::new(Duration::from_millis(2), Duration::from_millis(100));
-/// Enough for most.
+/// A short wait that is enough for most processes to start listening.
 const SOON: Duration = Duration::from_millis(50);
 
-/// Whether a container's process listens on all published ports of TCP, or has had its time.
-/// `started_at` is when the process started.
+/// Whether a container's process listens on all published TCP ports, or has run out of time since `started_at`.
 fn is_ready(process: u32, ports: &[PortConfig], started_at: Timestamp, now: Timestamp) -> bool {
     let Some(port) = unserved(process, ports) else { return true };
     let is_late = now.since(started_at) >= LISTEN_WITHIN;
@@ -34,7 +34,7 @@ fn is_ready(process: u32, ports: &[PortConfig], started_at: Timestamp, now: Time
     is_late
 }
 
-/// Returns once it is so.
+/// Waits until the process listens on all published TCP ports, or runs out of time.
 pub(crate) async fn ready(process: u32, ports: &[PortConfig], started_at: Timestamp) {
     let mut backoff = POLL_BACKOFF;
     while !is_ready(process, ports, started_at, skep_os::now()) {
@@ -42,12 +42,13 @@ pub(crate) async fn ready(process: u32, ports: &[PortConfig], started_at: Timest
     }
 }
 
-/// Whether it is so within a moment: then the task's start is one step, with one record and one report.
+/// Whether the process becomes ready within [`SOON`]. If so, starting the task takes one step, with one record and one
+/// report.
 pub(crate) async fn is_ready_soon(process: u32, ports: &[PortConfig], started_at: Timestamp) -> bool {
     tokio::time::timeout(SOON, ready(process, ports, started_at)).await.is_ok()
 }
 
-/// How long the balancers may take to let go of a task that is to stop.
+/// Returns how long the load balancers may take to drain a stopping task.
 pub(crate) fn drain_max(task: &Task) -> Duration {
     task.spec.container.stop_grace_period.unwrap_or_default().max(DRAIN_MAX)
 }

@@ -1,5 +1,4 @@
-//! The conversation with a manager: one session at a time, kept up for ever. Tasks go on
-//! without it.
+//! Maintains one session with a manager at a time, reconnecting indefinitely. Tasks keep running without a session.
 
 use crate::assigned::Refused;
 use crate::attachments::Attachments;
@@ -31,17 +30,17 @@ use tokio_util::sync::CancellationToken;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
-/// How long a manager may take to answer one call.
+/// Timeout for a single call to a manager.
 const CALL_MAX: Duration = Duration::from_secs(5);
 const HEARTBEAT_PERIOD_DEFAULT: Duration = Duration::from_secs(5);
-/// Heartbeats are sent a little early, so that the last one of a period is never late.
+/// Range of the heartbeat interval as a fraction of the period. Sending early keeps heartbeats from being late.
 const HEARTBEAT_SHARE: (f64, f64) = (0.8, 0.95);
-/// Managers in a row that may name another one as the leader before it is time to wait.
+/// Maximum number of consecutive leader redirects before backing off.
 const REDIRECTS_MAX: usize = 4;
-/// A node's complete set with its secrets and network state.
+/// Maximum message size, which must fit a node's complete assignments with secrets and network state.
 const MESSAGE_BYTES_MAX: usize = 128 * 1024 * 1024;
 
-/// A message for the worker; the answer says whether it took it.
+/// An assignments message for the worker, with a channel for the result of applying it.
 pub(crate) struct Apply {
     pub(crate) message: AssignmentsMessage,
     pub(crate) answer: oneshot::Sender<Result<(), Refused>>,
@@ -73,7 +72,7 @@ enum Ended {
 }
 
 impl Ended {
-    /// Where the leader is, if that is why.
+    /// Returns the leader's address if the session ended with a redirect.
     fn leader(&self) -> Option<String> {
         let Self::Call(status) = self else { return None };
         status.metadata().get(LEADER_METADATA).and_then(|address| address.to_str().ok()).map(str::to_owned)
@@ -84,7 +83,7 @@ fn code_name(status: &Status) -> String {
     format!("{:?}", status.code())
 }
 
-/// A connection that broke says why at the bottom, for example that the certificate has expired.
+/// Returns the innermost cause of a status, which says why a connection broke, such as an expired certificate.
 fn reason(status: &Status) -> String {
     status.source().map_or_else(|| status.message().to_owned(), innermost_text)
 }
@@ -110,7 +109,7 @@ pub(crate) struct Sessions {
 }
 
 impl Sessions {
-    /// Holds sessions until `stop`.
+    /// Runs one session after another until `stop` is cancelled.
     pub(crate) async fn run(mut self, stop: CancellationToken) {
         let mut backoff = JitteredBackoff::default();
         let troubles = RecurringEach::default();
@@ -160,7 +159,7 @@ impl Sessions {
         });
     }
 
-    /// One session from dial to its end.
+    /// Runs one session, and returns why it ended.
     async fn session(&mut self, address: &str, backoff: &mut JitteredBackoff) -> Ended {
         match self.try_session(address, backoff).await {
             Ok(never) => match never {},
@@ -202,7 +201,7 @@ impl Sessions {
         let contents = self.contents.clone();
         let has_attachments =
             self.view.borrow().node.as_ref().is_some_and(|node| !node.container_attachments.is_empty());
-        // On the heap: so many conversations make a large future.
+        // Boxed because the combined future is large.
         let mut work = Box::pin(async {
             tokio::select! {
                 ended = heartbeats(client.clone(), &session_id, period, &contents) => ended,
@@ -225,7 +224,7 @@ impl Sessions {
         }
     }
 
-    /// Takes what the manager says of this node and of its peers.
+    /// Applies a session message about this node and the managers.
     async fn take(&mut self, message: SessionMessage) -> Result<(), Ended> {
         let node: Option<Node> = if message.node.is_empty() { None } else { Some(codec::decode(&message.node)?) };
         let before = self.managers.addresses();
@@ -251,7 +250,7 @@ impl Sessions {
     }
 }
 
-/// Returns when something that the session's beginning told is different.
+/// Waits until a value that was sent at the start of the session changes.
 async fn renewed<T>(told: Option<&mut watch::Receiver<T>>) {
     let changed = match told {
         Some(told) => told.changed().await.is_ok(),
@@ -266,7 +265,7 @@ async fn deadline<T>(call: impl Future<Output = T>) -> Result<T, Ended> {
     tokio::time::timeout(CALL_MAX, call).await.map_err(|_| Ended::Deadline)
 }
 
-/// The same while contents may come.
+/// Awaits a call with a timeout that is extended while secret or config chunks are arriving.
 async fn answer<T>(contents: &Contents, call: impl Future<Output = T>) -> Result<T, Ended> {
     contents.patiently(CALL_MAX, call).await.ok_or(Ended::Deadline)
 }
@@ -288,8 +287,8 @@ async fn heartbeats(
     }
 }
 
-/// A session is a success once what it brings is taken: one that ends before that is not tried
-/// again at once.
+/// Passes assignments to the worker. The back-off is reset only once assignments have been applied, so a session that
+/// fails earlier is not retried immediately.
 async fn assignments(
     mut client: DispatcherClient<Channel>,
     session_id: &str,
@@ -336,7 +335,7 @@ async fn tunnels(
     let request = TunnelRequestsRequest { session_id: session_id.to_owned() };
     let mut requests = match deadline(client.tunnel_requests(request)).await? {
         Ok(answer) => answer.into_inner(),
-        // A manager of an older version, which will not ask.
+        // An older manager, which never requests tunnels.
         Err(status) if status.code() == Code::Unimplemented => std::future::pending().await,
         Err(status) => return Err(status.into()),
     };
@@ -345,7 +344,8 @@ async fn tunnels(
     }
 }
 
-/// Tells what this node's kernel has, from the session's start: a new leader knows nothing.
+/// Reports each network generation applied to the kernel, starting with the current one since a new leader has no
+/// state.
 async fn network_reports(
     mut client: DispatcherClient<Channel>,
     session_id: &str,
@@ -361,7 +361,7 @@ async fn network_reports(
     }
 }
 
-/// Asks whether all other nodes have followed, for the tasks that wait for it.
+/// Asks the manager whether all other nodes have applied a generation that stopping tasks are waiting for.
 async fn network_questions(
     mut client: DispatcherClient<Channel>,
     session_id: &str,
@@ -377,8 +377,8 @@ async fn network_questions(
     }
 }
 
-/// Keeps the attachments of containers that belong to no task what this node wants. A manager that
-/// has none of this node's and is to give none is not asked.
+/// Sends the attachment requests of standalone containers to the manager whenever they change. Sends nothing if the
+/// node has no attachments and needs none.
 async fn sync_attachments(
     mut client: DispatcherClient<Channel>,
     session_id: &str,
@@ -407,7 +407,7 @@ async fn sync_attachments(
     }
 }
 
-/// The manager will never take these statuses, so repeating them would only block others.
+/// Whether the manager rejected the statuses permanently, so that retrying would only block others.
 fn is_final(status: &Status) -> bool {
     matches!(status.code(), Code::PermissionDenied | Code::InvalidArgument)
 }

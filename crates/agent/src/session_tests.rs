@@ -24,7 +24,7 @@ use tokio::net::TcpListener;
 use tokio_stream::wrappers::{ReceiverStream, TcpListenerStream};
 use tonic::{Request, Response};
 
-/// A manager that assigns one task and remembers what it is told.
+/// A fake manager that assigns one task and records what it receives.
 #[derive(Clone)]
 struct FakeManager {
     state: Arc<Mutex<FakeState>>,
@@ -40,7 +40,7 @@ struct FakeState {
     heartbeats: u32,
     /// Text received through tunnels, their names first.
     tunnelled: Vec<String>,
-    /// How many attachments were asked for, each time.
+    /// Number of attachments in each request.
     attached: Vec<usize>,
     open: Vec<mpsc::Sender<Result<SessionMessage, Status>>>,
 }
@@ -140,7 +140,7 @@ impl Dispatcher for FakeManager {
         Ok(Response::new(ReceiverStream::new(receiver)))
     }
 
-    /// Says a word through it and notes what comes back.
+    /// Sends a word through the tunnel and records the reply.
     async fn open_tunnel(&self, request: Request<tonic::Streaming<TunnelPiece>>) -> Answer<Self::OpenTunnelStream> {
         let (sender, receiver) = mpsc::channel(4);
         let (state, mut pieces) = (self.state.clone(), request.into_inner());
@@ -169,8 +169,7 @@ impl Dispatcher for FakeManager {
         Ok(Response::new(AwaitNetworkResponse { reached: true }))
     }
 
-    /// Gives what is wished for, a subnet's first address each time, and says so at the second
-    /// question only.
+    /// Grants each request a subnet's first address, but only on the second attempt.
     async fn attach_containers(&self, request: Request<AttachContainersRequest>) -> Answer<AttachContainersResponse> {
         let wishes: BTreeMap<AttachmentId, AttachmentWish> = codec::decode(&request.into_inner().wishes).unwrap();
         let mut state = self.state.lock().unwrap();
@@ -222,7 +221,7 @@ impl FakeManager {
     }
 }
 
-/// Sends back what it hears.
+/// Echoes its input.
 struct Echo;
 
 #[async_trait]
@@ -233,7 +232,7 @@ impl crate::TaskApi for Echo {
     }
 }
 
-/// Reaches the fake whatever address it was told.
+/// Connects to the fake manager regardless of the address.
 struct FakeDial(SocketAddr);
 
 #[async_trait]
@@ -347,7 +346,7 @@ async fn leaving_removes_tasks_networks_and_records() {
     assert!(db.tasks().unwrap().is_empty());
 }
 
-/// A manager that only knows who leads.
+/// A manager that only redirects to the leader.
 #[derive(Clone)]
 struct Follower {
     leader: SocketAddr,
@@ -417,7 +416,7 @@ impl Dispatcher for Follower {
     }
 }
 
-/// Reaches whatever it was told.
+/// Connects to the given address.
 struct PlainDial;
 
 #[async_trait]

@@ -22,9 +22,8 @@ pub const TASK_LABEL: &str = "com.docker.swarm.task";
 /// Names the task a container belongs to.
 pub const TASK_ID_LABEL: &str = "com.docker.swarm.task.id";
 
-/// The task needs the bridge between its node and the swarm's networks: for a way out of
-/// an overlay, or for published ports and HTTPS routes coming in. If all of the task's networks
-/// are internal, netd lets only replies out through it.
+/// Whether the task needs the gateway bridge, either for outbound traffic from an overlay or for incoming published
+/// ports and HTTPS routes. If all of the task's networks are internal, netd lets only replies out through it.
 pub(crate) fn needs_gateway(task: &Task) -> bool {
     if local_network(task).is_some() {
         return false;
@@ -32,16 +31,16 @@ pub(crate) fn needs_gateway(task: &Task) -> bool {
     !task.attachments.is_empty() || task.endpoint.ports.iter().any(|port| port.publish_mode == PublishMode::Ingress)
 }
 
-/// The network of the node itself (`host`, `bridge`, `none`) that the task is to use.
+/// Returns the node-local network (`host`, `bridge`, `none`) that the task uses, if any.
 pub(crate) fn local_network(task: &Task) -> Option<&str> {
     let local = task.attachments.iter().find(|leg| leg.addresses.is_empty() && !leg.network_name.is_empty());
     local.map(|leg| leg.network_name.as_str())
 }
 
-/// The container of `task`. `gateway` is the name of the gateway network, for tasks that need it.
+/// Builds the container spec for `task`. `gateway` is the name of the gateway network, if the task needs it.
 ///
 /// # Errors
-/// When the task's spec holds something malformed.
+/// The task's spec is malformed.
 pub(crate) fn container_spec(
     task: &Task,
     node: &NodeFacts,
@@ -66,7 +65,7 @@ pub(crate) fn container_spec(
     })
 }
 
-/// One leg per attachment, with the address the swarm chose, and one on the gateway.
+/// Builds one endpoint per attachment, with the addresses allocated by the swarm, plus one on the gateway network.
 fn legs(task: &Task, node: &NodeFacts, gateway: Option<&str>) -> Result<BTreeMap<String, EndpointConfig>> {
     let mut legs = BTreeMap::new();
     for attachment in task.attachments.iter().filter(|leg| !leg.addresses.is_empty()) {
@@ -116,7 +115,7 @@ fn config(task: &Task, node: &NodeFacts) -> Result<ContainerConfig> {
     })
 }
 
-/// `DOCKER_RESOURCE_GPU=u1,u2`: which of the node's resources the task was given.
+/// Builds the environment variables that list the task's generic resources, such as `DOCKER_RESOURCE_GPU=u1,u2`.
 fn resource_env(task: &Task) -> impl Iterator<Item = String> + '_ {
     task.resources.iter().map(|(kind, given)| {
         let value = match given {
@@ -127,7 +126,8 @@ fn resource_env(task: &Task) -> impl Iterator<Item = String> + '_ {
     })
 }
 
-/// A command replaces the image's entrypoint, arguments alone only its command.
+/// Returns the entrypoint and command. A service's command replaces the image's entrypoint; arguments alone replace
+/// only the image's command.
 fn command(wish: &TaskContainer) -> (Option<Vec<String>>, Option<Vec<String>>) {
     let given = |words: &Vec<String>| (!words.is_empty()).then(|| words.clone());
     (given(&wish.command), given(&wish.args))
@@ -138,7 +138,7 @@ fn whole_seconds(time: Duration) -> i64 {
     i64::try_from(rounded_up).unwrap_or(i64::MAX)
 }
 
-/// The service's container labels under the swarm's own, which win.
+/// Merges the service's container labels with the swarm's own labels, which take precedence.
 fn labels(task: &Task, node: &NodeFacts) -> BTreeMap<String, String> {
     let mut labels = task.spec.container.labels.clone();
     let own = [
@@ -189,7 +189,7 @@ fn host(task: &Task, node: &NodeFacts) -> Result<HostConfig> {
     })
 }
 
-/// Asks for the GPUs that the scheduler gave the task, or for all.
+/// Builds the device request for the GPUs that the scheduler assigned to the task, or for all GPUs.
 fn gpus(task: &Task) -> Option<DeviceRequest> {
     match task.resources.get(GPU_RESOURCE) {
         Some(AssignedResource::Named(names)) => Some(DeviceRequest {
@@ -241,7 +241,8 @@ fn extra_hosts(line: &str) -> Vec<String> {
     words.map(|name| format!("{name}:{address}")).collect()
 }
 
-/// Reservations matter to the scheduler only, but for the memory's soft limit.
+/// Converts task resources to container limits. Reservations only affect scheduling, except that the memory reservation
+/// becomes the soft limit.
 fn resources(wish: &TaskResources) -> Resources {
     Resources {
         memory_bytes: wish.limit_memory_bytes,

@@ -1,8 +1,8 @@
-//! The decision of a task's life: one pure function from what is to what to do next.
+//! The task state machine: a pure function from the current situation to the next action.
 //!
-//! A task climbs `ASSIGNED, ACCEPTED, PREPARING, READY, STARTING, RUNNING` and ends in
-//! one of `COMPLETE, SHUTDOWN, FAILED, REJECTED`. It never goes down. It waits in
-//! `READY` as long as nobody wants more, and in `STARTING` until it is healthy.
+//! A task advances through `ASSIGNED, ACCEPTED, PREPARING, READY, STARTING, RUNNING` and ends in one of `COMPLETE,
+//! SHUTDOWN, FAILED, REJECTED`. It never goes back. It waits in `READY` until the desired state is higher, and in
+//! `STARTING` until it is healthy.
 
 use skep_model::Timestamp;
 use skep_model::service::PortConfig;
@@ -10,10 +10,10 @@ use skep_model::task::{TaskContainerStatus, TaskState, TaskStatus};
 use skep_recurring::Backoff;
 use std::time::Duration;
 
-/// Attempts at preparing or starting that may fail for a passing reason.
+/// Maximum number of transient failures while preparing or starting.
 const PASSING_FAILURES_MAX: u32 = 10;
 const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(8));
-/// The cause that clients of the reference know.
+/// Docker's error text for an unhealthy container.
 const UNHEALTHY: &str = "dockerexec: unhealthy container";
 
 /// The executor's next operation, or a wait.
@@ -21,18 +21,18 @@ const UNHEALTHY: &str = "dockerexec: unhealthy container";
 pub(crate) enum Action {
     /// Decide again: only the status changed.
     Again,
-    /// Nothing until the desired state changes.
+    /// Wait until the desired state changes.
     Hold,
-    /// Nothing until then, or until the desired state changes.
+    /// Wait until the given time, or until the desired state changes.
     HoldUntil(Timestamp),
     Prepare,
     Start,
-    /// See the container become healthy, or end.
+    /// Wait until the container becomes healthy or exits.
     AwaitHealthy,
-    /// See it end, or become unhealthy.
+    /// Wait until the container exits or becomes unhealthy.
     AwaitExit,
     Stop,
-    /// As `Stop`, because the health check failed.
+    /// Stop the container because its health check failed.
     StopUnhealthy,
     Remove,
 }
@@ -49,11 +49,11 @@ pub(crate) enum Outcome {
         /// The runtime's explanation, empty for an ordinary exit.
         cause: String,
     },
-    /// `None` when there was no container.
+    /// The container was stopped. `None` if there was no container.
     Stopped(Option<TaskContainerStatus>),
     StoppedUnhealthy(Option<TaskContainerStatus>),
     Removed,
-    /// `passing`: the same attempt may succeed later.
+    /// The action failed. `passing` means the error is transient and a retry may succeed.
     Failed {
         message: String,
         passing: bool,
@@ -64,26 +64,26 @@ pub(crate) enum Outcome {
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Started {
     pub container: TaskContainerStatus,
-    /// Host-mode ports really bound.
+    /// Host-mode ports that are actually bound.
     pub ports: Vec<PortConfig>,
-    /// Healthy already, or has no health check.
+    /// Whether the container is already healthy, or has no health check.
     pub healthy: bool,
 }
 
-/// All that a decision depends on.
+/// The input to the task state machine.
 #[derive(Debug, Clone)]
 pub(crate) struct Situation<'a> {
     pub(crate) status: &'a TaskStatus,
     pub(crate) desired: TaskState,
     pub(crate) outcome: Option<Outcome>,
-    /// Passing failures of the present action so far.
+    /// Number of transient failures of the current action so far.
     pub(crate) failures: u32,
     /// The container was removed already.
     pub(crate) removed: bool,
     pub(crate) now: Timestamp,
 }
 
-/// A decision.
+/// The output of the task state machine: the new status and the next action.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Step {
     pub(crate) status: TaskStatus,
@@ -109,7 +109,7 @@ pub(crate) fn step(situation: &Situation<'_>) -> Step {
     }
 }
 
-/// The status an outcome leads to, or the step that the outcome itself demands.
+/// Returns the status that an outcome leads to, or `Err` with the step that the outcome requires.
 fn after_outcome(situation: &Situation<'_>, outcome: &Outcome) -> Result<TaskStatus, Step> {
     let status = situation.status;
     let now = situation.now;
@@ -148,9 +148,8 @@ fn after_outcome(situation: &Situation<'_>, outcome: &Outcome) -> Result<TaskSta
     }
 }
 
-/// A failed end of the container is never believed: it is tried again for ever, so that
-/// `SHUTDOWN` always means that the process is gone. Other failures end the task unless
-/// they pass.
+/// Handles a failed action. A failed stop is retried indefinitely, so that `SHUTDOWN` always means the process is gone.
+/// Other failures terminate the task unless they are transient.
 fn after_failure(situation: &Situation<'_>, message: &str, passing: bool) -> Result<TaskStatus, Step> {
     let ending = situation.desired >= TaskState::Shutdown || situation.status.draining;
     let again = ending || (passing && situation.failures < PASSING_FAILURES_MAX);
@@ -177,7 +176,7 @@ fn next_action(situation: &Situation<'_>, status: &TaskStatus) -> Action {
     }
     match status.state {
         TaskState::Starting | TaskState::Running if status.draining => Action::StopUnhealthy,
-        // What was begun is finished, even when nobody wants more than this.
+        // Finish preparing once begun, even if the desired state is no higher.
         TaskState::Preparing => Action::Prepare,
         TaskState::Starting if status.container.is_none() || situation.outcome.is_none() => Action::Start,
         TaskState::Starting => Action::AwaitHealthy,
@@ -196,7 +195,7 @@ fn next_action(situation: &Situation<'_>, status: &TaskStatus) -> Action {
     }
 }
 
-/// The next rung for states that need no effect to leave them.
+/// Advances by one state, for states that can be left without any side effect.
 fn climb(situation: &Situation<'_>, status: &TaskStatus) -> TaskStatus {
     match status.state {
         TaskState::New | TaskState::Pending | TaskState::Assigned => {
@@ -216,7 +215,7 @@ fn climb(situation: &Situation<'_>, status: &TaskStatus) -> TaskStatus {
     }
 }
 
-/// `status` moved up to `state`; unchanged where that would not be up, and at an end.
+/// Advances `status` to `state`. Returns it unchanged if that would not be forward, or if it is terminal.
 fn reach(status: &TaskStatus, state: TaskState, message: &str, now: Timestamp) -> TaskStatus {
     if state <= status.state || status.state.is_terminal() {
         return status.clone();
@@ -224,7 +223,7 @@ fn reach(status: &TaskStatus, state: TaskState, message: &str, now: Timestamp) -
     TaskStatus { state, message: message.to_owned(), err: String::new(), timestamp: now, ..status.clone() }
 }
 
-/// The end by an error: `REJECTED` before the process was to start, `FAILED` after.
+/// Terminates the task with an error: `REJECTED` before `STARTING`, `FAILED` from then on.
 fn fail(status: &TaskStatus, err: &str, now: Timestamp) -> TaskStatus {
     if status.state.is_terminal() {
         return status.clone();

@@ -9,9 +9,9 @@ use std::collections::BTreeSet;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use tokio::sync::watch;
 
-/// A task that was told to stop, or is not assigned any more.
+/// A task that is being stopped or is no longer assigned.
 pub(crate) struct StoppingTask {
-    /// See [`SlotMounts::written_names`].
+    /// The volumes that the task writes to; see [`SlotMounts::written_names`].
     pub(crate) written: BTreeSet<String>,
     pub(crate) status: watch::Receiver<TaskStatus>,
 }
@@ -34,7 +34,7 @@ impl StoppingTasks {
         let is_in_the_way = |old: &&StoppingTask| !old.written.is_disjoint(&names);
         let writers: Vec<_> = self.lock().iter().filter(is_in_the_way).map(|old| old.status.clone()).collect();
         for mut status in writers {
-            // A loop that has ended has removed its container.
+            // If the task's loop has ended, its container has been removed.
             let _loop_ended = status.wait_for(|status| status.state.is_terminal()).await.is_err();
         }
     }

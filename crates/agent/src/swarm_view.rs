@@ -6,24 +6,24 @@ use skep_model::node::{Node, NodeState};
 /// The swarm as the agent's session last showed it.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct SwarmView {
-    /// A session is up.
+    /// Whether a session is established.
     pub connected: bool,
-    /// `host:port` of the leader that it is with, or was last.
+    /// `host:port` of the leader of the current or most recent session.
     pub leader: String,
-    /// Counts the sessions.
+    /// Number of sessions established so far.
     pub sessions: u64,
-    /// This node as the managers have it.
+    /// The managers' record of this node.
     pub node: Option<Node>,
-    /// (node id, address)
+    /// Node id and address of each manager.
     pub managers: Vec<(NodeId, String)>,
     /// Why there is no session.
     pub error: String,
-    /// The roots that the managers want trusted; empty while that is not known.
+    /// The root certificates that the managers want this node to trust; empty until known.
     pub trust_root_pem: String,
 }
 
 impl SwarmView {
-    /// Returns the leader's remark on this node while it is ready: that its version is too old or too new.
+    /// Returns the leader's warning that this node's version is too old or too new. Only set while the node is ready.
     pub fn warning(&self) -> Option<String> {
         let status = &self.node.as_ref()?.status;
         (status.state == NodeState::Ready && !status.message.is_empty()).then(|| status.message.clone())

@@ -1,4 +1,4 @@
-//! One task's loop: asks [`crate::step`] what to do, does it, writes down what came of it.
+//! The per-task loop: asks [`crate::step`] for the next action, performs it and records the outcome.
 
 use crate::contents::Contents;
 use crate::executor::{Executor, Seen, Until};
@@ -29,10 +29,10 @@ pub(crate) struct Shared {
     pub(crate) network: Arc<NetworkKeeper>,
     pub(crate) dependencies: RwLock<Dependencies>,
     pub(crate) contents: Contents,
-    /// A manager has said since the start what this node is to run. Before that nothing
-    /// new is begun, since it may be running elsewhere by now.
+    /// Whether assignments have been received since startup. Until then no task is prepared or started, since it may
+    /// have been moved elsewhere.
     pub(crate) told: watch::Sender<bool>,
-    /// One for all tasks: a full disk fails every state change of every task.
+    /// Rate-limits the logging of database errors. Shared because a full disk fails every state change of every task.
     pub(crate) troubles: Recurring,
     pub(crate) host_shutdown: HostShutdown,
     pub(crate) stopping: StoppingTasks,
@@ -42,9 +42,9 @@ pub(crate) struct Shared {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Wanted {
     pub(crate) desired: TaskState,
-    /// The managers know that it drains.
+    /// Whether the managers know that the task is draining.
     pub(crate) draining: bool,
-    /// Once the task is no longer assigned, its container and record go.
+    /// Whether the task is still assigned. If not, its container and record are removed.
     pub(crate) assigned: bool,
 }
 
@@ -53,7 +53,7 @@ impl Wanted {
         Self { desired: task.desired_state, draining: task.status.draining, assigned: true }
     }
 
-    /// The task is no longer in the set.
+    /// The desired state for a task that is no longer assigned.
     pub(crate) fn gone() -> Self {
         Self { desired: TaskState::Remove, draining: false, assigned: false }
     }
@@ -69,7 +69,7 @@ pub(crate) struct TaskLoop {
 }
 
 impl TaskLoop {
-    /// `task.status` is where the task is by this node's own record, else the manager's.
+    /// Creates the loop. `task.status` comes from this node's own record if there is one, otherwise from the manager.
     pub(crate) fn new(
         shared: Arc<Shared>,
         task: Task,
@@ -79,7 +79,7 @@ impl TaskLoop {
         Self { shared, task, wanted, status, failures: 0, removed: false }
     }
 
-    /// Runs until the task is unassigned and gone, or until the worker is.
+    /// Runs until the task is unassigned and removed, or until the worker is dropped.
     pub(crate) fn run(self) -> impl Future<Output = ()> {
         // Registered before the loop is first polled, so that a shutdown cannot miss it.
         let phases = self.shared.host_shutdown.register();
@@ -111,7 +111,7 @@ impl TaskLoop {
             if host_shutdown.is_cancelled() {
                 return Box::pin(self.stop_for_host_shutdown(phases)).await;
             }
-            // A stop under way goes on: beginning it again would send the signal twice.
+            // Do not interrupt a stop in progress: restarting it would send the signal twice.
             let is_stop = matches!(next.action, Action::Stop | Action::StopUnhealthy);
             let came = tokio::select! {
                 came = self.act(next.action) => came,
@@ -148,7 +148,7 @@ impl TaskLoop {
     async fn drain_and_stop(&mut self, draining: TaskTrackerToken) -> Outcome {
         let seen = self.shared.executor.watch(&self.task, Until::Exit).now_or_never();
         if let Some(Ok(Seen::Exited { container, cause })) = seen {
-            // It ended by itself before, and a job that is complete must not run again.
+            // The container had already exited, and a completed job must not run again.
             return Outcome::Exited { container, cause };
         }
         self.take_status(TaskStatus { draining: true, ..self.task.status.clone() }).await;
@@ -158,7 +158,7 @@ impl TaskLoop {
         self.stop().await.map_or_else(failed, Outcome::Stopped)
     }
 
-    /// Writes a new status down, then reports it.
+    /// Records a new status, then reports it.
     async fn take_status(&mut self, status: TaskStatus) {
         if status == self.task.status {
             return;
@@ -171,7 +171,7 @@ impl TaskLoop {
         if self.task.status.state.is_terminal() {
             self.shared.network.note_ended(&self.task.id);
         }
-        // The container itself tells the state after a restart.
+        // If this write fails, the state can be recovered from the container after a restart.
         self.note(self.shared.db.put_task(&self.task).await);
         self.status.send_replace(self.task.status.clone());
         self.shared.reporter.push(&self.task.id, &self.task.status);
@@ -182,7 +182,7 @@ impl TaskLoop {
         self.shared.reporter.forget(&self.task.id);
     }
 
-    /// Tells when this node's records of its tasks cannot be written, and when they can again.
+    /// Logs when writing task records starts to fail, and when it recovers.
     fn note(&self, recorded: Result<()>) {
         let troubles = &self.shared.troubles;
         match recorded {
@@ -197,8 +197,8 @@ impl TaskLoop {
         }
     }
 
-    /// Does one thing. The outer `None`: the worker is gone, so the loop ends and the
-    /// container stays as it is. The inner `None`: interrupted or nothing came of it.
+    /// Performs one action. Returns `None` if the worker is gone, which ends the loop and leaves the container as it
+    /// is, and `Some(None)` if the action was interrupted or has no outcome.
     async fn act(&mut self, action: Action) -> Option<Option<Outcome>> {
         match action {
             Action::Again => Some(None),
@@ -215,7 +215,7 @@ impl TaskLoop {
             Action::AwaitHealthy => self.watch(Until::Healthy).await,
             Action::AwaitExit => self.watch(Until::Exit).await,
             Action::Stop => {
-                // The swarm takes the task out of its balancers before it ends it.
+                // Remove the task from the swarm's load balancers before stopping it.
                 if self.task.status.state == TaskState::Running {
                     self.shared.network.drain(&self.task).await;
                 }
@@ -236,7 +236,7 @@ impl TaskLoop {
         self.wanted.changed().await.ok()
     }
 
-    /// Waits for a manager's word. `Some(false)`: something else is wanted meanwhile.
+    /// Waits for the first assignments from a manager. Returns `Some(false)` if the desired state changes first.
     async fn told(&mut self) -> Option<bool> {
         let mut told = self.shared.told.subscribe();
         tokio::select! {
@@ -274,7 +274,7 @@ impl TaskLoop {
         }
     }
 
-    /// Not interrupted: a start is short, and half of one helps nobody.
+    /// Starts the container. The start itself is not interrupted: it is short, and a partial start is useless.
     async fn start(&mut self) -> Option<Option<Outcome>> {
         if !self.told().await? {
             return Some(None);
@@ -307,8 +307,8 @@ impl TaskLoop {
         }))
     }
 
-    /// Nobody has told the balancers yet: the managers do when they hear that the task drains. As
-    /// any stop, this does not wait for long when they are away.
+    /// Waits until the managers have seen that the task is draining and the load balancers have dropped it. As with any
+    /// stop, the wait is limited in case the managers are unreachable.
     async fn leave_balancers(&mut self) -> Option<()> {
         let has_routes = self.task.service_labels.contains_key(skep_model::https::ROUTES_LABEL);
         if self.task.status.state < TaskState::Running || !(takes_connections(&self.task) || has_routes) {
@@ -351,7 +351,7 @@ fn files_of(shared: &Shared, task: &Task) -> Result<Vec<skep_model::container::I
     dependencies.files_of(task, &node)
 }
 
-/// Another node may have the port free: whoever reads the error has to know which has not.
+/// Adds the node's name to a port bind error, since the port may be free on other nodes.
 fn with_node_of_port(error: Error, hostname: &str) -> Error {
     if error.message.contains("Bind for ") && !hostname.is_empty() {
         return Error { message: format!("node {hostname}: {}", error.message), ..error };

@@ -12,10 +12,10 @@ use std::collections::{BTreeMap, HashMap};
 use std::io::{self, Write};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-/// Bytes a filled-in template may have: the largest config, and as much again.
+/// Maximum size of a rendered template: twice the largest config.
 const OUTPUT_BYTES_MAX: usize = 2 << 20;
-/// Blocks (`if`, `with`, `range`, `else`) and parentheses in one template. Parser and
-/// evaluator descend into them, and the stack has an end.
+/// Maximum number of blocks (`if`, `with`, `range`, `else`) and parentheses in a template. The parser and evaluator
+/// recurse into them, and could overflow the stack.
 const NESTING_MAX: usize = 64;
 /// gtmpl's output for a missing field.
 const NO_VALUE: &str = "<no value>";
@@ -32,15 +32,15 @@ pub struct NodeFacts {
 #[derive(Clone, Default)]
 pub(crate) struct AtHand {
     pub(crate) env: BTreeMap<String, String>,
-    /// By the names of their files.
+    /// Secrets by target file name.
     pub(crate) secrets: BTreeMap<String, Vec<u8>>,
     pub(crate) configs: BTreeMap<String, Vec<u8>>,
 }
 
-/// Fills in a template of a task's spec.
+/// Renders a template in a task's spec.
 ///
 /// # Errors
-/// A malformed template, or one that names something that is not there.
+/// The template is malformed or refers to something that does not exist.
 pub(crate) fn expand(text: &str, task: &Task, node: &NodeFacts) -> Result<String> {
     if !text.contains("{{") {
         return Ok(text.to_owned());
@@ -48,10 +48,10 @@ pub(crate) fn expand(text: &str, task: &Task, node: &NodeFacts) -> Result<String
     render(text, task, node, None)
 }
 
-/// Fills in a secret or config that is a template.
+/// Renders a templated secret or config.
 ///
 /// # Errors
-/// As [`expand`]; the text never repeats the template, which may be secret.
+/// As for [`expand`]. The message never quotes the template, which may be secret.
 pub(crate) fn expand_file(data: &[u8], task: &Task, node: &NodeFacts, at_hand: &AtHand) -> Result<Vec<u8>> {
     let text = std::str::from_utf8(data).map_err(|_| Error::invalid("the template is not text"))?;
     render(text, task, node, Some(at_hand.clone())).map(String::into_bytes)
@@ -62,7 +62,7 @@ fn render(text: &str, task: &Task, node: &NodeFacts, at_hand: Option<AtHand>) ->
     check_actions(text)?;
     let with_files = at_hand.is_some();
     AT_HAND.set(at_hand);
-    // Templates are foreign text, and a task must not take its node down.
+    // Templates are untrusted input, and a task must not crash its node.
     let rendered = catch_unwind(AssertUnwindSafe(|| evaluate(text, &facts(task, node), with_files)));
     AT_HAND.set(None);
     let rendered = rendered.unwrap_or_else(|_| Err(Error::invalid("the template cannot be evaluated")))?;
@@ -72,7 +72,7 @@ fn render(text: &str, task: &Task, node: &NodeFacts, at_hand: Option<AtHand>) ->
     Ok(rendered)
 }
 
-/// Refuses actions that do not end: the crate's parser would not either.
+/// Rejects unclosed actions, on which gtmpl's parser would loop forever.
 fn check_closed(text: &str) -> Result<()> {
     let bytes = text.as_bytes();
     let mut rest = 0;
@@ -98,7 +98,7 @@ fn check_closed(text: &str) -> Result<()> {
     Ok(())
 }
 
-/// Refuses what could take without bounds: recursion, loops in loops, deep nesting.
+/// Rejects templates with unbounded cost: recursion, nested loops or deep nesting.
 fn check_actions(text: &str) -> Result<()> {
     let mut nesting = text.matches('(').count();
     let mut loops = 0;
@@ -136,7 +136,7 @@ fn evaluate(text: &str, facts: &Context, with_files: bool) -> Result<String> {
 }
 
 fn facts(task: &Task, node: &NodeFacts) -> Context {
-    // Tasks of a global service have no number: the node takes its place.
+    // Tasks of a global service have no slot number, so the node id is used.
     let slot = if task.public_slot() == 0 { task.node_id.to_string() } else { task.public_slot().to_string() };
     let labels = task.service_labels.iter().map(|(key, value)| (key.clone(), Value::from(value.as_str()))).collect();
     let platform = map([("Architecture", text(&node.platform.architecture)), ("OS", text(&node.platform.os))]);
@@ -162,7 +162,7 @@ fn map<const N: usize>(fields: [(&str, Value); N]) -> Value {
     Value::Map(fields.into_iter().map(|(key, value)| (key.to_owned(), value)).collect::<HashMap<_, _>>())
 }
 
-/// Output with an end.
+/// An output buffer with a size limit.
 #[derive(Default)]
 struct Limited(Vec<u8>);
 
@@ -181,8 +181,8 @@ impl Write for Limited {
 }
 
 thread_local! {
-    /// For the functions of the template that this thread evaluates: gtmpl's functions are
-    /// plain pointers that can carry nothing with them. Set only inside [`render`].
+    /// Values for the template being evaluated on this thread, since gtmpl's functions are plain function pointers
+    /// without state. Set only inside [`render`].
     static AT_HAND: RefCell<Option<AtHand>> = const { RefCell::new(None) };
 }
 
@@ -215,7 +215,7 @@ fn file(kind: &str, name: &str, data: Option<Vec<u8>>) -> Result<Value, FuncErro
     Ok(Value::String(text))
 }
 
-/// `join "-" .Service.Name .Task.Slot`
+/// The `join` template function, as in `join "-" .Service.Name .Task.Slot`.
 fn join(arguments: &[Value]) -> Result<Value, FuncError> {
     let words: Option<Vec<&str>> = arguments.iter().map(as_text).collect();
     match words.as_deref() {
@@ -224,7 +224,7 @@ fn join(arguments: &[Value]) -> Result<Value, FuncError> {
     }
 }
 
-/// As Go's for maps of texts: what is not there is empty.
+/// Go's `index` function for string maps. A missing key yields an empty string.
 fn index(arguments: &[Value]) -> Result<Value, FuncError> {
     match arguments {
         [Value::Map(map), Value::String(key)] => Ok(map.get(key).cloned().unwrap_or_else(|| text(""))),
@@ -278,7 +278,7 @@ mod tests {
     }
 
     proptest::proptest! {
-        /// Templates come from users: whatever they hold, an answer that is not larger than allowed.
+        /// Templates come from users: any input must yield a result within the size limit.
         #[test]
         fn any_template_is_answered(
             text in "\\PC{0,80}",

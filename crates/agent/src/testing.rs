@@ -1,4 +1,4 @@
-//! Stand-ins for the machine and the manager, for the tests of this crate.
+//! Fakes of the host and the manager for this crate's tests.
 
 use crate::executor::{Executor, Seen, Until};
 use crate::local_db::LocalDb;
@@ -46,7 +46,7 @@ struct FakeMachine {
 pub(crate) struct FakeExecutor {
     machine: Mutex<FakeMachine>,
     changed: watch::Sender<u64>,
-    /// The notifications it got of the managers' silence.
+    /// The arguments of all `note_silence` calls so far.
     pub(crate) silences: watch::Sender<Vec<bool>>,
 }
 
@@ -202,7 +202,7 @@ impl Executor for FakeExecutor {
     }
 }
 
-/// Builds the task loops' shared state over a fake machine. The network keeper does not run.
+/// Builds the task loops' shared state on a fake executor. The network reconciler is not started.
 pub(crate) fn shared(directory: &Path, executor: Arc<FakeExecutor>) -> Arc<Shared> {
     Arc::new(Shared {
         stopping: Default::default(),

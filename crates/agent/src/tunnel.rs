@@ -1,5 +1,5 @@
-//! Tunnels that managers ask for: each is one outgoing connection of ours, inside which
-//! the manager speaks HTTP to this node about the containers of its tasks, or another node gets an image.
+//! Reverse tunnels requested by managers. Each is an outgoing connection over which the manager sends HTTP requests
+//! about this node's task containers, or another node receives an image.
 
 use crate::dial::Dial;
 use crate::executor::Executor;
@@ -17,20 +17,19 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-/// Tunnels open at a time; a manager that wants more is told no.
+/// Maximum number of open tunnels; further requests are rejected.
 const TUNNELS_MAX: usize = 256;
-/// How long connecting and opening may take; the manager has given up by then.
+/// Timeout for connecting and opening a tunnel. The manager has given up by then.
 const OPEN_MAX: Duration = Duration::from_secs(5);
 
 /// The API that this node serves to managers inside a tunnel.
 #[async_trait]
 pub trait TaskApi: Send + Sync + 'static {
-    /// Serves one connection about the containers of tasks, and about nothing else, until
-    /// the other side has ended it.
+    /// Serves one connection until the peer closes it. Only task containers are accessible.
     async fn serve(&self, connection: DuplexStream);
 }
 
-/// Opens and serves tunnels; they outlive the session that brought the request.
+/// Opens and serves tunnels. A tunnel outlives the session that requested it.
 pub(crate) struct Tunnels {
     dial: Arc<dyn Dial>,
     api: Arc<dyn TaskApi>,
@@ -80,7 +79,7 @@ async fn tunnel(
     _slot: OwnedSemaphorePermit,
 ) -> Result<(), Error> {
     let (outgoing, pieces) = mpsc::channel::<TunnelPiece>(PIECES_QUEUED_MAX);
-    // The queue is empty.
+    // Cannot fail: the queue is empty.
     let _ = outgoing.try_send(opening(request.tunnel_id));
     let opened = async {
         let channel = dial.dial(address).await?;

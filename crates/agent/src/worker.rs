@@ -1,5 +1,5 @@
-//! Owns the assigned set and one task loop per task: what the manager wants becomes loops,
-//! what it no longer wants is removed.
+//! The worker, which owns the assigned set and runs one loop per task. It starts loops for new assignments and removes
+//! tasks that are no longer assigned.
 
 use crate::assigned::{AssignedSet, Refused};
 use crate::stopping_tasks::StoppingTask;
@@ -16,19 +16,19 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
-/// How long the loops may take to end what they are doing.
+/// How long the task loops get to finish their current action at shutdown.
 const LOOPS_END_MAX: Duration = Duration::from_secs(3);
 
-/// One task on this node.
+/// Handle to the loop of one task on this node.
 struct Running {
     wanted: watch::Sender<Wanted>,
     status: watch::Receiver<TaskStatus>,
     handle: JoinHandle<()>,
-    /// See [`SlotMounts::written_names`].
+    /// The volumes that the task writes to; see [`SlotMounts::written_names`].
     written: BTreeSet<String>,
 }
 
-/// See the module. Dropping it ends the loops and leaves the containers as they are.
+/// Runs one loop per assigned task. Dropping it aborts the loops and leaves the containers as they are.
 pub(crate) struct Worker {
     shared: Arc<Shared>,
     assigned: AssignedSet,
@@ -36,8 +36,8 @@ pub(crate) struct Worker {
 }
 
 impl Worker {
-    /// Takes up the tasks that were on this node before: their containers are watched, and
-    /// what they do is reported, with or without a manager.
+    /// Resumes the tasks recorded on this node. Their containers are watched and their statuses queued, with or without
+    /// a manager.
     pub(crate) fn open(shared: Arc<Shared>) -> Result<Self> {
         let mut worker = Self { shared, assigned: AssignedSet::default(), running: BTreeMap::new() };
         for task in worker.shared.db.tasks()? {
@@ -47,10 +47,10 @@ impl Worker {
         Ok(worker)
     }
 
-    /// Takes a manager's message.
+    /// Applies an assignments message.
     ///
     /// # Errors
-    /// When it does not fit what is known; a new session then brings a complete set.
+    /// The message does not apply to the current set. A new session then provides a complete set.
     pub(crate) async fn apply(&mut self, message: &AssignmentsMessage) -> Result<(), Refused> {
         let first = !self.assigned.is_complete();
         self.assigned.apply(message)?;
@@ -67,7 +67,7 @@ impl Worker {
         if message.kind == Kind::Complete as i32 {
             self.report_differences();
         }
-        // No task starts before that, because those containers may write to its volumes.
+        // Do this before any task starts, because unknown containers may write to its volumes.
         if first {
             self.remove_strangers().await;
         }
@@ -75,7 +75,7 @@ impl Worker {
         Ok(())
     }
 
-    /// Removes every task of this node; the node leaves its swarm.
+    /// Removes all tasks of this node when it leaves the swarm.
     pub(crate) async fn remove_all(&mut self) -> Result<()> {
         self.end_loops().await;
         let mut failures = Vec::new();
@@ -87,23 +87,22 @@ impl Worker {
         if failures.is_empty() { Ok(()) } else { Err(Error::internal(failures.join("; "))) }
     }
 
-    /// Ends the loops and leaves the containers as they are. What is being done to one is
-    /// done to its end, within a limit.
+    /// Stops the task loops and leaves the containers as they are. Actions in progress get a limited time to finish.
     pub(crate) async fn end_loops(&mut self) {
         let until = tokio::time::Instant::now() + LOOPS_END_MAX;
         let loops = std::mem::take(&mut self.running).into_values();
-        // Without its sender a loop ends at its next wait.
+        // Dropping a loop's sender makes it exit at its next wait.
         let mut handles: Vec<JoinHandle<()>> = loops.map(|running| running.handle).collect();
         for handle in &mut handles {
             if tokio::time::timeout_at(until, &mut *handle).await.is_err() {
                 handle.abort();
-                // An aborted loop ends with an error that says just that.
+                // The only possible error is the cancellation itself.
                 let _ = handle.await;
             }
         }
     }
 
-    /// Makes the loops equal to the set.
+    /// Spawns and updates task loops to match the assigned set.
     fn reconcile(&mut self) {
         let shared = self.shared.clone();
         let mut stopping = shared.stopping.lock();
@@ -149,8 +148,8 @@ impl Worker {
         }
     }
 
-    /// Containers of tasks that nobody knows: left by a swarm this node was in, or of tasks
-    /// that were removed while it was away.
+    /// Removes the containers of unknown tasks, left over from a previous swarm or from tasks removed while this node
+    /// was offline.
     async fn remove_strangers(&self) {
         let tasks = match self.shared.executor.tasks().await {
             Ok(tasks) => tasks,

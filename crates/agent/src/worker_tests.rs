@@ -4,7 +4,7 @@ use TaskState::*;
 use skep_model::service::PortConfig;
 use std::time::Duration;
 
-/// A worker on a fake machine, with the reports it makes taken as acknowledged.
+/// A worker on a fake executor, whose reports count as acknowledged.
 struct World {
     directory: tempfile::TempDir,
     executor: Arc<FakeExecutor>,
@@ -24,7 +24,7 @@ impl World {
         Self { directory, executor, shared, worker, generation: 0 }
     }
 
-    /// The daemon dies and comes back; the machine goes on.
+    /// Simulates a daemon restart while the containers keep running.
     async fn restart(self) -> Self {
         let Self { directory, executor, shared, mut worker, .. } = self;
         for (_, running) in std::mem::take(&mut worker.running) {
@@ -171,7 +171,7 @@ async fn a_restarted_agent_takes_up_its_tasks_and_starts_none_twice() {
     world.reaches("t1", Running).await;
     world.reaches("t2", Ready).await;
     let mut world = world.restart().await;
-    // Without a manager: what runs is watched, what does not is not begun.
+    // Without a manager, running tasks are watched and no new ones are started.
     world.executor.exit("t1", 1);
     world.reaches("t1", Failed).await;
     assert!(world.executor.log().iter().all(|line| line != "start t2"));

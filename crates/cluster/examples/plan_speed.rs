@@ -1,4 +1,4 @@
-//! How fast tasks are placed, and what they cost in the store: one line a size.
+//! Measures how fast tasks are placed and how much space they take in the store. Prints one line per size.
 //!
 //! `cargo run --release -p skep-cluster --example plan_speed [--json] [TASKS ...]`
 
@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 const SIZES: [usize; 3] = [10_000, 100_000, 1_000_000];
 const TASKS_PER_NODE: usize = 10;
 const SERVICES: usize = 10;
-/// With what a plan and its store take together.
+/// Estimated memory per task, for the plan and the store together.
 const BYTES_PER_TASK: u64 = 6_000;
 const NOW: Timestamp = Timestamp(1_800_000_000_000_000_000);
 
@@ -62,7 +62,7 @@ struct Measured {
 }
 
 impl Measured {
-    /// `before`: size and time of the last measurement.
+    /// Prints the result. `before` is the size and time of the previous measurement.
     fn print(&self, before: Option<(usize, Duration)>) {
         let Self { tasks, nodes, planned, applied, again, .. } = self;
         let rate = *tasks as f64 / planned.as_secs_f64();
@@ -157,7 +157,7 @@ fn apply(store: &mut Store, writes: Vec<Write>) {
     assert!(applied.dropped.is_empty());
 }
 
-/// As the leader proposes it: many small commands. What is applied is given back at once.
+/// Applies the writes in many small commands, as the leader does, freeing each after it is applied.
 fn apply_in_parts(store: &mut Store, writes: Vec<Write>) {
     let mut writes = writes.into_iter();
     loop {
@@ -169,7 +169,7 @@ fn apply_in_parts(store: &mut Store, writes: Vec<Write>) {
     }
 }
 
-/// Time that this thread has run on a core, so that a busy machine does not count.
+/// Measures this thread's CPU time, so that load on the host does not affect the result.
 struct Clock(Instant, Option<Duration>);
 
 impl Clock {
@@ -182,13 +182,13 @@ impl Clock {
     }
 }
 
-/// The kernel's account in nanoseconds, where it keeps one.
+/// Returns this thread's CPU time from schedstat, if the kernel provides it.
 fn on_core() -> Option<Duration> {
     let text = std::fs::read_to_string("/proc/thread-self/schedstat").ok()?;
     text.split_whitespace().next()?.parse().ok().map(Duration::from_nanos)
 }
 
-/// Memory that could be used without harm, all where the system does not say.
+/// Returns `MemAvailable`, or `u64::MAX` if it is unknown.
 fn available_bytes() -> u64 {
     let text = std::fs::read_to_string("/proc/meminfo").unwrap_or_default();
     let line = text.lines().find_map(|line| line.strip_prefix("MemAvailable:"));
@@ -196,7 +196,7 @@ fn available_bytes() -> u64 {
     kib.map_or(u64::MAX, |kib| kib * 1024)
 }
 
-/// Memory of this process that is in use, 0 where the system does not say.
+/// Returns this process's resident memory, or 0 if it is unknown.
 fn resident_bytes() -> u64 {
     let text = std::fs::read_to_string("/proc/self/statm").unwrap_or_default();
     let pages = text.split_whitespace().nth(1).and_then(|pages| pages.parse::<u64>().ok());

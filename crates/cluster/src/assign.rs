@@ -23,29 +23,29 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use task_lists::task_lists;
 
-/// Network options: the largest packet, and whether nodes encrypt.
+/// Network option that sets the MTU.
 pub(crate) const MTU_OPTION: &str = "com.docker.network.driver.mtu";
 
 pub(crate) const ENCRYPTED_OPTION: &str = "encrypted";
-/// Limit of a DNS label.
+/// Maximum length of a DNS label.
 const LABEL_LENGTH_MAX: usize = 63;
 
-/// A node's whole wanted set.
+/// The complete desired state of one node.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Assignments {
     /// Tasks assigned to the node and not reaped yet. Ended tasks stay in the set while they are history, so that
     /// their containers can still be inspected; they are never to be started. A task that is not in the set is to be
     /// stopped and removed.
     pub tasks: BTreeMap<String, Arc<Task>>,
-    /// Only the secrets of tasks that are meant to run.
+    /// The secrets of those tasks that are meant to run.
     pub secrets: BTreeMap<String, Arc<Secret>>,
     pub configs: BTreeMap<String, Arc<Config>>,
-    /// Its `generation` is set by the sender.
+    /// The node's network state. The dispatcher sets its `generation`.
     pub network: ClusterNetState,
     pub proxy: ProxyTable,
 }
 
-/// Derives the set from the store.
+/// Derives a node's assignments from the store.
 pub fn assignments(store: &Store, node: &NodeId) -> Assignments {
     let mut assignments = Assignments::default();
     for task in store.tasks_of_node(node.as_str()) {
@@ -112,13 +112,13 @@ fn network_state(store: &Store, node: &Node) -> ClusterNetState {
         keys: PeerKeys::new(),
     };
     state.keys = peer_keys(store, &state);
-    // Equal states must be equal values, and differences are made between them.
+    // Sort so that equal states compare equal and deltas can be computed.
     state.sort();
     state
 }
 
-/// Keys for whoever shares an encrypted network with a node. Who has them learns nothing of what
-/// others send to each other.
+/// Derives a pairwise key for each peer that shares an encrypted network with the node. A pair's keys reveal nothing
+/// about the traffic between other nodes.
 fn peer_keys(store: &Store, state: &ClusterNetState) -> PeerKeys {
     let (Some(cluster), Some(own)) = (store.cluster(), state.data_path_address) else { return PeerKeys::new() };
     let encrypted = state.networks.iter().filter(|network| network.encrypted);
@@ -136,7 +136,7 @@ fn peer_keys(store: &Store, state: &ClusterNetState) -> PeerKeys {
     keys
 }
 
-/// The overlays of the node's containers, and the mesh's.
+/// Returns the overlays used by the node's containers, plus the ingress network.
 fn networks_of(store: &Store, node: &Node) -> Vec<Arc<ClusterNetwork>> {
     let mut ids = networks_in_use(store, node);
     ids.extend(store.ingress_network().map(|network| &network.id));
@@ -171,18 +171,18 @@ fn desired_network(network: &ClusterNetwork, vxlan_port: u16) -> DesiredNetwork 
     }
 }
 
-/// Whether what travels between nodes is to be encrypted: the option has no value.
+/// Whether the network's traffic between nodes is encrypted. Only the option's presence counts, not its value.
 pub(crate) fn is_encrypted(spec: &NetworkSpec) -> bool {
     spec.options.contains_key(ENCRYPTED_OPTION)
 }
 
-/// Where a node's end of the tunnels is, once it has said so.
+/// Returns a node's tunnel address, if it has reported one.
 fn data_path_address(node: &Node) -> Option<IpAddr> {
     node.data_path_address.parse().ok()
 }
 
-/// Other nodes' balancers and tasks on the networks. Of the mesh a node knows those it may
-/// exchange packets with: they serve a published port, or it does and anyone may come in.
+/// Lists the load balancers and tasks of other nodes on each network. On the ingress network, a node that serves a
+/// published port gets all nodes; any other node gets only the serving nodes.
 fn remotes(
     store: &Store,
     own: &Node,
@@ -208,13 +208,14 @@ fn remotes(
 
 type Addressed<'a> = (&'a Arc<Node>, Vec<IpAddr>);
 
-/// These nodes' balancers on a network. Costs what they are, not what the network has.
+/// Returns the load balancer addresses of `nodes` on a network, in time proportional to `nodes` rather than to the
+/// network's size.
 fn balancers<'a>(store: &'a Store, network: &ClusterNetwork, nodes: &BTreeSet<&NodeId>) -> Vec<Addressed<'a>> {
     let nodes = nodes.iter().filter_map(|id| store.node(id.as_str()));
     nodes.map(|node| (node, balancer_addresses(node, network))).collect()
 }
 
-/// Every node's balancer and every task that has an address on a network.
+/// Returns all load balancers, tasks and containers that have addresses on a network, each with its node.
 fn holders<'a>(store: &'a Store, network: &ClusterNetwork) -> Vec<Addressed<'a>> {
     let used = store.addresses(network.id.as_str()).into_iter().flatten();
     let holders = used.filter_map(|(address, holder)| {
@@ -235,7 +236,7 @@ fn holders<'a>(store: &'a Store, network: &ClusterNetwork) -> Vec<Addressed<'a>>
             }
             Holder::Service(_) => return None,
         };
-        // It is listed once for each of its addresses and meant once.
+        // A holder appears once per address; keep only its first entry.
         (addresses.first() == Some(address)).then_some((node, addresses))
     });
     holders.collect()
@@ -261,15 +262,15 @@ fn node_addresses(store: &Store, own: &Node, serving: &BTreeSet<&NodeId>) -> BTr
     others.flat_map(|node| node.description.addresses.iter().copied()).collect()
 }
 
-/// Nodes with a task behind a port of the mesh, whether it can serve already or not.
+/// Returns the nodes that have a task behind an ingress port, whether or not the task is ready yet.
 fn serving_nodes(store: &Store) -> BTreeSet<&NodeId> {
     let services = store.publishing_services().into_iter();
     let tasks = services.flat_map(|service| store.tasks_of_service(service.id.as_str()));
     tasks.filter(|task| has_legs(task)).map(|task| &task.node_id).collect()
 }
 
-/// Networks the endpoints of which concern a node: those of its tasks, and the mesh's when it
-/// serves a port. The sender asks again when something changes on one of them.
+/// Returns the networks whose endpoints affect a node: those of its containers, and the ingress network if it serves a
+/// published port. The dispatcher recomputes the node's assignments when one of them changes.
 pub fn networks_of_interest(store: &Store, node: &NodeId) -> BTreeSet<NetworkId> {
     let Some(node) = store.node(node.as_str()) else { return BTreeSet::new() };
     let mut ids: BTreeSet<NetworkId> = networks_in_use(store, node).into_iter().cloned().collect();
@@ -281,13 +282,13 @@ pub fn networks_of_interest(store: &Store, node: &NodeId) -> BTreeSet<NetworkId>
     ids
 }
 
-/// Whether a service has a port of the mesh.
+/// Whether a service has an allocated ingress port.
 pub(crate) fn is_published(service: &Service) -> bool {
     let mut ports = service.endpoint.ports.iter();
     ports.any(|port| port.publish_mode == PublishMode::Ingress && port.published_port != 0)
 }
 
-/// Its container may be there and have its addresses: from the first preparation to the end.
+/// Whether the task's container may exist and hold its addresses: from assignment until termination.
 pub(crate) fn has_legs(task: &Task) -> bool {
     task.status.state >= TaskState::Assigned && !task.status.state.is_terminal()
 }
@@ -307,7 +308,7 @@ fn services_on(store: &Store, network: &ClusterNetwork) -> Vec<DesiredService> {
             let vips = service.endpoint.virtual_ips.iter().filter(|vip| has_vip && vip.network == network.id);
             vips.map(|vip| vip.address.addr()).find(|address| Family::of(*address) == family)
         };
-        // One being removed, or moved off the network, keeps its name while tasks run there.
+        // A service that is being removed or moved off the network keeps its name while tasks still run there.
         if backends.is_empty() && (service.pending_delete || config.is_none()) {
             continue;
         }
@@ -327,14 +328,14 @@ fn services_on(store: &Store, network: &ClusterNetwork) -> Vec<DesiredService> {
     found
 }
 
-/// Containers of no task, which are found by their names as services are.
+/// Returns DNS entries for standalone containers, which are resolved by name like services.
 fn containers_on(store: &Store, network: &ClusterNetwork) -> Vec<DesiredService> {
     let holders = store.addresses(network.id.as_str()).into_iter().flat_map(BTreeMap::values);
     let ids = holders.filter_map(|holder| match holder {
         Holder::Container { node, attachment } => Some((&**node, &**attachment)),
         Holder::Task(_) | Holder::Node(_) | Holder::Service(_) => None,
     });
-    // Each is listed once for each of its addresses.
+    // A container appears once per address, so deduplicate.
     let ids: BTreeSet<(&str, &str)> = ids.collect();
     let found = ids.into_iter().filter_map(|(node, attachment)| {
         let (node, leg) = container_leg(store, node, attachment)?;
@@ -388,8 +389,8 @@ fn backends(store: &Store, service: &Service, network: &NetworkId) -> Vec<Backen
     backends
 }
 
-/// Returns the DNS aliases of a task's container. The node reports the host name, so only one label is taken: a
-/// longer one could be another container's name.
+/// Returns the DNS aliases of a task's container. The host name is reported by the node, so it is accepted only if it
+/// is a single label: a longer name could be another container's.
 pub(crate) fn container_aliases(task: &Task) -> Vec<String> {
     let Some(container) = &task.status.container else { return Vec::new() };
     let is_label = |name: &str| !name.is_empty() && name.len() <= LABEL_LENGTH_MAX && !name.contains('.');
@@ -398,7 +399,7 @@ pub(crate) fn container_aliases(task: &Task) -> Vec<String> {
     std::iter::once(short_id).chain(hostname).map(str::to_owned).collect()
 }
 
-/// Runs, and its node is not known to be away.
+/// Whether the task is running on a node that is not known to be down.
 fn is_serving(store: &Store, task: &Task) -> bool {
     task.status.state == TaskState::Running && is_on_live_node(store, task)
 }
@@ -414,12 +415,12 @@ pub(crate) fn is_starting(task: &Task) -> bool {
         && takes_new_connections(task)
 }
 
-/// A task that is told to stop, or is unhealthy, drains: it keeps the connections it has.
+/// Whether the task accepts new connections. A stopping or unhealthy task is draining and only keeps its existing ones.
 pub(crate) fn takes_new_connections(task: &Task) -> bool {
     task.desired_state <= TaskState::Complete && !task.status.draining
 }
 
-/// Every port of the mesh is open on every node.
+/// Lists all ingress ports with their backends. Every such port is open on every node.
 fn ingress(store: &Store, node: &Node) -> Vec<DesiredIngress> {
     let mut ingress = Vec::new();
     for service in store.publishing_services() {
@@ -438,7 +439,8 @@ fn ingress(store: &Store, node: &Node) -> Vec<DesiredIngress> {
     ingress
 }
 
-/// In an update of the service its tasks may answer on different ports, and some on none.
+/// Lists the backends of an ingress port. During a service update, tasks may have different target ports, or not
+/// publish the port at all.
 fn ingress_backends(store: &Store, service: &Service, port: &PortConfig, node: &Node) -> Vec<IngressBackend> {
     let is_it = |own: &&PortConfig| {
         (own.publish_mode, own.published_port, own.protocol) == (port.publish_mode, port.published_port, port.protocol)

@@ -1,5 +1,5 @@
-//! Finds the nodes that a command concerns, so that of ten thousand only those whose assignments may differ are
-//! woken. Kept next to [`crate::assign`], of which it must know every input.
+//! Determines which nodes a command affects, so that only their assignment streams are woken. Must account for every
+//! input of [`crate::assign`].
 
 use crate::assign::{container_aliases, has_legs, is_published, is_starting, takes_new_connections};
 use crate::command::{Command, Key, Kind};
@@ -13,19 +13,19 @@ use skep_model::task::{Task, TaskState};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// The nodes whose assignments or session messages may differ after a change. It may name too many, never too few.
+/// The nodes whose assignments or session messages may have changed. May include too many nodes, but never too few.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Audience {
-    /// Everyone's assignments.
+    /// Whether the assignments of all nodes may have changed.
     pub everyone: bool,
-    /// These nodes' assignments.
+    /// Nodes whose assignments may have changed.
     pub nodes: BTreeSet<NodeId>,
-    /// Assignments of nodes that have an interest in these networks
-    /// ([`crate::assign::networks_of_interest`], before or after).
+    /// Networks that changed. Affects the assignments of nodes for which they are, or were, in
+    /// [`crate::assign::networks_of_interest`].
     pub networks: BTreeSet<NetworkId>,
-    /// Everyone's session: the swarm, its managers, or who is to be one.
+    /// Whether all sessions are affected, because the cluster object or the current or future managers changed.
     pub all_sessions: bool,
-    /// These nodes' sessions: they themselves changed.
+    /// Nodes whose sessions are affected because their own node object changed.
     pub sessions: BTreeSet<NodeId>,
 }
 
@@ -39,7 +39,7 @@ enum Known {
     Service(Option<Arc<Service>>),
     Task(Option<Arc<Task>>),
     Network(Option<Arc<ClusterNetwork>>),
-    /// A secret or config: whether it was there.
+    /// A secret or config, and whether it existed.
     File(bool),
     Cluster,
     /// Nodes learn of volumes only through their tasks.
@@ -47,7 +47,7 @@ enum Known {
 }
 
 impl Before {
-    /// To be taken before the command is applied.
+    /// Captures the objects that `command` writes. Must be called before the command is applied.
     pub fn of(store: &Store, command: &Command) -> Self {
         let known = |key: &Key| match key.kind {
             Kind::Node => Known::Node(store.node(&key.id).cloned()),
@@ -62,7 +62,7 @@ impl Before {
         Self(keys.map(|key| (key.clone(), known(&key))).collect())
     }
 
-    /// Compares with the store after the command, and returns the nodes concerned.
+    /// Compares with the store after the command was applied, and returns the affected nodes.
     pub fn audience(&self, after: &Store) -> Audience {
         let mut audience = Audience::default();
         for (key, known) in &self.0 {
@@ -72,8 +72,8 @@ impl Before {
                 Known::Service(old) => audience.add_service(old.as_deref(), after.service(&key.id).map(|s| &**s)),
                 Known::Task(old) => audience.add_task(after, old.as_deref(), after.task(&key.id).map(|t| &**t)),
                 Known::Network(old) => audience.add_network(old.as_deref(), after.network(&key.id).map(|n| &**n)),
-                // Nobody has one that is new; tasks that will have it come with keys of their own.
-                // Every proxy needs those for HTTPS.
+                // No node has a new one yet, and tasks that use it cause their own change. But every proxy needs the
+                // HTTPS secrets.
                 Known::File(was_there) => {
                     let is_for_https =
                         after.secret(&key.id).is_some_and(|new| new.spec.name.starts_with(SECRETS_PREFIX));
@@ -90,12 +90,12 @@ impl Before {
 }
 
 impl Audience {
-    /// Nobody can tell what changed.
+    /// Returns an audience of all nodes, for when it is unknown what changed.
     pub fn all() -> Self {
         Self { everyone: true, all_sessions: true, ..Self::default() }
     }
 
-    /// Whether it is nobody.
+    /// Whether no node is affected.
     pub fn is_empty(&self) -> bool {
         *self == Self::default()
     }
@@ -129,7 +129,7 @@ impl Audience {
         }
     }
 
-    /// Others see something of this task.
+    /// Adds the nodes that can see this task through its networks, ports or routes.
     fn add_face(&mut self, after: &Store, task: &Task) {
         self.networks.extend(task.attachments.iter().map(|leg| leg.network.clone()));
         let service = after.service(task.service_id.as_str());
@@ -157,7 +157,7 @@ impl Audience {
 
     fn add_network(&mut self, old: Option<&ClusterNetwork>, new: Option<&ClusterNetwork>) {
         let face = |network: Option<&ClusterNetwork>| {
-            // The last address given out is the managers' own affair.
+            // The last allocated address only matters to the managers.
             network.map(|n| ClusterNetwork {
                 meta: Default::default(),
                 last_address: None,
@@ -181,14 +181,14 @@ fn manager_face(node: &Node) -> Option<impl PartialEq + use<'_>> {
     is_manager.then_some((&node.manager_status, node.role, node.spec.role))
 }
 
-/// Returns the fields of a node that other nodes are told.
+/// Returns the fields of a node that are visible to other nodes.
 fn node_face(node: &Node) -> impl PartialEq + use<'_> {
     let addresses = &node.description.addresses;
     let attachments = (&node.attachments, &node.attachments_ipv6);
     (&node.data_path_address, addresses, attachments, node.status.state == NodeState::Down)
 }
 
-/// Returns the fields of a task that other nodes are told.
+/// Returns the fields of a task that are visible to other nodes.
 fn task_face(task: &Task) -> impl PartialEq + use<'_> {
     let status = &task.status;
     let has_names = status.state == TaskState::Running || is_starting(task);
@@ -208,11 +208,11 @@ mod tests {
 
     const NODES: usize = 5;
 
-    /// A world that checks after each step, by deriving everything, that whoever was not
-    /// named really has nothing new to hear.
+    /// A test world that recomputes all assignments after each step, to check that nodes outside the audience are
+    /// unchanged.
     struct Watched {
         world: World,
-        /// Nodes that were told, over all steps.
+        /// Number of node notifications over all steps.
         told: usize,
     }
 
@@ -221,7 +221,7 @@ mod tests {
             let before = self.world.store.clone();
             change(&mut self.world);
             let after = &self.world.store;
-            // The command is not at hand here: what differs is what it wrote.
+            // The command is not available here, so infer its writes from the differences.
             let kinds = [Kind::Node, Kind::Service, Kind::Task, Kind::Network, Kind::Secret];
             let keys: BTreeSet<Key> =
                 kinds.into_iter().flat_map(|kind| keys(&before, kind).chain(keys(after, kind))).collect();
@@ -267,7 +267,7 @@ mod tests {
         web
     }
 
-    /// Single steps of nodes and leader, each watched, until both rest.
+    /// Runs and checks single steps of the nodes and the leader until both are idle.
     fn work(watched: &mut Watched) {
         for _ in 0..200 {
             watched.step(|world| drop(world.plan()));

@@ -11,7 +11,7 @@ use skep_model::volume_mounts::SlotMounts;
 use skep_model::{Error, Result, Timestamp};
 use std::sync::Arc;
 
-/// Domains of stores, each with the number of labels that its endpoints have before it.
+/// Domains of S3-compatible providers, each with the number of labels that precede it in an endpoint's host name.
 const ENDPOINT_DOMAINS: [(&str, usize); 8] = [
     ("digitaloceanspaces.com", 1),
     ("eu.r2.cloudflarestorage.com", 1),
@@ -29,7 +29,7 @@ impl BackupPlan {
         self.to.starts_with('/')
     }
 
-    /// Whether the URL looks like `https://BUCKET.HOST`. Only the store can tell for certain.
+    /// Whether the URL looks like `https://BUCKET.HOST`. This is a heuristic; only the object store knows for certain.
     #[must_use]
     pub fn host_names_bucket(&self) -> bool {
         let authority = self.authority_and_path().0.to_ascii_lowercase();
@@ -57,8 +57,8 @@ fn plan_of(spec: &ServiceSpec) -> Option<BackupPlan> {
     labels::backup(&spec.labels).ok().flatten()
 }
 
-/// Refuses a plan that can never work. What `before` has already is let through, so that such a service can still be
-/// updated.
+/// Rejects a backup plan that can never work. A destination that `before` already has is accepted, so that such a
+/// service can still be updated.
 pub(crate) fn check_new(spec: &ServiceSpec, before: Option<&ServiceSpec>) -> Result<()> {
     let Some(plan) = plan_of(spec) else { return Ok(()) };
     let before = before.and_then(plan_of);
@@ -71,28 +71,28 @@ pub(crate) fn check_new(spec: &ServiceSpec, before: Option<&ServiceSpec>) -> Res
     Ok(())
 }
 
-/// Gives a service a backup status while it has a plan.
+/// Creates, updates or clears a service's backup status to match its backup plan.
 pub(crate) fn follow_plan(service: &mut Service, before: Option<&ServiceSpec>, now: Timestamp) {
     let Some(plan) = plan_of(&service.spec) else {
         service.backup = None;
         return;
     };
     let status = service.backup.get_or_insert_with(|| BackupStatus { tried_at: now, ..BackupStatus::default() });
-    // The change may be the repair, so a failed backup is retried after the shortest delay.
+    // The change may have fixed the problem, so retry a failed backup after the shortest delay.
     if before.and_then(plan_of).is_none_or(|before| !before.does_the_same_as(&plan)) {
         status.failures = status.failures.min(1);
     }
 }
 
 impl BackupPlan {
-    /// Whether both plans write the same backups to the same place, at whatever times.
+    /// Whether both plans write the same backups to the same destination, ignoring their schedules.
     #[must_use]
     pub fn does_the_same_as(&self, other: &Self) -> bool {
         (&self.to, &self.secret, &self.command) == (&other.to, &other.secret, &other.command)
     }
 }
 
-/// Lists the nodes on which a service that has no volumes yet may get them.
+/// Lists the nodes on which a service's volumes are likely to be created or found.
 #[must_use]
 pub fn likely_nodes(store: &Store, spec: &ServiceSpec) -> Vec<NodeId> {
     let is_eligible = |node: &&Arc<Node>| {

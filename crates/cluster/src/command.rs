@@ -5,16 +5,16 @@ use serde::{Deserialize, Serialize};
 use skep_model::Timestamp;
 use skep_model::stored::{Stored, Unknown};
 
-/// Writes in one command at most, as in the reference.
+/// Maximum number of writes in one command, as in Docker Swarm.
 pub const WRITES_PER_COMMAND_MAX: usize = 200;
 
-/// One change. The version of a put object and its `updated_at` are set by `apply`.
+/// A write to one object. `apply` sets the version and `updated_at` of a stored object.
 ///
 /// There will be no third variant: with whole objects, a manager can apply a change that it does not understand.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Write {
-    /// `expected`: the version the writer saw; 0 means the object must not exist yet.
+    /// Creates or replaces an object. `expected` is the version the writer saw; 0 means the object must not exist yet.
     Put {
         object: Object,
         expected: u64,
@@ -25,14 +25,15 @@ pub enum Write {
     },
 }
 
-/// One Raft entry. Time is stamped by the leader.
+/// The payload of one Raft entry, timestamped by the leader.
 #[derive(Debug, Clone, PartialEq, Default, Stored)]
 pub struct Command {
-    /// Unique; a command that was applied already is answered, not repeated.
+    /// Unique id for deduplication: a command that was already applied is not applied again.
     pub id: String,
     pub at: Timestamp,
     pub writes: Vec<Write>,
-    /// A failed version check drops only its own write (planners), not the whole command (users).
+    /// If set, a failed version check drops only that write (used by planners) instead of the whole command (used for
+    /// user requests).
     pub independent: bool,
     pub unknown: Unknown,
 }
@@ -40,13 +41,13 @@ pub struct Command {
 impl Stored for Write {}
 
 impl Write {
-    /// Puts an object over the version it carries; 0 creates it.
+    /// Creates a write that expects the object's own version; version 0 creates the object.
     pub fn put(object: Object) -> Self {
         let expected = object.version();
         Self::Put { object, expected }
     }
 
-    /// The object this changes.
+    /// Returns the key of the object that is written.
     pub fn key(&self) -> Key {
         match self {
             Self::Put { object, .. } => object.key(),

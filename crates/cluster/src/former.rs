@@ -1,5 +1,5 @@
-//! Content of secrets and configs that was replaced or removed, kept for as long as a service may be rolled back
-//! to it. It is an object of its own, under a name that nobody can give, and the service's earlier spec refers to it.
+//! Previous versions of secrets and configs, kept for as long as a service may be rolled back to them. Each is stored
+//! as a separate object under a reserved name, and the service's previous spec refers to it.
 
 use crate::command::{Key, Kind, Object, Write};
 use crate::store::Store;
@@ -11,7 +11,7 @@ use skep_model::task::Task;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// One of the two kinds of files, which services refer to in the same way.
+/// Selects between secrets and configs, which services refer to in the same way.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum File {
     Secret,
@@ -21,7 +21,7 @@ pub(crate) enum File {
 const FILES: [File; 2] = [File::Secret, File::Config];
 
 impl File {
-    /// The ids that a container refers to.
+    /// Returns the ids of the secrets or configs that a container refers to.
     pub(crate) fn ids(self, container: &TaskContainer) -> Vec<&str> {
         match self {
             Self::Secret => container.secrets.iter().map(|reference| reference.secret_id.as_str()).collect(),
@@ -29,12 +29,12 @@ impl File {
         }
     }
 
-    /// Whether a container refers to `id`, or to earlier content of it.
+    /// Whether a container refers to `id` or to a previous version of it.
     pub(crate) fn is_used(self, store: &Store, container: &TaskContainer, id: &str) -> bool {
         self.ids(container).into_iter().any(|found| found == id || self.original(store, found).as_deref() == Some(id))
     }
 
-    /// Changes the ids that a container refers to.
+    /// Rewrites the ids that a container refers to.
     fn repoint(self, container: &mut TaskContainer, id: impl Fn(&str) -> Option<String>) {
         match self {
             Self::Secret => container.secrets.iter_mut().for_each(|reference| {
@@ -48,7 +48,7 @@ impl File {
         }
     }
 
-    /// The secret or config that `id` is earlier content of.
+    /// If `id` is a previous version, returns the id of the secret or config it belongs to.
     fn original(self, store: &Store, id: &str) -> Option<String> {
         match self {
             Self::Secret => store.secret(id)?.former_of.as_ref().map(ToString::to_string),
@@ -56,7 +56,7 @@ impl File {
         }
     }
 
-    /// When earlier content was replaced.
+    /// Returns when the previous version `id` was replaced.
     fn replaced_at(self, store: &Store, id: &str) -> Timestamp {
         match self {
             Self::Secret => store.secret(id).map_or(Timestamp::NEVER, |secret| secret.meta.created_at),
@@ -65,17 +65,17 @@ impl File {
     }
 }
 
-/// Names the content that `id` has at `version`.
+/// Returns the id under which `version` of `id` is kept.
 fn former_id(id: &str, version: u64) -> String {
     format!("{id}-{version}")
 }
 
-/// No user can give such a name.
+/// Returns the name of a previous version. It contains `@`, so it cannot collide with a user's name.
 fn former_name(name: &str, version: u64) -> String {
     format!("{name}@{version}")
 }
 
-/// The present content of a secret, as an object of its own.
+/// Copies a secret's current content into a previous-version object.
 pub(crate) fn former_secret(present: &Secret) -> Secret {
     let version = present.meta.version;
     let mut former = Secret { former_of: Some(present.id.clone()), spec: present.spec.clone(), ..Secret::default() };
@@ -84,7 +84,7 @@ pub(crate) fn former_secret(present: &Secret) -> Secret {
     former
 }
 
-/// The present content of a config, as an object of its own.
+/// Copies a config's current content into a previous-version object.
 pub(crate) fn former_config(present: &Config) -> Config {
     let version = present.meta.version;
     let mut former = Config { former_of: Some(present.id.clone()), spec: present.spec.clone(), ..Config::default() };
@@ -93,22 +93,22 @@ pub(crate) fn former_config(present: &Config) -> Config {
     former
 }
 
-/// A removed secret whose content stays.
+/// Turns a removed secret into a previous-version object, keeping its content.
 pub(crate) fn removed_secret(present: &Secret) -> Secret {
     let mut removed = Secret { former_of: Some(present.id.clone()), ..present.clone() };
     removed.spec.name = former_name(&present.spec.name, present.meta.version);
     removed
 }
 
-/// A removed config whose content stays.
+/// Turns a removed config into a previous-version object, keeping its content.
 pub(crate) fn removed_config(present: &Config) -> Config {
     let mut removed = Config { former_of: Some(present.id.clone()), ..present.clone() };
     removed.spec.name = former_name(&present.spec.name, present.meta.version);
     removed
 }
 
-/// Gives the users of `id` its new content by a forced rolling update, and lets earlier specs refer to `former`.
-/// A job is not run again for it: its next run has the new content.
+/// Forces a rolling update of the services that use `id`, and points their previous specs at the previous version
+/// `former`. Jobs are not rerun; their next run gets the new content.
 pub(crate) fn renew_users(store: &Store, file: File, id: &str, former: &str) -> Vec<Write> {
     let is_it = |found: &str| found == id || file.original(store, found).as_deref() == Some(id);
     let to_former = |spec: &mut ServiceSpec| {
@@ -140,9 +140,9 @@ pub(crate) fn may_return(store: &Store, file: File, id: &str) -> bool {
     services.into_iter().any(|service| refers(&service.spec) || service.previous_spec.as_deref().is_some_and(refers))
 }
 
-/// Returns the spec that a rollback of the next update goes back to: `before`, or what was there before new
-/// content of a secret or config whose own update is still under way. Clients that deploy a stack change the
-/// content first and the service right after; that is one change to whoever takes it back.
+/// Returns the spec that a rollback of the next update restores. Normally that is `before`. If an update for new secret
+/// or config content is still in progress, it is the spec from before that update: stack deploys change the content and
+/// then the service, and a rollback should undo both.
 pub(crate) fn previous_spec(store: &Store, service: &Service, before: ServiceSpec) -> ServiceSpec {
     let is_through = service.update_status.as_ref().is_some_and(|status| status.state == UpdateState::Completed);
     match service.previous_spec.as_deref() {
@@ -167,8 +167,8 @@ fn differs_in_content_only(store: &Store, previous: &ServiceSpec, present: &Serv
     FILES.into_iter().any(has_former) && with_originals(previous) == with_originals(present)
 }
 
-/// Whether a task has the content that `wanted` refers to, though its own spec names the secret or config that has
-/// other content since: one that ran before the change needs no replacement when the change is taken back.
+/// Whether a task already has the previous content that `wanted` refers to, although its own spec names the
+/// since-updated secret or config. A task that started before the change need not be replaced on rollback.
 pub(crate) fn has_content(store: &Store, wanted: &TaskContainer, task: &Task) -> bool {
     let mut own = task.spec.container.clone();
     for file in FILES {
@@ -182,7 +182,7 @@ pub(crate) fn has_content(store: &Store, wanted: &TaskContainer, task: &Task) ->
     own == *wanted
 }
 
-/// Earlier content that no service can be rolled back to.
+/// Lists the previous versions that no service can be rolled back to any more.
 pub(crate) fn forgotten(store: &Store) -> Vec<Key> {
     let secrets = store.secrets().filter(|secret| secret.former_of.is_some());
     let secrets = secrets.map(|secret| (File::Secret, Key::new(Kind::Secret, secret.id.as_str())));

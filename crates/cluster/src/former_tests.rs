@@ -10,7 +10,7 @@ fn content(text: &str) -> ConfigSpec {
     ConfigSpec { name: "c".into(), data: text.into(), ..ConfigSpec::default() }
 }
 
-/// A service of two tasks that read a config, and take a failed update back.
+/// A service of two tasks that read a config, with rollback on update failure.
 fn world() -> (World, ConfigId, ServiceId) {
     let mut world = World::with_nodes(1);
     let (config, writes) = create_config(&world.store, content("good"), &mut world.ids).unwrap();

@@ -12,7 +12,7 @@ use skep_model::node::Node;
 use skep_model::service::Service;
 use skep_model::task::Task;
 
-/// Whether a service has routes. Labels that an older manager has stored were never checked, and do not count.
+/// Whether a service has HTTPS routes. Labels stored by an older manager were never validated and are ignored.
 pub(crate) fn has_routes(service: &Service) -> bool {
     service.level >= Level::INVENTORIES
         && !service.pending_delete
@@ -26,7 +26,7 @@ pub fn routes(service: &Service) -> Vec<Route> {
 /// Builds the table for `node` out of the tasks for which `takes_requests` holds.
 pub(crate) fn table(store: &Store, node: &Node, takes_requests: impl Fn(&Task) -> bool) -> ProxyTable {
     let mut table = ProxyTable::default();
-    // The managers make it as soon as a service has routes.
+    // The managers create this secret as soon as any service has routes.
     let Some(peer) = store.secret_by_name(PEER_SECRET) else { return table };
     for service in store.services().filter(|service| has_routes(service)) {
         let given = &service.spec.labels;

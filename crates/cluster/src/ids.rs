@@ -1,6 +1,6 @@
-//! Where new ids come from: the manager's random source, or the simulation's seeded one.
+//! The source of new ids: random on a manager, seeded in the simulation.
 
-/// A source of random bits; never called by `apply`, only by those who propose.
+/// A source of random bits. Used only when building a command, never by `apply`.
 pub trait IdSource {
     /// 128 fresh random bits.
     fn next(&mut self) -> u128;

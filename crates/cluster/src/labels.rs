@@ -35,10 +35,10 @@ const BACKUP_TO: &str = "skep.backup-to";
 const BACKUP_KEEP: &str = "skep.backup-keep";
 const BACKUP_COMMAND: &str = "skep.backup-command";
 const BACKUP_SECRET: &str = "skep.backup-secret";
-/// swarm-cronjob's labels begin so.
+/// Prefix of swarm-cronjob's labels.
 pub(crate) const CRONJOB: &str = "swarm.cronjob.";
 
-/// Labels that need level 0.3, each with those that only qualify it.
+/// Labels that need level 0.3, each with the labels that only modify it.
 const GROUPS: [(&str, &[&str]); 11] = [
     (SCHEDULE, &[MISSED, OVERLAP]),
     (ROUTES_LABEL, &[SECRET_LABEL, BODY_MAX, TIMEOUT]),
@@ -87,10 +87,10 @@ pub(crate) fn first_used(labels: &Labels) -> Option<&'static str> {
     GROUPS.into_iter().map(|(key, _)| key).find(|key| get(labels, key).is_some())
 }
 
-/// Checks the labels that nothing is derived from when a service is stored.
+/// Validates the labels from which no spec field is derived.
 ///
 /// # Errors
-/// The first that is malformed.
+/// A label is malformed.
 pub(crate) fn check(labels: &Labels) -> Result<(), String> {
     https_limits(labels)?;
     follow_period(labels)?;
@@ -98,7 +98,7 @@ pub(crate) fn check(labels: &Labels) -> Result<(), String> {
     volume_policy(labels).map(drop)
 }
 
-/// Lists the labels that have no effect without another one.
+/// Returns a warning for each label that has no effect because another label is missing.
 pub fn without_effect(labels: &Labels) -> Vec<String> {
     let unused = GROUPS.into_iter().filter(|(key, _)| get(labels, key).is_none());
     let pairs = unused.flat_map(|(key, others)| others.iter().map(move |other| (key, *other)));
@@ -124,7 +124,7 @@ pub(crate) fn host_access(labels: &Labels) -> Result<HostAccess, String> {
     })
 }
 
-/// Reads `HOST[:CONTAINER][:rwm]`, or a CDI name.
+/// Parses a device as `HOST[:CONTAINER][:rwm]` or a CDI name.
 fn device(text: &str) -> Result<DeviceMapping, String> {
     let is_access = |word: &str| !word.is_empty() && word.chars().all(|letter| "rwm".contains(letter));
     let is_cdi = !text.starts_with('/') && text.split_once('=').is_some_and(|(kind, _)| kind.contains('/'));
@@ -168,11 +168,11 @@ pub(crate) fn schedule(labels: &Labels) -> Result<Option<Schedule>, String> {
     }))
 }
 
-/// Returns the schedule and the replicas of a run that swarm-cronjob's labels ask for. The pattern is empty unless
-/// they enable it.
+/// Returns the schedule and the replica count per run from swarm-cronjob's labels. The pattern is empty unless the
+/// labels enable it.
 pub(crate) fn cronjob(labels: &Labels) -> (Schedule, u64) {
     let value = |key: &str| get(labels, &format!("{CRONJOB}{key}"));
-    // Go's spellings.
+    // Go's spellings of `true`.
     let is_on = |key: &str| matches!(value(key), Some("1" | "t" | "T" | "true" | "True" | "TRUE"));
     let schedule = Schedule {
         pattern: value("schedule").filter(|_| is_on("enable")).unwrap_or_default().to_owned(),
@@ -184,7 +184,7 @@ pub(crate) fn cronjob(labels: &Labels) -> (Schedule, u64) {
     (schedule, value("replicas").and_then(|count| count.parse().ok()).filter(|count| *count > 0).unwrap_or(1))
 }
 
-/// Returns the bytes of a request's body, 0 for any number, and the time that an answer may take to begin.
+/// Returns the maximum request body size (0 for unlimited) and the timeout for a response to begin.
 pub(crate) fn https_limits(labels: &Labels) -> Result<(u64, Duration), String> {
     let span = |value: &str| skep_units::duration::parse(value).filter(|span| !span.is_zero());
     Ok((bytes(labels, BODY_MAX)?, read(labels, TIMEOUT, "a time such as 90s", span)?.unwrap_or(TIMEOUT_DEFAULT)))
@@ -199,7 +199,7 @@ pub fn follow_period(labels: &Labels) -> Result<Option<Duration>, String> {
     read(labels, FOLLOW_TAG, "a time such as 5m", span)
 }
 
-/// Returns [`ServiceSpec::followed_nodes`] for these labels. Names that `before` has keep their node.
+/// Resolves [`ServiceSpec::followed_nodes`] from the labels. Names already in `before` keep their node.
 ///
 /// # Errors
 /// A new name is not the id or host name of exactly one node.
@@ -223,10 +223,10 @@ pub fn followed_nodes(
     names.map(|name| Ok((name.to_owned(), find(name)?))).collect()
 }
 
-/// A service's choices about its volumes.
+/// A service's volume policy, from its `skep.volumes` label.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct VolumePolicy {
-    /// Its tasks neither follow their volumes nor wait for them.
+    /// Disables volume affinity: tasks neither follow their volumes nor wait for them.
     pub(crate) runs_anywhere: bool,
     /// Whether a new task may write to a volume while the old one still does; `None` if the label does not say.
     pub(crate) is_shared: Option<bool>,
@@ -252,22 +252,24 @@ pub(crate) fn volume_policy(labels: &Labels) -> Result<VolumePolicy, String> {
     Ok(VolumePolicy { runs_anywhere, is_shared })
 }
 
-/// A service's backups by the clock.
+/// A service's scheduled backups, from its `skep.backup*` labels.
 #[derive(Debug, Clone)]
 pub struct BackupPlan {
-    /// The timetable as it was written.
+    /// The schedule as written in the label.
     pub schedule: String,
     pub timetable: Timetable,
-    /// A folder on the volume's node, or the URL of a bucket.
+    /// Destination: a directory on the volume's node, or a bucket URL.
     pub to: String,
-    /// Backups kept of each volume and node.
+    /// Number of backups to keep per volume and node.
     pub keep: usize,
-    /// Runs inside first; empty pauses the containers instead.
+    /// Command to run in the containers before the backup. If empty, the containers are paused instead.
     pub command: String,
     /// Name of the secret with the bucket's keys.
     pub secret: String,
 }
 
+/// Parses a service's backup plan, or returns `None` if it has none.
+///
 /// # Errors
 /// A label is malformed or missing.
 pub fn backup(labels: &Labels) -> Result<Option<BackupPlan>, String> {
@@ -276,7 +278,7 @@ pub fn backup(labels: &Labels) -> Result<Option<BackupPlan>, String> {
     let timetable = Timetable::parse(pattern, &text(ZONE)).map_err(|reason| format!("label {BACKUP}: {reason}"))?;
     let (to, secret) = (text(BACKUP_TO), text(BACKUP_SECRET));
     let is_url = to.starts_with("https://") || to.starts_with("http://");
-    // The value is not repeated: it may hold a password.
+    // Do not quote the value: it may contain a password.
     if !to.starts_with('/') && (!is_url || to.contains('@')) {
         return Err(format!("label {BACKUP_TO}: give a folder such as /mnt/backups, or https://HOST/BUCKET[/FOLDER]"));
     }
@@ -288,7 +290,7 @@ pub fn backup(labels: &Labels) -> Result<Option<BackupPlan>, String> {
     Ok(Some(BackupPlan { schedule: pattern.to_owned(), timetable, to, keep, command: text(BACKUP_COMMAND), secret }))
 }
 
-/// Lists the secrets that labels name, as they are written there.
+/// Lists the secret names that appear in the labels, unresolved.
 pub(crate) fn secrets(labels: &Labels) -> impl Iterator<Item = &str> {
     let used = [(ROUTES_LABEL, SECRET_LABEL), (BACKUP, BACKUP_SECRET)].into_iter();
     used.filter_map(|(feature, key)| get(labels, feature).and_then(|_| get(labels, key)))

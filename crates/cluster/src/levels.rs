@@ -12,7 +12,7 @@ use skep_model::service::Service;
 use skep_model::stored::Stored;
 use std::sync::Arc;
 
-/// Nodes that one message names.
+/// Maximum number of nodes listed in one message.
 const NODES_NAMED_MAX: usize = 10;
 
 /// Returns the newest setting of a service that older versions cannot read or would ignore, with its level.
@@ -41,13 +41,14 @@ fn in_use(store: &Store) -> Level {
     store.cluster().map_or(Level::FIRST, |cluster| cluster.level_in_use)
 }
 
-/// Stamps a service with the level that its spec needs. Returns the write that records a level's first use.
+/// Sets the level that a service's spec needs. Returns the write that records the level's first use in the swarm, if
+/// any.
 ///
 /// # Errors
-/// Some nodes lack that level.
+/// Some nodes do not have that level.
 pub(crate) fn stamp(store: &Store, service: &mut Service) -> Result<Option<Write>, String> {
     let Some((name, since)) = newest_feature(service) else { return Ok(None) };
-    // It never sinks: the previous spec and old tasks keep the feature.
+    // The level never decreases, since the previous spec and old tasks still use the feature.
     service.level = service.level.max(since);
     let Some(cluster) = store.cluster().filter(|cluster| cluster.level_in_use < since) else { return Ok(None) };
     if let Some(old) = nodes_below(store, since) {
@@ -72,7 +73,7 @@ fn nodes_below(store: &Store, level: Level) -> Option<String> {
     (!names.is_empty()).then(|| names.join(", "))
 }
 
-/// Says why a node of this `level` does not fit into the swarm.
+/// Explains why a node of this `level` is incompatible with the swarm, or returns `None` if it is compatible.
 pub fn misfit(store: &Store, level: Level, oldest_peer: Level) -> Option<String> {
     let needed = in_use(store).max(Level::OLDEST_PEER);
     if level < needed {
@@ -82,12 +83,12 @@ pub fn misfit(store: &Store, level: Level, oldest_peer: Level) -> Option<String>
     Some(format!("skep {level} is too new for this swarm: first upgrade {old} to {oldest_peer}"))
 }
 
-/// Says the same of a node that has described itself.
+/// Like [`misfit`], for the level that a node has reported.
 pub(crate) fn misfit_of(store: &Store, node: &Node) -> Option<String> {
     misfit(store, node.level()?, node.description.oldest_peer)
 }
 
-/// Says why this version must neither plan nor change a service: it would misread the spec.
+/// If the service has settings from a newer version, explains why this manager must not plan or change it.
 pub(crate) fn too_new(service: &Service) -> Option<String> {
     (service.level > Level::OWN || service.unknown_variant().is_some()).then(|| {
         format!(

@@ -1,9 +1,8 @@
-//! The deterministic brain of the swarm: what is ([`store`]), what a user's request
-//! turns into ([`edit`]), what should change next ([`plan`]), and what each node must
-//! be told ([`assign`]).
+//! The deterministic core of the swarm: the replicated state ([`store`]), the writes for users' requests ([`edit`]),
+//! the planners that decide what changes next ([`plan`]), and each node's assignments ([`assign`]).
 //!
-//! Invariants: no IO, no clock, no randomness, no hash maps; the same commands in the
-//! same order give the same bytes on every manager.
+//! Invariants: no IO, no clock, no randomness, no hash maps; the same commands in the same order give the same bytes on
+//! every manager.
 
 pub mod assign;
 pub mod audience;

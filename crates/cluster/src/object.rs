@@ -1,5 +1,5 @@
-//! The kinds of stored objects. [`with_kinds`] is their one list: [`Object`], [`Kind`], the store's tables and
-//! the snapshot are made of it, and the Raft dump and the watch of changes go by those.
+//! The kinds of stored objects. [`with_kinds`] is the single list from which [`Object`], [`Kind`], the store's tables
+//! and the snapshot are generated. The Raft dump and the change watch build on those.
 
 use serde::de::{Error, MapAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -7,8 +7,8 @@ use skep_model::cluster::Meta;
 use skep_model::stored::{Stored, Unknown};
 use std::sync::Arc;
 
-/// Calls a macro with each kind as `Variant(Type) name table`. A table's name is the plural with `s`: by that
-/// rule an older manager finds a new kind in a snapshot.
+/// Calls a macro with each kind as `Variant(Type) name table`. A table's name must be the kind's name plus `s`, which
+/// is how an older manager finds a new kind in a snapshot.
 macro_rules! with_kinds {
     ($make:ident) => {
         $make! {
@@ -51,7 +51,7 @@ macro_rules! objects {
         }
 
         impl Kind {
-            /// Returns the word for it in the log and in events.
+            /// Returns the kind's name as used in the Raft log and in events.
             pub fn name(self) -> &'static str {
                 match self {
                     $(Self::$kind => stringify!($name),)*
@@ -86,7 +86,7 @@ macro_rules! objects {
                 }
             }
 
-            /// See [`Stored::unknown_variant`].
+            /// Names a field that holds a newer version's variant; see [`Stored::unknown_variant`].
             pub fn unknown_variant(&self) -> Option<&'static str> {
                 match self {
                     $(Self::$kind(object) => object.unknown_variant(),)*
@@ -94,7 +94,7 @@ macro_rules! objects {
                 }
             }
 
-            /// See [`Stored::forget_unknown`].
+            /// Drops data that this version does not know; see [`Stored::forget_unknown`].
             pub fn forget_unknown(&mut self) {
                 match self {
                     $(Self::$kind(object) => object.forget_unknown(),)*
@@ -110,7 +110,7 @@ macro_rules! objects {
             }
         }
 
-        /// Writes `{kind: object}`.
+        /// Serializes as `{kind: object}`.
         impl Serialize for Object {
             fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
                 match self {
@@ -124,7 +124,7 @@ macro_rules! objects {
 with_kinds!(objects);
 
 impl Object {
-    /// Returns the Raft index of its last change, 0 before it is stored.
+    /// Returns the Raft index of the object's last change, or 0 if it has not been stored.
     pub fn version(&self) -> u64 {
         self.meta().version
     }
@@ -150,12 +150,12 @@ impl<'de> Visitor<'de> for ObjectVisitor {
     }
 }
 
-/// Names an object.
+/// Identifies a stored object by kind and id.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(from = "WrittenKey", into = "WrittenKey")]
 pub struct Key {
     pub kind: Kind,
-    /// `kind/id` for an unknown kind.
+    /// The object's id, or `kind/id` for an unknown kind.
     pub id: String,
 }
 

@@ -1,4 +1,4 @@
-//! Properties of overlay networks that edits, plans and assignments all go by.
+//! Properties of overlay networks, shared by edits, planners and assignments.
 
 use skep_model::service::ClusterNetwork;
 use std::net::IpAddr;
@@ -16,12 +16,12 @@ impl Family {
     }
 }
 
-/// The families that everybody on a network has an address of.
+/// Returns the address families in which every endpoint of the network has an address.
 pub(crate) fn families(network: &ClusterNetwork) -> &'static [Family] {
     if network.spec.enable_ipv6 { &[Family::V4, Family::V6] } else { &[Family::V4] }
 }
 
-/// Carried between nodes, so its addresses are ours to give.
+/// Whether the network spans nodes, so that the managers allocate its addresses.
 pub(crate) fn is_overlay(network: &ClusterNetwork) -> bool {
     !network.node_local && network.spec.driver == "overlay"
 }

@@ -4,10 +4,10 @@ use skep_model::Timestamp;
 use skep_model::schedule::{Overlap, Run, RunResult, Schedule};
 use skep_model::service::Service;
 
-/// Runs that a job remembers.
+/// Number of runs kept in a job's history.
 const RUNS_MAX: usize = 20;
 
-/// Starts the run for the time `due`, or treats it as the job's rule for overlaps says.
+/// Starts the run that is due at `due`. If a run is in progress, applies the job's overlap policy.
 pub(crate) fn fire(service: &mut Service, due: Timestamp, now: Timestamp) {
     let (Some(schedule), Some(job)) = (&mut service.schedule, &mut service.job_status) else { return };
     if let Some(running) = schedule.runs.iter_mut().find(|run| run.result == RunResult::Running) {

@@ -1,5 +1,4 @@
-//! A store with a leader around it, for tests: commands are applied at once and time
-//! moves when told.
+//! A store with a simulated leader, for tests. Commands are applied immediately and time is advanced manually.
 
 use crate::command::{Command, Write};
 use crate::ids::IdSource;
@@ -15,7 +14,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Counts, scattered over the id space like random ids.
+/// A deterministic id source whose ids are scattered like random ones.
 #[derive(Default)]
 pub(crate) struct Counter(u64);
 
@@ -56,7 +55,7 @@ impl World {
         world
     }
 
-    /// The same with nodes that say that they run this version.
+    /// Like [`Self::with_nodes`], with nodes that report the current version.
     pub(crate) fn current(count: usize) -> Self {
         let mut world = Self::with_nodes(count);
         for number in 1..=count {
@@ -131,8 +130,7 @@ impl World {
         self.apply(writes).unwrap();
     }
 
-    /// Plans once and applies it; every write must be accepted.
-    /// Lets a node have so many containers of no task on a network.
+    /// Attaches `count` standalone containers on a node to a network.
     pub(crate) fn request_attachments(&mut self, node: &str, network: &str, count: usize) {
         let wish = |number| {
             let name = format!("{node}-{number}");
@@ -192,7 +190,7 @@ impl World {
         self.apply(writes).unwrap();
     }
 
-    /// Lets every node do what its assignments say, and the leader plan, until both rest.
+    /// Runs the nodes and the planners until both are idle.
     pub(crate) fn work(&mut self) {
         for _ in 0..100 {
             self.settle();
@@ -214,7 +212,7 @@ impl World {
         assigned.filter_map(|task| next(&task).map(|state| (task, state))).collect()
     }
 
-    /// Tasks of a service that run and are meant to.
+    /// Returns a service's running tasks that are not meant to stop.
     pub(crate) fn running(&self, service: &ServiceId) -> Vec<Arc<Task>> {
         let tasks = self.store.tasks_of_service(service.as_str());
         let mut tasks: Vec<_> =

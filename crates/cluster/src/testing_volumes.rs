@@ -1,4 +1,4 @@
-//! Nodes with disks, for the tests of volumes: tasks create their volumes, and moves copy them.
+//! Simulated node disks for the volume tests: tasks create their volumes, and moves copy them.
 
 use crate::edit;
 use crate::testing::{World, spec};
@@ -99,7 +99,7 @@ impl World {
         panic!("nodes and leader never rest");
     }
 
-    /// Lets everything come to rest, and returns the nodes of a service's slots.
+    /// Runs until idle, and returns the node of each of a service's slots.
     pub(crate) fn places(&mut self, id: &ServiceId) -> Vec<String> {
         self.work_with_volumes();
         self.running(id).iter().map(|task| task.node_id.0.clone()).collect()
@@ -130,7 +130,7 @@ impl World {
         seen
     }
 
-    /// Carries out the move from a node that has just begun.
+    /// Completes the move that has just started on `node`.
     pub(crate) fn finish_move(&mut self, node: &str) -> VolumeMove {
         self.work_with_volumes();
         let moving = self.advance(node, MovePhase::Stopping);

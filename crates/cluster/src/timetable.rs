@@ -1,4 +1,4 @@
-//! Times in cron's notation, in a time zone.
+//! Cron schedules with time zones.
 
 mod notation;
 
@@ -9,35 +9,35 @@ use skep_model::level::Level;
 use std::sync::LazyLock;
 use std::time::Duration;
 
-/// Longer than any pattern that lists each minute of the hour.
+/// Maximum pattern length, enough to list every minute of the hour.
 const PATTERN_LENGTH_MAX: usize = 1024;
 
-/// The first level that reads the spellings that [`notation::rewrite`] removes.
+/// The first level that accepts the spellings that [`notation::rewrite`] normalises.
 const REWRITING: Level = Level(0, 4);
 
 static ZONES: LazyLock<TimeZoneDatabase> = LazyLock::new(TimeZoneDatabase::bundled);
 
-/// A checked pattern.
+/// A parsed cron pattern.
 ///
-/// When daylight saving skips a fixed time, its run comes right after the gap; when it repeats one, the run comes
-/// once. Patterns with `*` for the hour follow elapsed time through both.
+/// When daylight saving skips a fixed time, its run comes right after the gap; when it repeats one, the run comes once.
+/// Patterns with `*` for the hour follow elapsed time through both.
 #[derive(Debug, Clone)]
 pub struct Timetable(Times);
 
 #[derive(Debug, Clone)]
 enum Times {
     Cron(Box<Cron>, TimeZone),
-    /// Seconds between two times, counted from the epoch.
+    /// A fixed interval in seconds, aligned to the Unix epoch.
     Every(i64),
 }
 
 impl Timetable {
-    /// Reads five fields, six with seconds first, a descriptor such as `@daily`, or `@every 90m`. A prefix
-    /// `CRON_TZ=ZONE` overrides `zone`; without both it is UTC. A pattern that a user gives must also pass
+    /// Parses five fields, six with seconds first, a descriptor such as `@daily`, or `@every 90m`. A prefix
+    /// `CRON_TZ=ZONE` overrides `zone`; the default is UTC. A new pattern from a user must also pass
     /// [`Timetable::check`].
     ///
     /// # Errors
-    /// The reason, for the user.
+    /// The pattern or zone is invalid. The message is for the user.
     pub fn parse(pattern: &str, zone: &str) -> Result<Self, String> {
         if pattern.len() > PATTERN_LENGTH_MAX {
             return Err(format!("a schedule has at most {PATTERN_LENGTH_MAX} characters"));
@@ -46,10 +46,10 @@ impl Timetable {
         Self::parse_plain(pattern, zone).or_else(|_| Self::parse_plain(&notation::rewrite(pattern), zone))
     }
 
-    /// Checks a new pattern. Stored ones may break these rules, and keep running.
+    /// Validates a new pattern. Stored patterns may violate these rules and keep running.
     ///
     /// # Errors
-    /// It cannot be read, or would not do what it says.
+    /// The pattern is malformed or would not do what it says.
     pub(crate) fn check(pattern: &str, zone: &str) -> Result<(), String> {
         let timetable = Self::parse(pattern, zone)?;
         notation::check_meaning(pattern)?;
@@ -59,7 +59,7 @@ impl Timetable {
         }
     }
 
-    /// Returns the lowest level whose managers read a pattern.
+    /// Returns the lowest level whose managers can parse a pattern.
     pub(crate) fn level(pattern: &str) -> Level {
         let is_rewritten = Self::parse_plain(pattern, "").is_err() && Self::parse(pattern, "").is_ok();
         if is_rewritten { REWRITING } else { Level::INVENTORIES }
@@ -87,7 +87,7 @@ impl Timetable {
         Ok(Self(Times::Cron(Box::new(cron), zone)))
     }
 
-    /// Returns the first time later than `at`; `None` if there is none, as for the 30th of February.
+    /// Returns the first scheduled time after `at`, or `None` if there is none, as for February 30.
     pub fn after(&self, at: Timestamp) -> Option<Timestamp> {
         let seconds = match &self.0 {
             Times::Every(period) => (at.as_secs() / period + 1).checked_mul(*period)?,
@@ -116,7 +116,7 @@ mod tests {
         assert_eq!(spring, ["2027-03-27T01:30:00Z", "2027-03-28T01:00:00Z", "2027-03-29T00:30:00Z"]);
         let autumn = times("30 2 * * *", "Europe/Berlin", "2027-10-29T12:00:00Z", 3);
         assert_eq!(autumn, ["2027-10-30T00:30:00Z", "2027-10-31T00:30:00Z", "2027-11-01T01:30:00Z"]);
-        // A leader that comes in the repeated hour.
+        // A leader that takes over during the repeated hour.
         assert_eq!(times("30 2 * * *", "Europe/Berlin", "2027-10-31T01:10:00Z", 1), ["2027-11-01T01:30:00Z"]);
     }
 

@@ -1,4 +1,4 @@
-//! The swarm's root certificate and what it signs.
+//! The swarm's root CA, which signs node certificates.
 
 use crate::csr::parse_request;
 use crate::error::{IdentityError, Result};
@@ -14,16 +14,16 @@ use std::fmt;
 use std::time::Duration;
 use zeroize::Zeroizing;
 
-/// Common name of the root, and a name every manager's certificate carries.
+/// Common name of the root, also included as a host name in every manager's certificate.
 pub(crate) const ROOT_NAME: &str = "swarm-ca";
 const ROOT_VALIDITY: Duration = Duration::from_secs(20 * 365 * 24 * 3600);
-/// How long a node's certificate lives unless the swarm says otherwise.
+/// Default lifetime of a node certificate.
 pub const NODE_CERT_VALIDITY_DEFAULT: Duration = Duration::from_secs(90 * 24 * 3600);
-/// No certificate is made for a shorter life: its owner could not renew in time.
+/// Minimum lifetime of a node certificate. With less, the node could not renew in time.
 pub const NODE_CERT_VALIDITY_MIN: Duration = Duration::from_secs(3600);
-/// A root given by a user must hold for so long.
+/// Minimum remaining validity of a user-supplied root.
 const USER_ROOT_VALIDITY_MIN: Duration = Duration::from_secs(365 * 24 * 3600);
-/// Nodes' clocks may be this far behind the signer's.
+/// How far certificates are backdated, to tolerate clock skew.
 const BACKDATE: Duration = Duration::from_secs(3600);
 
 /// The subject of a node certificate. Decided by the signer, never taken from a request.
@@ -35,7 +35,7 @@ pub struct NodeSubject {
 }
 
 impl NodeSubject {
-    /// Host names that the certificate holds for.
+    /// Returns the host names that the certificate is valid for.
     pub(crate) fn names(&self) -> Vec<String> {
         let mut names = vec![self.role.certificate_unit().to_owned(), self.node_id.0.clone()];
         if self.role == Role::Manager {
@@ -53,10 +53,10 @@ pub struct CertificateAuthority {
 }
 
 impl CertificateAuthority {
-    /// Makes a new root: ECDSA P-256, 20 years.
+    /// Creates a new ECDSA P-256 root that is valid for 20 years.
     ///
     /// # Errors
-    /// When the random source fails.
+    /// The random source fails.
     pub fn create(now: Timestamp) -> Result<Self> {
         let key = KeyPair::generate()?;
         let mut params = CertificateParams::default();
@@ -70,10 +70,10 @@ impl CertificateAuthority {
         Ok(Self { cert_pem, key_pem, issuer: Issuer::new(params, key) })
     }
 
-    /// A stored root.
+    /// Loads a stored root.
     ///
     /// # Errors
-    /// When either PEM is malformed or the key is not the certificate's.
+    /// Either PEM is malformed, or the key does not match the certificate.
     pub fn from_pem(cert_pem: &str, key_pem: &str) -> Result<Self> {
         let (key, key_pem) = crate::key::read(key_pem)?;
         let der = crate::pem::first_certificate(cert_pem)?;
@@ -86,7 +86,7 @@ impl CertificateAuthority {
         &self.cert_pem
     }
 
-    /// PKCS#8. To be stored among managers only.
+    /// Returns the PKCS#8 private key, which must be stored only on managers.
     pub fn key_pem(&self) -> &str {
         &self.key_pem
     }
@@ -99,30 +99,30 @@ impl CertificateAuthority {
         RootDigest::of_pem(&self.cert_pem)
     }
 
-    /// A root that a user made elsewhere, to become the swarm's.
+    /// Validates and loads a user-supplied root.
     ///
     /// # Errors
-    /// When a part is malformed, they do not belong together, it is no CA, or it holds for
-    /// less than a year from now.
+    /// The certificate or key is malformed, they do not match, the certificate is not a CA, or it expires within a
+    /// year.
     pub fn adopt(cert_pem: &str, key_pem: &str, now: Timestamp) -> Result<Self> {
         check_root(cert_pem, now)?;
         Self::from_pem(cert_pem, key_pem)
     }
 
-    /// Certifies the name and key of `new`, so that who trusts this root trusts what `new` signs.
+    /// Cross-signs the root `new`, so that nodes which trust this root also trust certificates issued by `new`.
     ///
     /// # Errors
-    /// When the new root's name cannot be copied.
+    /// The new root's name cannot be copied.
     pub fn cross_sign(&self, new: &Self, now: Timestamp) -> Result<String> {
         let cross_signed = self.cross_sign_root(&new.cert_pem, now)?;
         new.check_cross_signed(&cross_signed, &self.cert_pem, now)?;
         Ok(cross_signed)
     }
 
-    /// The same for a root whose key is not here.
+    /// Cross-signs a root certificate whose private key is not available.
     ///
     /// # Errors
-    /// When the new root's name or key cannot be copied.
+    /// The new root's name or public key cannot be copied.
     pub fn cross_sign_root(&self, cert_pem: &str, now: Timestamp) -> Result<String> {
         let der = crate::pem::first_certificate(cert_pem)?;
         let mut params = CertificateParams::default();
@@ -135,10 +135,10 @@ impl CertificateAuthority {
         Ok(params.signed_by(&key, &self.issuer)?.pem())
     }
 
-    /// By which another CA can certify this root's name and key (PEM).
+    /// Returns a PEM certificate signing request with which another CA can cross-sign this root.
     ///
     /// # Errors
-    /// When the name cannot be copied.
+    /// The root's name cannot be copied.
     pub fn certificate_request(&self) -> Result<String> {
         let der = crate::pem::first_certificate(&self.cert_pem)?;
         let mut params = CertificateParams::default();
@@ -147,10 +147,10 @@ impl CertificateAuthority {
         Ok(params.serialize_request(&key)?.pem()?)
     }
 
-    /// Signs for nobody and looks whether the old root's followers would take it.
+    /// Verifies a cross-signed certificate by issuing a test certificate and validating it against the old root.
     ///
     /// # Errors
-    /// They would not.
+    /// Nodes that trust only the old root would reject it.
     pub fn check_cross_signed(&self, cross_signed_pem: &str, old_root_pem: &str, now: Timestamp) -> Result<()> {
         let request = crate::CertificateRequest::create()?;
         let subject = NodeSubject { node_id: "nobody".into(), role: Role::Worker, cluster_id: "none".into() };
@@ -158,11 +158,11 @@ impl CertificateAuthority {
         crate::tls::check_trusted(&format!("{leaf}{cross_signed_pem}"), old_root_pem)
     }
 
-    /// Signs a request, overriding its subject, names and usages. Answers the PEM chain
-    /// (leaf only: the root itself is the issuer).
+    /// Signs a certificate request, overriding its subject, names and key usages. Returns the PEM chain, which is just
+    /// the leaf since the root is the issuer.
     ///
     /// # Errors
-    /// When the request is malformed or not signed by its own key.
+    /// The request is malformed or not signed by its own key.
     pub fn sign(&self, csr_pem: &str, subject: &NodeSubject, now: Timestamp, validity: Duration) -> Result<String> {
         let mut request = parse_request(csr_pem)?;
         request.params = node_params(subject, now, validity)?;
@@ -176,10 +176,10 @@ impl fmt::Debug for CertificateAuthority {
     }
 }
 
-/// Whether a root that a user made elsewhere may become the swarm's.
+/// Checks that a user-supplied root can become the swarm's root.
 ///
 /// # Errors
-/// When it is malformed, no CA, not alone, or holds for less than a year from now.
+/// The PEM is malformed, is not a single CA certificate, or expires within a year.
 pub fn check_root(cert_pem: &str, now: Timestamp) -> Result<()> {
     if crate::pem::certificates(cert_pem)?.len() != 1 {
         return Err(IdentityError::Root("it must be a single certificate".into()));
@@ -202,7 +202,7 @@ fn node_params(subject: &NodeSubject, now: Timestamp, validity: Duration) -> Res
     Ok(params)
 }
 
-/// X.509 times have whole seconds.
+/// Sets the validity period, truncated to whole seconds as X.509 requires.
 fn set_validity(params: &mut CertificateParams, now: Timestamp, validity: Duration) {
     let now_secs = u64::try_from(now.as_secs()).unwrap_or(0);
     let epoch = rcgen::date_time_ymd(1970, 1, 1);
@@ -286,7 +286,7 @@ mod tests {
         let third = CertificateAuthority::create(NOW).unwrap();
         assert!(crate::tls::check_trusted(&chain, third.cert_pem()).is_err());
 
-        // All roots have the same name: the key tells who signed.
+        // All roots have the same name, so the key identifies the signer.
         let bundle = format!("{}{}", old.cert_pem(), new.cert_pem());
         let by_new = crate::Issuer::of_root(new.cert_pem()).unwrap();
         assert_eq!(crate::Issuer::of_chain(&leaf, &bundle).unwrap(), by_new);

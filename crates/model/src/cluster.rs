@@ -1,4 +1,4 @@
-//! The swarm itself: its one settings object, and what every stored object carries.
+//! The cluster object with the swarm's settings, and the metadata common to all stored objects.
 
 use crate::id::{ClusterId, NodeId};
 use crate::level::Level;
@@ -9,10 +9,10 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Version and times of a stored object.
+/// Version and timestamps of a stored object.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
 pub struct Meta {
-    /// Raft index of the last change; updates must name it.
+    /// Raft index of the last change. An update must supply this version.
     pub version: u64,
     pub created_at: Timestamp,
     pub updated_at: Timestamp,
@@ -36,13 +36,13 @@ pub struct ClusterSpec {
     pub election_tick: u32,
     pub heartbeat_tick: u32,
     pub auto_lock_managers: bool,
-    /// Bumped by `swarm ca --rotate`.
+    /// Counter incremented by `swarm ca --rotate` to force a root rotation.
     pub ca_force_rotate: u64,
-    /// Endpoints that sign instead of the managers, in the order in which they are asked.
+    /// External CAs that sign certificates instead of the managers, in the order they are tried.
     pub external_cas: Vec<ExternalCa>,
     /// Root certificate that the user gave; its key, if any, is in [`RootCa`] only.
     pub signing_ca_cert: String,
-    /// Its key, PEM. Only in a request: it is never stored here.
+    /// PEM key for `signing_ca_cert`. Present only in requests; never stored in the spec.
     #[stored(skip)]
     pub signing_ca_key: SecretBytes,
     pub unknown: Unknown,
@@ -71,14 +71,14 @@ impl Default for ClusterSpec {
     }
 }
 
-/// An endpoint outside of the swarm that signs nodes' certificates, by the protocol of CFSSL.
+/// An external CA that signs node certificates using the CFSSL protocol.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
 pub struct ExternalCa {
-    /// `https://host[:port]/path` of its `sign` call.
+    /// URL of the CA's `sign` endpoint: `https://host[:port]/path`.
     pub url: String,
-    /// Kept and shown as the user gave them.
+    /// User-supplied options, stored and displayed unchanged.
     pub options: BTreeMap<String, String>,
-    /// The root certificate (PEM) that it signs for; empty: the swarm's present one.
+    /// The PEM root certificate this CA signs for. Empty means the swarm's current root.
     pub ca_cert: String,
     pub unknown: Unknown,
 }
@@ -87,31 +87,31 @@ pub struct ExternalCa {
 #[derive(Clone, PartialEq, Eq, Default, Stored)]
 pub struct RootCa {
     pub cert_pem: String,
-    /// PKCS#8; only managers ever hold it. Empty when external CAs alone sign.
+    /// The root's PKCS#8 private key, held only by managers. Empty when only external CAs sign.
     pub key_pem: String,
     pub worker_token: String,
     pub manager_token: String,
-    /// Digest of `cert_pem`, as join tokens carry it. Empty in a store of an older version.
+    /// Digest of `cert_pem`, as embedded in join tokens. Empty in stores written by older versions.
     pub digest: String,
-    /// The root that is to replace this one.
+    /// The new root, while a rotation is in progress.
     pub rotation: Option<RootRotation>,
-    /// `ClusterSpec::ca_force_rotate` that was last obeyed.
+    /// The last value of `ClusterSpec::ca_force_rotate` that was acted on.
     pub last_forced_rotation: u64,
     pub unknown: Unknown,
 }
 
 impl RootCa {
-    /// Digest of the root that signs at present.
+    /// Returns the digest of the root that currently signs certificates.
     pub fn signing_digest(&self) -> &str {
         self.rotation.as_ref().map_or(&self.digest, |rotation| &rotation.digest)
     }
 
-    /// The root that signs at present.
+    /// Returns the root certificate that currently signs certificates.
     pub fn signing_pem(&self) -> &str {
         self.rotation.as_ref().map_or(&self.cert_pem, |rotation| &rotation.cert_pem)
     }
 
-    /// The key of that root; empty when external CAs alone sign.
+    /// Returns the key of the current signing root. Empty when only external CAs sign.
     pub fn signing_key_pem(&self) -> &str {
         self.rotation.as_ref().map_or(&self.key_pem, |rotation| &rotation.key_pem)
     }
@@ -124,7 +124,7 @@ impl RootCa {
         }
     }
 
-    /// Without what only managers may know.
+    /// Removes the private keys, which only managers may see.
     pub fn without_keys(mut self) -> Self {
         self.key_pem.clear();
         if let Some(rotation) = &mut self.rotation {
@@ -140,8 +140,8 @@ impl std::fmt::Debug for RootCa {
     }
 }
 
-/// A root certificate on its way to replace the present one. New certificates are signed by
-/// it already; who trusts only the present one is convinced by `cross_signed_pem`.
+/// A root certificate that is being rotated in. It already signs new certificates; nodes that trust only the old root
+/// verify them through `cross_signed_pem`.
 #[derive(Clone, PartialEq, Eq, Default, Stored)]
 pub struct RootRotation {
     pub cert_pem: String,
@@ -158,7 +158,7 @@ impl std::fmt::Debug for RootRotation {
     }
 }
 
-/// Bytes that are never printed.
+/// Secret bytes that are redacted from `Debug` output.
 #[derive(Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct SecretBytes(pub Vec<u8>);
@@ -171,7 +171,7 @@ impl std::fmt::Debug for SecretBytes {
     }
 }
 
-/// A seed of the keys of encrypted overlays.
+/// A seed from which the keys of encrypted overlay networks are derived.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
 pub struct OverlayKey {
     pub made_at: Timestamp,
@@ -179,7 +179,7 @@ pub struct OverlayKey {
     pub unknown: Unknown,
 }
 
-/// The one cluster object.
+/// The swarm's singleton cluster object.
 #[derive(Debug, Clone, PartialEq, Default, Stored)]
 pub struct Cluster {
     pub id: ClusterId,
@@ -191,15 +191,15 @@ pub struct Cluster {
     pub subnet_size: u8,
     /// UDP port of VXLAN.
     pub data_path_port: u16,
-    /// Key that unlocks managers after a restart; empty: they are not locked.
+    /// Key that unlocks managers after a restart. Empty if autolock is off.
     pub unlock_key: SecretBytes,
     /// Counts the changes of `unlock_key`.
     pub unlock_key_version: u64,
-    /// Oldest first; empty while no overlay is encrypted.
+    /// Overlay key seeds, oldest first. Empty while no overlay is encrypted.
     pub overlay_keys: Vec<OverlayKey>,
-    /// Nodes that were removed, until no certificate of theirs can still hold.
+    /// Removed nodes, kept until all their certificates have expired.
     pub removed_nodes: BTreeMap<NodeId, Timestamp>,
-    /// Highest level whose features were ever used. An older manager could not read the log.
+    /// Highest feature level ever used in this swarm. An older manager could not read the Raft log.
     #[stored(sparse)]
     pub level_in_use: Level,
     pub unknown: Unknown,

@@ -1,4 +1,4 @@
-//! A container: what was asked for ([`ContainerConfig`], [`HostConfig`]), and what it is now.
+//! Container configuration ([`ContainerConfig`], [`HostConfig`]) and runtime state.
 
 mod devices;
 mod injected;
@@ -18,7 +18,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 pub use unreadable::Unreadable;
 
-/// The portable half of a container's wish: what also lives in an image's config.
+/// The host-independent part of a container's configuration, which also appears in image configs.
 #[derive(Debug, Clone, PartialEq, Default, Stored)]
 pub struct ContainerConfig {
     pub hostname: String,
@@ -43,7 +43,7 @@ pub struct ContainerConfig {
     pub volumes: BTreeSet<String>,
     pub working_dir: String,
     pub labels: BTreeMap<String, String>,
-    /// Name or number; empty means the image's, else SIGTERM.
+    /// Stop signal by name or number. Empty means the image's signal, or SIGTERM.
     pub stop_signal: String,
     /// Seconds between the stop signal and SIGKILL; `None` is 10.
     pub stop_timeout_s: Option<i64>,
@@ -68,16 +68,16 @@ pub struct HealthConfig {
     pub unknown: Unknown,
 }
 
-/// The half that depends on the machine it runs on.
+/// The host-dependent part of a container's configuration.
 #[derive(Debug, Clone, PartialEq, Default, Stored)]
 pub struct HostConfig {
     /// `source:target[:options]`, source a path or a volume name.
     pub binds: Vec<String>,
     pub mounts: Vec<Mount>,
-    /// Stacked directories of this machine, shown as one.
+    /// Overlayfs mounts built from host directories.
     #[stored(sparse)]
     pub overlays: Vec<OverlayPoint>,
-    /// Target to mount options.
+    /// Mount options of each tmpfs, by target path.
     pub tmpfs: BTreeMap<String, String>,
     /// `default`, `bridge`, `host`, `none`, `container:ID` or a network's name or id.
     pub network_mode: String,
@@ -96,7 +96,7 @@ pub struct HostConfig {
     /// `name:ip`; `host-gateway` stands for the bridge's address.
     pub extra_hosts: Vec<String>,
     pub security_opt: Vec<String>,
-    /// Bytes of /dev/shm; 0 is 64 MiB.
+    /// Size of /dev/shm in bytes; 0 means 64 MiB.
     pub shm_size: u64,
     pub sysctls: BTreeMap<String, String>,
     pub ulimits: Vec<Ulimit>,
@@ -112,20 +112,20 @@ pub struct HostConfig {
     pub log_config: LogConfig,
     pub devices: Vec<DeviceMapping>,
     pub device_cgroup_rules: Vec<String>,
-    /// `--gpus`, and devices by name.
+    /// Devices requested with `--gpus` or by CDI name.
     #[stored(sparse)]
     pub device_requests: Vec<DeviceRequest>,
     pub cgroup_parent: String,
     pub volumes_from: Vec<String>,
-    /// Driver of volumes that name none; empty is `local`.
+    /// Driver for volumes that do not specify one; empty means `local`.
     #[stored(sparse)]
     pub volume_driver: String,
-    /// `None` is the default list; an empty list masks nothing.
+    /// Paths to mask. `None` means the default list; an empty list masks nothing.
     pub masked_paths: Option<Vec<String>>,
     pub readonly_paths: Option<Vec<String>>,
     pub annotations: BTreeMap<String, String>,
     pub runtime: String,
-    /// `default` or empty, as the client wrote it.
+    /// Isolation technology as the client sent it: `default` or empty.
     #[stored(sparse)]
     pub isolation: String,
     /// Height and width of the terminal at creation.
@@ -147,13 +147,13 @@ pub struct Resources {
     pub cpu_quota_us: i64,
     pub cpuset_cpus: String,
     pub cpuset_mems: String,
-    /// -1 and 0 are unlimited.
+    /// Maximum number of processes; -1 and 0 mean unlimited.
     pub pids_limit: i64,
     pub oom_kill_disable: bool,
     pub blkio_weight: u16,
     #[stored(sparse)]
     pub device_rates: Vec<DeviceRate>,
-    /// How gladly the kernel swaps, 0 to 100; only cgroup v1 has it.
+    /// Memory swappiness, 0 to 100. Only supported on cgroup v1.
     #[stored(sparse)]
     pub memory_swappiness: Option<u8>,
     pub unknown: Unknown,
@@ -169,7 +169,7 @@ pub struct Ulimit {
 
 #[derive(Debug, Clone, PartialEq, Eq, Stored)]
 pub struct LogConfig {
-    /// `json-file`, `none`, ...
+    /// Log driver name, such as `json-file` or `none`.
     pub driver: String,
     pub options: BTreeMap<String, String>,
     pub unknown: Unknown,
@@ -194,7 +194,7 @@ pub enum RestartMode {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
 pub struct RestartPolicy {
     pub mode: RestartMode,
-    /// Only for `OnFailure`; 0 is unlimited.
+    /// Maximum number of restarts in `OnFailure` mode; 0 means unlimited.
     pub maximum_retry_count: u32,
     pub unknown: Unknown,
 }
@@ -208,31 +208,31 @@ pub struct EndpointConfig {
     pub ipv6_address: Option<IpAddr>,
     pub mac_address: String,
     pub driver_opts: BTreeMap<String, String>,
-    /// `gw-priority`: the network with the highest carries the default route.
+    /// `gw-priority`: the network with the highest priority provides the default route.
     #[stored(sparse)]
     pub gateway_priority: i64,
-    /// That of the container to a network of the swarm, whose managers chose the addresses;
-    /// empty on networks of this machine and for tasks.
+    /// The container's attachment to a swarm network, for which the managers allocated the addresses. Empty for local
+    /// networks and for tasks.
     pub attachment: AttachmentId,
     pub unknown: Unknown,
 }
 
-/// Everything `create` needs.
+/// All parameters for creating a container.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ContainerSpec {
-    /// Without the leading slash; empty lets the engine choose.
+    /// Container name without the leading slash. If empty, the engine generates one.
     pub name: String,
     pub config: ContainerConfig,
     pub host: HostConfig,
-    /// Network name or id to the wishes for that leg.
+    /// Endpoint settings by network name or id.
     pub networks: BTreeMap<String, EndpointConfig>,
-    /// The managed plugin that runs in it; empty for containers of users.
+    /// The managed plugin that runs in this container. Empty for user containers.
     pub plugin: String,
-    /// Whether the image's volumes are plain folders here, whose files are changes like others.
+    /// Treats the image's volumes as plain directories, so their files count as ordinary container changes.
     #[serde(skip)]
     pub without_image_volumes: bool,
-    /// The image to use, whichever has the name in `config` here.
+    /// Id of the image to use, regardless of which local image has the name in `config`.
     #[serde(skip)]
     pub image_id: Option<String>,
     /// In-memory files placed before start (secrets on tmpfs, configs). Never written to disk.
@@ -254,12 +254,12 @@ pub enum ContainerStatus {
 }
 
 impl ContainerStatus {
-    /// A process exists.
+    /// Whether the container counts as running, which includes paused and restarting.
     pub fn is_running(self) -> bool {
         matches!(self, Self::Running | Self::Paused | Self::Restarting)
     }
 
-    /// `start` may be called.
+    /// Whether a container in this state can be started.
     pub fn can_start(self) -> bool {
         matches!(self, Self::Created | Self::Exited)
     }
@@ -292,7 +292,7 @@ pub enum HealthStatus {
 pub struct Health {
     pub status: HealthStatus,
     pub failing_streak: u32,
-    /// Newest last, at most five.
+    /// The last five probe results at most, oldest first.
     pub log: Vec<HealthProbe>,
     pub unknown: Unknown,
 }
@@ -310,7 +310,7 @@ pub struct HealthProbe {
 pub struct ContainerState {
     pub status: ContainerStatus,
     pub oom_killed: bool,
-    /// 0 when not running.
+    /// PID of the main process, or 0 when not running.
     pub pid: u32,
     pub exit_code: i32,
     pub error: String,
@@ -320,7 +320,7 @@ pub struct ContainerState {
     pub unknown: Unknown,
 }
 
-/// One network leg as it is.
+/// The current state of a container's network endpoint.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
 pub struct EndpointInfo {
     pub network_id: NetworkId,
@@ -334,22 +334,22 @@ pub struct EndpointInfo {
     pub mac_address: String,
     /// The user's settings.
     pub config: EndpointConfig,
-    /// Names that resolve to this leg on its network.
+    /// DNS names that resolve to this endpoint on its network.
     pub dns_names: Vec<String>,
     pub unknown: Unknown,
 }
 
-/// All that is known of a container; the engine's answer to `inspect`, and its record on disk.
+/// The full state of a container, as returned by `inspect` and stored on disk.
 #[derive(Debug, Clone, PartialEq, Default, Stored)]
 pub struct ContainerInfo {
     pub id: ContainerId,
-    /// Set when the record cannot be read. The other fields are then what could be found out.
+    /// Set when the stored record cannot be read. The other fields then hold whatever could be recovered.
     #[stored(skip)]
     pub unreadable: Option<Unreadable>,
-    /// The managed plugin that runs in it; empty for containers of users.
+    /// The managed plugin that runs in this container. Empty for user containers.
     #[stored(sparse)]
     pub plugin: String,
-    /// Without the leading slash.
+    /// Container name without the leading slash.
     pub name: String,
     pub created: Timestamp,
     /// Resolved executable and arguments.
@@ -361,7 +361,7 @@ pub struct ContainerInfo {
     pub config: ContainerConfig,
     pub host: HostConfig,
     pub mounts: Vec<MountPoint>,
-    /// Network name to leg.
+    /// Endpoints by network name.
     pub endpoints: BTreeMap<String, EndpointInfo>,
     /// Published ports that are really bound while running.
     pub ports: BTreeMap<PortKey, Vec<PortBinding>>,
@@ -411,7 +411,7 @@ pub struct ExecInfo {
     pub container_id: ContainerId,
     pub config: ExecConfig,
     pub running: bool,
-    /// `None` until it ended.
+    /// Exit code, or `None` until the process has exited.
     pub exit_code: Option<i32>,
     pub pid: u32,
     pub can_remove: bool,

@@ -20,11 +20,11 @@ pub enum ErrorKind {
     Forbidden,
     /// Missing or wrong credentials (401).
     Unauthenticated,
-    /// The service cannot answer now, e.g. this node is not a swarm manager (503).
+    /// The service is currently unavailable, e.g. because this node is not a swarm manager (503).
     Unavailable,
     /// A known feature that skep does not provide (501).
     NotImplemented,
-    /// Anything else (500), a newer version's kinds included.
+    /// Any other error (500), including kinds added by a newer version.
     #[serde(other)]
     Internal,
 }

@@ -1,9 +1,9 @@
-//! A hash for what must come out the same on every machine and need not be secret.
+//! A non-cryptographic hash that gives the same result on every host.
 
 const OFFSET: u64 = 0xcbf2_9ce4_8422_2325;
 const PRIME: u64 = 0x0000_0100_0000_01b3;
 
-/// FNV-1a of 64 bits (draft-eastlake-fnv).
+/// Computes the 64-bit FNV-1a hash (draft-eastlake-fnv).
 pub fn fnv1a(text: &str) -> u64 {
     text.bytes().fold(OFFSET, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(PRIME))
 }

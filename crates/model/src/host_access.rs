@@ -1,24 +1,24 @@
-//! Options of `run` that reach into the machine, as services have them.
+//! Service equivalents of the `run` options that give access to the host.
 
 use crate::container::DeviceMapping;
 use crate::stored::{Stored, Unknown};
 use std::collections::BTreeSet;
 
-/// Kind of the generic resource by which nodes offer their GPUs; its names are CDI's.
+/// The generic resource kind under which nodes advertise GPUs, by their CDI names.
 pub const GPU_RESOURCE: &str = "cdi_gpu";
 pub const GPUS_GRANT: &str = "gpus";
-/// The grants that name no device.
+/// The host access grants other than device names.
 pub const GRANT_WORDS: [&str; 5] = ["privileged", "ipc", "pid", "security-opt", GPUS_GRANT];
 
 /// A service's access to its nodes. Managers derive it from the service's labels.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
 pub struct HostAccess {
     pub privileged: bool,
-    /// By path, or by CDI name in `path_on_host`.
+    /// Devices, identified in `path_on_host` by path or CDI name.
     pub devices: Vec<DeviceMapping>,
-    /// GPUs for each task alone; -1 shares all of a node.
+    /// Number of GPUs reserved exclusively for each task; -1 shares all GPUs of the node.
     pub gpus: i64,
-    /// Bytes; 0 is the node's default.
+    /// Size of /dev/shm in bytes; 0 means the node's default.
     pub shm_size: u64,
     pub ipc_mode: String,
     pub pid_mode: String,
@@ -27,7 +27,7 @@ pub struct HostAccess {
 }
 
 impl HostAccess {
-    /// Lists what a node's operator must have allowed: words of [`GRANT_WORDS`], and devices.
+    /// Lists the grants that a node's operator must have allowed: entries of [`GRANT_WORDS`] and device names.
     pub fn grants(&self) -> BTreeSet<String> {
         let loosens = self.security_opt.iter().any(|option| option != "no-new-privileges");
         let used = [self.privileged, self.ipc_mode == "host", self.pid_mode == "host", loosens, self.gpus != 0];

@@ -9,20 +9,21 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
 
-/// Label of a service with its routes, `HOST[/PATH]:PORT` each, separated by commas.
+/// Service label that lists comma-separated routes of the form `HOST[/PATH]:PORT`.
 pub const ROUTES_LABEL: &str = "skep.https";
-/// Label that names a secret with the certificate chain and the key for those hosts.
+/// Service label naming the secret that holds the certificate chain and key for the service's hosts.
 pub const SECRET_LABEL: &str = "skep.https-secret";
 
-/// Start of the names of all secrets that the managers keep for HTTPS.
+/// Name prefix of all secrets that the managers maintain for HTTPS.
 pub const SECRETS_PREFIX: &str = "skep.https";
-/// Secret with the certificate and key by which the proxies of a swarm know each other.
+/// Secret with the certificate and key that the swarm's proxies use to authenticate each other.
 pub const PEER_SECRET: &str = "skep.https-nodes";
-/// Server name in that certificate.
+/// Server name in the certificate of [`PEER_SECRET`].
 pub const PEER_NAME: &str = "nodes.skep.invalid";
 /// Secret with the ACME account.
 pub const ACCOUNT_SECRET: &str = "skep.https-account";
-/// Label of that secret with the thumbprint of the account's key, which answers every HTTP-01 challenge.
+/// Label on [`ACCOUNT_SECRET`] that holds the account key's thumbprint, which is enough to answer any HTTP-01
+/// challenge.
 pub const THUMBPRINT_LABEL: &str = "skep.acme-thumbprint";
 pub const CHALLENGE_PATH: &str = "/.well-known/acme-challenge/";
 pub const HTTP_PORT: u16 = 80;
@@ -31,7 +32,7 @@ pub const HTTPS_PORT: u16 = 443;
 const HOST_LENGTH_MAX: usize = 253;
 const HOST_LABEL_LENGTH_MAX: usize = 63;
 
-/// Returns the name of the secret with a host's certificate by ACME.
+/// Returns the name of the secret that holds a host's ACME certificate.
 pub fn certificate_secret(host: &str) -> String {
     format!("{SECRETS_PREFIX}.{host}")
 }
@@ -39,28 +40,28 @@ pub fn certificate_secret(host: &str) -> String {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Route {
-    /// In lower case.
+    /// Host name in lower case.
     pub host: String,
-    /// Empty for all paths, else `/api`: that path and those below it.
+    /// Path prefix such as `/api`, matching that path and everything below it. Empty matches all paths.
     pub path: String,
     /// Port on which the tasks speak plain HTTP.
     pub port: u16,
 }
 
 impl Route {
-    /// Reads the routes in a service's labels.
+    /// Parses the routes in a service's labels.
     ///
     /// # Errors
-    /// One is malformed.
+    /// A route is malformed.
     pub fn of_labels(labels: &BTreeMap<String, String>) -> Result<Vec<Self>> {
         let parts = labels.get(ROUTES_LABEL).into_iter().flat_map(|text| text.split(','));
         parts.map(str::trim).filter(|part| !part.is_empty()).map(Self::parse).collect()
     }
 
-    /// Reads `HOST[/PATH]:PORT`.
+    /// Parses `HOST[/PATH]:PORT`.
     ///
     /// # Errors
-    /// It is malformed.
+    /// The route is malformed.
     pub fn parse(text: &str) -> Result<Self> {
         let bad = |why: &str| Error::invalid(format!("HTTPS route {text:?}: {why}, as in app.example.com/api:8000"));
         if text.contains("://") {
@@ -86,7 +87,7 @@ impl Route {
         Ok(Self { host, path: path.trim_end_matches('/').to_owned(), port })
     }
 
-    /// Whether a request's path, which must be normalised, is this route's or below it.
+    /// Whether a normalised request path equals this route's path or lies below it.
     pub fn covers(&self, path: &str) -> bool {
         path.strip_prefix(&self.path).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
     }
@@ -121,7 +122,7 @@ pub fn normalise_escapes(path: &str) -> Cow<'_, str> {
     (normal + rest).into()
 }
 
-/// Everything that one node's proxy serves. It is only ever in memory.
+/// The routing table of one node's proxy. Never written to disk.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ProxyTable {
@@ -134,18 +135,18 @@ pub struct ProxyTable {
     pub thumbprint: String,
 }
 
-/// A route with the tasks that take its requests.
+/// A route and the tasks that serve its requests.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Site {
     /// Name of the service.
     pub service: String,
     pub route: Route,
-    /// All requests of one client go to one task.
+    /// Whether all requests from one client go to the same task.
     pub by_source: bool,
-    /// 0 is unlimited.
+    /// Maximum request body size; 0 means unlimited.
     pub body_bytes_max: u64,
-    /// Time without progress before an answer begins.
+    /// How long a request may make no progress before the response begins.
     pub timeout: Duration,
     pub tasks: Vec<SiteTask>,
 }
@@ -154,11 +155,12 @@ pub struct Site {
 #[serde(default)]
 pub struct SiteTask {
     pub task: TaskId,
-    /// Set for a task on this node.
+    /// The task's container, if it runs on this node.
     pub container: Option<ContainerId>,
-    /// Address of that container, which the agent fills in; else of the task's node.
+    /// Address of the local container (filled in by the agent), or else of the task's node.
     pub address: Option<IpAddr>,
-    /// Main process of that container, which the agent fills in. The address is the task's only while it lives.
+    /// PID of the local container's main process, filled in by the agent. `address` is valid only while this process
+    /// lives.
     pub pid: u32,
 }
 
@@ -166,20 +168,21 @@ pub struct SiteTask {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ProxyStatus {
-    /// This node's tasks that get requests or still have some.
+    /// Tasks on this node that receive new requests or still have requests in flight.
     pub in_use: BTreeSet<TaskId>,
-    /// By service, of the requests that clients sent to this node. A change of these alone is not reported.
+    /// Per-service counts of requests that clients sent to this node. A change in these alone does not trigger a
+    /// report.
     pub requests: BTreeMap<String, RequestCounts>,
-    /// The proxy checks [`SiteTask::pid`] before it uses an address. That of 0.3 does not.
+    /// Whether the proxy checks [`SiteTask::pid`] before using an address. The 0.3 proxy does not.
     pub watches_tasks: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct RequestCounts {
-    /// By the first digit of the status, from 1 to 5.
+    /// Response counts by status class, 1xx to 5xx.
     pub answers: [u64; 5],
-    /// Sum of the times until an answer began.
+    /// Total time spent waiting for responses to begin.
     pub waited_us: u64,
 }
 

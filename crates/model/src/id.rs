@@ -1,5 +1,5 @@
-//! Identifiers. Swarm objects carry 25 base-36 characters made of 128 random
-//! bits; containers, local networks and layers carry 64 hexadecimal characters.
+//! Identifier types. Swarm objects use 25 base-36 characters encoding 128 random bits; containers, local networks and
+//! layers use 64 hexadecimal characters.
 
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -12,12 +12,10 @@ macro_rules! id_types {
         pub struct $name(pub String);
 
         impl $name {
-            /// The id as text.
             pub fn as_str(&self) -> &str {
                 &self.0
             }
 
-            /// Whether no id was given.
             pub fn is_empty(&self) -> bool {
                 self.0.is_empty()
             }
@@ -52,27 +50,27 @@ macro_rules! id_types {
 }
 
 id_types! {
-    /// A cluster (one per swarm).
+    /// Id of a cluster (one per swarm).
     ClusterId,
-    /// A member of the swarm.
+    /// Id of a swarm node.
     NodeId,
-    /// A service.
+    /// Id of a service.
     ServiceId,
-    /// One placement attempt of a service's slot.
+    /// Id of a task: one attempt to run a service's slot.
     TaskId,
-    /// A network, local (hex) or of the swarm (base 36).
+    /// Id of a network: hexadecimal for local networks, base 36 for swarm networks.
     NetworkId,
-    /// A secret.
+    /// Id of a secret.
     SecretId,
-    /// A config.
+    /// Id of a config.
     ConfigId,
-    /// A volume that the swarm keeps track of.
+    /// Id of a volume tracked by the swarm.
     VolumeId,
-    /// A container on this machine.
+    /// Id of a container on this host.
     ContainerId,
-    /// A standalone container's attachment to a network of the swarm; its node chooses the id.
+    /// Id of a standalone container's attachment to a swarm network, chosen by the container's node.
     AttachmentId,
-    /// One container's leg on one network.
+    /// Id of a container's endpoint on one network.
     EndpointId,
 }
 
@@ -94,7 +92,7 @@ pub fn swarm_id(random: u128) -> String {
 /// `value` in base 36, zero padded to `width`.
 pub fn base36(mut value: u128, width: usize) -> String {
     const DIGITS: &[u8; 36] = b"0123456789abcdefghijklmnopqrstuvwxyz";
-    // Twelve digits at a time fit into what a processor divides at once.
+    // Twelve base-36 digits fit in a `u64`, which the CPU divides natively.
     const CHUNK_DIGITS: usize = 12;
     const CHUNK: u128 = 36_u128.pow(CHUNK_DIGITS as u32);
     let mut digits = Vec::with_capacity(width);

@@ -1,11 +1,11 @@
-//! `.dockerignore`: which files of the context do not exist for the build. Pure.
+//! `.dockerignore` rules, which exclude files from the build context. Does no IO.
 
 use crate::pattern::{Pattern, is_pattern};
 
-/// Bytes a `.dockerignore` may have.
+/// Maximum size of a `.dockerignore` file.
 pub const IGNORE_BYTES_MAX: u64 = 1 << 20;
 
-/// The rules of one file, in order; the last that matches decides.
+/// The ordered rules of a `.dockerignore` file. The last matching rule wins.
 #[derive(Debug, Clone, Default)]
 pub struct Ignore {
     rules: Vec<Rule>,
@@ -15,14 +15,14 @@ pub struct Ignore {
 struct Rule {
     pattern: Pattern,
     text: String,
-    /// `!pattern`: what matches is wanted after all.
+    /// Whether this is a `!pattern` rule, which re-includes matching paths.
     exception: bool,
 }
 
-/// The rules of a file as clean patterns in order; `!` stands before an exception.
+/// Returns the normalised patterns of a `.dockerignore` file in order. Exceptions start with `!`.
 ///
 /// # Errors
-/// Names the malformed pattern.
+/// A pattern is malformed; the message names it.
 pub fn patterns(text: &str) -> Result<Vec<String>, String> {
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
     let mut patterns = Vec::new();
@@ -48,10 +48,10 @@ pub fn patterns(text: &str) -> Result<Vec<String>, String> {
 }
 
 impl Ignore {
-    /// Reads the rules of a file.
+    /// Parses a `.dockerignore` file.
     ///
     /// # Errors
-    /// Names the malformed pattern.
+    /// A pattern is malformed; the message names it.
     pub fn parse(text: &str) -> Result<Self, String> {
         let rules = patterns(text)?.into_iter().filter_map(|text| {
             let exception = text.starts_with('!');
@@ -71,7 +71,7 @@ impl Ignore {
     pub fn excludes(&self, path: &str) -> bool {
         let mut excluded = false;
         for rule in &self.rules {
-            // A rule can only matter when it would turn the answer.
+            // A rule only matters if it would flip the current result.
             let may_turn = rule.exception == excluded && rule.pattern.may_match(path);
             if may_turn && with_parents(path).any(|prefix| rule.pattern.matches(prefix)) {
                 excluded = !rule.exception;
@@ -82,8 +82,8 @@ impl Ignore {
 }
 
 impl Ignore {
-    /// Whether an exception may hold for something below the directory: if not, nobody has to look into
-    /// one that is excluded.
+    /// Whether an exception rule could match something below the directory. If not, an excluded directory can be
+    /// skipped entirely.
     #[must_use]
     pub fn may_keep_below(&self, directory: &str) -> bool {
         let directory: Vec<&str> = directory.split('/').collect();
@@ -95,7 +95,7 @@ impl Ignore {
     }
 }
 
-/// The path's parents from the top, and the path.
+/// Iterates over the path's ancestors, outermost first, and then the path itself.
 fn with_parents(path: &str) -> impl Iterator<Item = &str> {
     path.match_indices('/').map(|(at, _)| &path[..at]).chain(std::iter::once(path))
 }

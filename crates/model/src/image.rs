@@ -1,11 +1,11 @@
-//! Images: what the store knows of one, and the words of a reference.
+//! Image metadata and image references.
 
 use crate::container::ContainerConfig;
 use crate::error::{Error, Result};
 use crate::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
-/// One layer's history line.
+/// One entry of an image's layer history.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct HistoryEntry {
@@ -17,7 +17,7 @@ pub struct HistoryEntry {
     pub size: u64,
     /// Names of the image that ends at this entry, if any.
     pub tags: Vec<String>,
-    /// Image id that ends here, else `<missing>`.
+    /// Id of the image that ends at this entry, or `<missing>`.
     pub id: String,
 }
 
@@ -49,12 +49,12 @@ pub struct ImageInfo {
 /// A parsed image reference: `[registry/]repository[:tag][@digest]`.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Reference {
-    /// `docker.io` when none was given.
+    /// Registry host; `docker.io` if none was given.
     pub registry: String,
     /// `library/` is prepended on docker.io for single names.
     pub repository: String,
     pub tag: Option<String>,
-    /// `sha256:...`
+    /// Digest in the form `sha256:...`.
     pub digest: Option<String>,
 }
 
@@ -62,10 +62,10 @@ const DEFAULT_REGISTRY: &str = "docker.io";
 const REFERENCE_LENGTH_MAX: usize = 255;
 
 impl Reference {
-    /// Parses and normalises, without adding a default tag.
+    /// Parses and normalises a reference without adding a default tag.
     ///
     /// # Errors
-    /// `invalid reference format`, as Docker words it.
+    /// The reference is malformed (Docker's `invalid reference format`).
     pub fn parse(text: &str) -> Result<Self> {
         let bad = || Error::invalid("invalid reference format");
         let (rest, digest) = match text.split_once('@') {
@@ -104,7 +104,8 @@ impl Reference {
         Ok(Self { registry: registry.to_owned(), repository, tag, digest })
     }
 
-    /// From `REGISTRY/REPOSITORY[:TAG][@DIGEST]` as it was kept, perhaps by a version that took more names.
+    /// Splits a stored `REGISTRY/REPOSITORY[:TAG][@DIGEST]` without validation, since the version that stored it may
+    /// have accepted more names.
     #[must_use]
     pub fn of_canonical(text: &str) -> Option<Self> {
         let (rest, digest) =
@@ -114,7 +115,7 @@ impl Reference {
         Some(Self { registry: registry.to_owned(), repository: repository.to_owned(), tag, digest })
     }
 
-    /// The same reference with `latest` when neither tag nor digest is given.
+    /// Adds the tag `latest` if the reference has neither tag nor digest.
     #[must_use]
     pub fn with_default_tag(mut self) -> Self {
         if self.tag.is_none() && self.digest.is_none() {
@@ -149,7 +150,7 @@ impl Reference {
 
 fn split_registry(name: &str) -> (&str, &str) {
     match name.split_once('/') {
-        // Repositories have small letters only.
+        // Repository names are lower case, so a component with upper case is a host.
         Some((host, path)) if host.contains(['.', ':']) || host == "localhost" || host.contains(char::is_uppercase) => {
             (if host == "index.docker.io" { DEFAULT_REGISTRY } else { host }, path)
         }
@@ -167,7 +168,7 @@ fn is_digest(text: &str) -> bool {
         .is_some_and(|hex| hex.len() == 64 && hex.chars().all(|c| matches!(c, '0'..='9' | 'a'..='f')))
 }
 
-/// A name or an address, IPv6 in brackets included, perhaps with a port.
+/// Whether `text` is a host name or IP address (IPv6 in brackets), with an optional port.
 fn is_host(text: &str) -> bool {
     let port_of = |port: &str| port.is_empty() || port.strip_prefix(':').is_some_and(is_number);
     if let Some((address, port)) = text.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
@@ -186,7 +187,8 @@ fn is_number(text: &str) -> bool {
     !text.is_empty() && text.bytes().all(|b| b.is_ascii_digit())
 }
 
-/// Small letters and digits, with one dot, one or two underscores, or dashes between them.
+/// Whether `text` is a valid repository path component: lower-case letters and digits separated by one dot, one or two
+/// underscores, or dashes.
 fn is_path_component(text: &str) -> bool {
     let is_plain = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit();
     let mut separators = text.split(is_plain).filter(|separator| !separator.is_empty());
@@ -194,7 +196,7 @@ fn is_path_component(text: &str) -> bool {
     text.starts_with(is_plain) && text.ends_with(is_plain) && separators.all(is_separator)
 }
 
-/// The architecture of this machine, in the words of images and of Go.
+/// Returns the host's architecture as named by images and Go, such as `amd64`.
 pub fn host_architecture() -> &'static str {
     match std::env::consts::ARCH {
         "x86_64" => "amd64",

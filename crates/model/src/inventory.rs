@@ -1,4 +1,4 @@
-//! Images and volumes that nodes have, and the messages by which a node gets an image from another.
+//! Inventories of the images and volumes on each node, and the messages for fetching an image from another node.
 
 use crate::id::{NodeId, TaskId};
 use crate::image::Reference;
@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// TCP port on which a node listens while it sends an image.
 pub const IMAGE_PORT: u16 = 7946;
 
-/// A node's report.
+/// A node's report of its images, layers and volumes.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Inventory {
@@ -25,10 +25,11 @@ pub struct Inventory {
     pub layers: BTreeSet<LayerKey>,
 }
 
-/// The first eight bytes of a layer's chain id: enough to find a node that has it. Its receiver checks the whole.
+/// The first eight bytes of a layer's chain id, enough to find a node that has the layer. The receiver verifies the
+/// full id.
 pub type LayerKey = u64;
 
-/// An image that a node has.
+/// An image in a node's inventory.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct HeldImage {
@@ -37,9 +38,9 @@ pub struct HeldImage {
     pub content: String,
     /// `name:tag` and `name@digest`, in familiar form.
     pub names: Vec<String>,
-    /// Time of its last build, load, pull or tag; never for a copy that another node sent.
+    /// Time of the image's last build, load, pull or tag. Unset for a copy received from another node.
     pub named_at: Timestamp,
-    /// The tags that it got at another time than `named_at`. A node before level 0.4 sends none.
+    /// Times of the tags that were applied at a time other than `named_at`. Nodes before level 0.4 send none.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub tagged_at: BTreeMap<String, Timestamp>,
     pub size: u64,
@@ -48,14 +49,15 @@ pub struct HeldImage {
     pub volumes: Option<BTreeSet<String>>,
 }
 
-/// Images by the node that has them.
+/// The image inventory of each node.
 pub type Holdings = BTreeMap<NodeId, Vec<HeldImage>>;
 
-/// The image that a service's tag meant when no registry knew it.
+/// The local image that a service's tag was resolved to when no registry had the tag.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
 pub struct ImagePin {
     pub id: String,
-    /// Digest of its layers and settings. Equal builds on two nodes differ in their ids, but not in this.
+    /// Digest of the image's layers and settings. Identical builds on two nodes have different ids but the same content
+    /// digest.
     pub content: String,
     /// When the image got the service's tag. A pin from before level 0.4 has no time.
     #[stored(sparse)]
@@ -64,7 +66,7 @@ pub struct ImagePin {
 }
 
 impl HeldImage {
-    /// Whether it is the image that a task means: the pinned one, else one of that name.
+    /// Whether this is the image a task needs: the pinned image if there is a pin, otherwise any image named `image`.
     pub fn is_meant(&self, image: &str, pin: Option<&ImagePin>) -> bool {
         match pin {
             Some(pin) => self.id == pin.id || self.content == pin.content,
@@ -72,13 +74,14 @@ impl HeldImage {
         }
     }
 
-    /// Whether it was pulled from, or pushed to, the repository of `image`.
+    /// Whether this image was pulled from or pushed to the repository of `image`.
     pub fn is_in_registry_of(&self, image: &str) -> bool {
         let prefix = Reference::parse(image).map(|reference| format!("{}@", reference.familiar_name()));
         prefix.is_ok_and(|prefix| self.names.iter().any(|name| name.starts_with(&prefix)))
     }
 
-    /// Returns when it got the name `image`; never if it lacks that name, or has it only as a copy.
+    /// Returns when this image was given the name `image`. Unset if it lacks that name or is only a copy from another
+    /// node.
     pub fn named_as(&self, image: &str) -> Timestamp {
         let name = held_name(image).filter(|name| self.names.contains(name));
         name.map_or(Timestamp::NEVER, |name| self.tagged_at.get(&name).copied().unwrap_or(self.named_at))
@@ -89,21 +92,22 @@ impl HeldImage {
     }
 }
 
-/// Returns a reference as [`HeldImage::names`] has it: by its digest if it has one, else by its tag.
+/// Normalises a reference to the form in [`HeldImage::names`]: by digest if it has one, otherwise by tag.
 pub fn held_name(image: &str) -> Option<String> {
     let reference = Reference::parse(image).ok()?.with_default_tag();
     let tag = reference.tag.clone().filter(|_| reference.digest.is_none());
     Some(Reference { tag, ..reference }.familiar())
 }
 
-/// Whether a reference spells out a registry, be it the default one. A malformed one counts as doing so.
+/// Whether a reference names a registry explicitly, even the default one. Returns true for malformed references.
 pub fn has_registry_host(image: &str) -> bool {
     let (Ok(reference), Ok(hostless)) = (Reference::parse(image), Reference::parse("name")) else { return true };
     let first = image.split_once('/').map_or("", |(first, _)| first);
     reference.registry != hostless.registry || first.contains('.')
 }
 
-/// Finds the image that got a name last, on the nodes of the highest `rank` that have one. Copies do not count.
+/// Finds the image most recently tagged `image`, preferring nodes with the highest `rank`. Copies from other nodes are
+/// ignored.
 pub fn newest_named<'a, R: Ord>(
     holdings: &'a Holdings,
     image: &str,
@@ -120,27 +124,28 @@ pub fn newest_named<'a, R: Ord>(
 #[serde(default)]
 pub struct ImageWish {
     pub task: TaskId,
-    /// As the task names it, perhaps with the digest that its registry has for the tag.
+    /// The task's image reference, possibly with the digest that the registry resolved the tag to.
     pub image: String,
-    /// Nodes that were tried in vain.
+    /// Nodes from which a transfer has already failed.
     pub failed: BTreeSet<NodeId>,
-    /// The node would pull the image if no other has it.
+    /// Whether the node will pull the image if no other node has it.
     pub may_pull: bool,
-    /// If not empty, the node pulls the image, and asks only for these layers that it lacks, bottom first.
+    /// If not empty, the node is pulling the image and only asks for these missing layers, bottom first.
     pub layers: Vec<LayerKey>,
 }
 
-/// The leader's answer to an [`ImageWish`].
+/// The leader's response to an [`ImageWish`].
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ImageSource {
-    /// Empty: pull it from its registry.
+    /// The node to fetch from. Empty means the image should be pulled from its registry.
     pub node: NodeId,
     pub address: String,
     pub image_id: String,
-    /// A manager has this image under the name. That needs no proof of a digest, and is the only one for a bare tag.
+    /// Whether a manager has this image under the requested name. Such an image needs no digest verification, and is
+    /// the only valid source for a tag without digest.
     pub is_manager: bool,
-    /// The topmost of the wish's layers that the node has.
+    /// The topmost requested layer that the source node has.
     pub layer: LayerKey,
 }
 

@@ -4,23 +4,23 @@ use crate::stored::Stored;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-/// Major and minor version. Versions of one level store and send the same.
+/// A feature level: major and minor version. Versions with the same level use the same storage and wire formats.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Level(pub u16, pub u16);
 
 impl Level {
-    /// The first release, which tells no level.
+    /// Level of the first release, which does not report a level.
     pub const FIRST: Self = Self(0, 1);
-    /// This program's.
+    /// Level of this binary.
     pub const OWN: Self = Self(0, 4);
-    /// The first whose nodes report their images and volumes, and whose managers read `skep.*` labels of services.
+    /// First level at which nodes report their images and volumes, and managers read the `skep.*` service labels.
     pub const INVENTORIES: Self = Self(0, 3);
-    /// Nodes tell the copies of a volume apart, and check them before a task starts.
+    /// First level at which nodes distinguish the copies of a volume and check them before starting a task.
     pub const VOLUME_COPIES: Self = Self(0, 4);
-    /// The oldest that this program shares a swarm with.
+    /// Oldest level that can be in the same swarm as this binary.
     pub const OLDEST_PEER: Self = Self::FIRST;
 
-    /// Reads `0.2`, `0.2.1`, or an engine's `28.2.2+skep-0.2.1`.
+    /// Parses `0.2`, `0.2.1`, or an engine version such as `28.2.2+skep-0.2.1`.
     pub fn parse(version: &str) -> Option<Self> {
         let mut numbers = version.rsplit("+skep-").next()?.split('.').map(str::parse);
         Some(Self(numbers.next()?.ok()?, numbers.next()?.ok()?))

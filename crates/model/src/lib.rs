@@ -1,10 +1,9 @@
-//! The words of the domain: what containers, networks, services, tasks and
-//! nodes *are*, and which transitions are legal.
+//! The domain types (containers, networks, services, tasks, nodes) and their legal state transitions.
 //!
-//! Invariants: nothing here does IO, reads a clock or draws a random number;
-//! time and ids are always arguments. Every crate may use this one.
+//! Invariants: nothing here does IO, reads a clock or draws a random number; time and ids are always arguments. Every
+//! crate may use this one.
 
-// Lets derived code name this crate the same inside and outside.
+// Lets derived code refer to `skep_model` from inside this crate too.
 extern crate self as skep_model;
 
 pub mod cluster;

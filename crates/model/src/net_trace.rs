@@ -1,4 +1,4 @@
-//! The path of a service's packets on one node, with what the kernel counted along it.
+//! Traces of the path a service's packets take on one node, with kernel counters.
 
 use crate::id::{NetworkId, ServiceId, TaskId};
 use crate::network::Protocol;
@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 
-/// All paths that one node knows.
+/// All packet paths to a service on one node.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ServiceTrace {
@@ -19,20 +19,20 @@ pub struct ServiceTrace {
     pub ports: Vec<PortTrace>,
 }
 
-/// From a name on one network to its tasks.
+/// The packet path from a service name to its tasks on one network.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NetworkTrace {
     pub network: NetworkId,
     pub name: String,
-    /// The namespace that balances, as it is entered by name.
+    /// Name of the network namespace that does the load balancing.
     pub namespace: String,
-    /// `None` where the name leads to the tasks' own addresses.
+    /// The virtual IP, or `None` if the name resolves directly to the tasks' addresses.
     pub vip: Option<IpAddr>,
-    /// The source that tasks see of what was balanced here.
+    /// Source address that tasks see on connections balanced by this node.
     pub balancer_address: Option<IpAddr>,
-    /// Bridge and tunnel, by name.
+    /// Counters of the bridge and tunnel interfaces, by interface name.
     pub links: BTreeMap<String, LinkCounters>,
-    /// Frames of tasks here that posed as another.
+    /// Number of frames with a spoofed sender from tasks on this node.
     pub forged_frames: u64,
     pub backends: Vec<BackendTrace>,
     /// Differences from the desired state in the namespace, a line each.
@@ -43,15 +43,15 @@ pub struct NetworkTrace {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackendTrace {
     pub task: TaskId,
-    /// `web.1.<task id>`, empty where it is not known.
+    /// Task name such as `web.1.<task id>`; empty if unknown.
     pub name: String,
-    /// Where the balancer leads to; port 0 keeps the one that was asked for.
+    /// Address that the load balancer forwards to. Port 0 keeps the original destination port.
     pub target: SocketAddr,
-    /// Takes no new connection.
+    /// Whether the backend is draining and accepts no new connections.
     pub draining: bool,
     pub way: Way,
-    /// That this node balanced and its kernel still tracks: open, or over for less than two
-    /// minutes. Those to one node's tasks by a published port cannot be told apart.
+    /// Connections balanced by this node that are still in conntrack: open, or closed less than two minutes ago. For a
+    /// published port, connections to tasks on the same node cannot be told apart.
     pub connections: u64,
 }
 
@@ -59,9 +59,9 @@ pub struct BackendTrace {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Way {
-    /// By a port of the bridge.
+    /// Through a port of the local bridge.
     Here { link: String, counters: LinkCounters },
-    /// By the tunnel to a node's end of it.
+    /// Through the tunnel to another node.
     Tunnel { node: IpAddr },
     /// This node does not know where the address is.
     Nowhere,
@@ -73,14 +73,14 @@ pub struct PortTrace {
     pub published_port: u16,
     pub target_port: u16,
     pub protocol: Protocol,
-    /// The tunnel to other nodes.
+    /// Counters of the tunnel to other nodes, by interface name.
     pub links: BTreeMap<String, LinkCounters>,
     pub backends: Vec<BackendTrace>,
     /// Differences from the desired state on the host, a line each.
     pub problems: Vec<String>,
 }
 
-/// Traffic of a link, counted at its own end.
+/// Traffic counters of a network interface, as seen from that interface.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct LinkCounters {
@@ -88,6 +88,6 @@ pub struct LinkCounters {
     pub sent_packets: u64,
     pub received_bytes: u64,
     pub sent_bytes: u64,
-    /// Both directions, errors included.
+    /// Dropped packets in both directions, including errors.
     pub dropped_packets: u64,
 }

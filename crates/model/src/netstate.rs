@@ -1,12 +1,9 @@
-//! The desired network state of one node: the contract between those who decide
-//! (the engine for local networks, the agent for the swarm's) and netd, which
-//! makes the kernel equal to it.
+//! The desired network state of one node. The engine (for local networks) and the agent (for swarm networks) write it,
+//! and netd reconciles the kernel with it.
 //!
-//! The state has two sections with one owner each. The *local* section (networks,
-//! endpoints) is edited object by object by the engine; the *cluster* section is
-//! replaced as a whole by the agent, with a generation number that never goes back.
-//! An endpoint of a swarm task sits in the local section and refers to a network of
-//! the cluster section.
+//! The state has two sections with one owner each. The *local* section (networks, endpoints) is edited object by object
+//! by the engine; the *cluster* section is replaced as a whole by the agent, with a generation number that never
+//! decreases. A swarm task's endpoint is in the local section and refers to a network of the cluster section.
 
 use crate::cluster::SecretBytes;
 use crate::id::{ContainerId, EndpointId, NetworkId, ServiceId, TaskId};
@@ -20,10 +17,10 @@ use std::path::PathBuf;
 
 pub mod change;
 
-/// The bridge by which tasks reach the world and published ports reach tasks.
+/// The bridge network used for tasks' outbound traffic and for published ports.
 pub const GATEWAY_NETWORK: &str = "docker_gwbridge";
 
-/// How a network is carried.
+/// How a network is implemented in the kernel.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum NetworkKind {
@@ -31,21 +28,20 @@ pub enum NetworkKind {
     Bridge {
         /// Kernel name, at most 15 bytes (`docker0`, `br-0123456789ab`).
         bridge: String,
-        /// Containers on it may talk to each other.
+        /// Whether containers on the bridge may communicate with each other.
         inter_container: bool,
         masquerade: bool,
     },
-    /// A VXLAN-carried bridge in a namespace of its own.
+    /// A bridge with a VXLAN tunnel, in its own network namespace.
     Overlay {
         vni: u32,
         /// UDP port of the tunnel.
         vxlan_port: u16,
     },
-    /// No bridge: each container is a station of its own on the network that a link of the
-    /// host leads to.
+    /// A macvlan or ipvlan network: containers attach directly to the network of a host interface, without a bridge.
     Direct { parent: String, mode: DirectMode },
-    /// The tunnel in the host's namespace that carries published ports' connections
-    /// from the node they came to, to the node that runs a task.
+    /// The routing mesh tunnel in the host's namespace. It forwards connections to published ports from the receiving
+    /// node to a node that runs a task.
     Mesh {
         vni: u32,
         /// UDP port of the tunnel.
@@ -53,8 +49,8 @@ pub enum NetworkKind {
     },
 }
 
-/// How a container's link shares its parent: the kernel's macvlan (an address of its own on
-/// the wire) and ipvlan (the parent's).
+/// How a container's interface shares the parent interface: macvlan (own MAC address) or ipvlan (the parent's MAC
+/// address).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum DirectMode {
@@ -68,7 +64,7 @@ pub enum DirectMode {
 }
 
 impl DirectMode {
-    /// The mode that a driver's option names; an empty one is the driver's default.
+    /// Parses a driver's mode option. An empty mode selects the driver's default.
     #[must_use]
     pub fn parse(driver: &str, mode: &str) -> Option<Self> {
         Some(match (driver, mode) {
@@ -83,7 +79,7 @@ impl DirectMode {
         })
     }
 
-    /// Whether containers have a hardware address of their own.
+    /// Whether containers have their own MAC address.
     #[must_use]
     pub fn has_own_mac(self) -> bool {
         match self {
@@ -107,18 +103,18 @@ pub struct DesiredNetwork {
     pub name: String,
     pub kind: NetworkKind,
     pub subnets: Vec<Subnet>,
-    /// No way out of the network.
+    /// Whether the network is cut off from external traffic.
     pub internal: bool,
-    /// 0 is the kind's default (1500, 1450 for overlays).
+    /// MTU; 0 means the default (1500, or 1450 for overlays).
     pub mtu: u32,
     /// Name resolution by container and service name (off on the default bridge only).
     pub dns: bool,
-    /// Nothing of it travels between nodes in clear.
+    /// Whether all of the network's traffic between nodes is encrypted.
     #[serde(default)]
     pub encrypted: bool,
 }
 
-/// A host port that leads to an endpoint.
+/// A host port that is forwarded to an endpoint.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct DesiredPort {
     /// `None` is every address of the host, IPv4 and IPv6.
@@ -126,12 +122,12 @@ pub struct DesiredPort {
     pub host_port: u16,
     pub container_port: u16,
     pub protocol: Protocol,
-    /// Connections come to netd, past the host's own rules, instead of being led by ours.
+    /// Whether netd relays connections in user space, subject to the host's own firewall rules, instead of using DNAT.
     #[serde(default)]
     pub relayed: bool,
 }
 
-/// One container's leg on one network.
+/// A container's desired endpoint on one network.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DesiredEndpoint {
     pub id: EndpointId,
@@ -143,11 +139,11 @@ pub struct DesiredEndpoint {
     pub interface: String,
     pub addresses: Vec<IpNet>,
     pub mac: [u8; 6],
-    /// This leg carries the default route.
+    /// Whether this endpoint provides the default route.
     pub default_route: bool,
-    /// Names answered with this leg's addresses on its network.
+    /// DNS names that resolve to this endpoint's addresses on its network.
     pub dns_names: Vec<String>,
-    /// Ports published through this leg.
+    /// Ports published through this endpoint.
     pub ports: Vec<DesiredPort>,
     /// The service that the container is a task of.
     #[serde(default)]
@@ -159,15 +155,16 @@ pub struct DesiredEndpoint {
 /// New DNS names of endpoints.
 pub type EndpointNames = BTreeMap<EndpointId, Vec<String>>;
 
-/// The embedded resolver of one namespace (127.0.0.11), present when any leg's network has `dns`.
+/// Settings of a namespace's embedded DNS resolver (127.0.0.11), which exists if any attached network has `dns` set.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ResolverConfig {
-    /// Servers for names that are not ours; empty is the host's own.
+    /// Upstream servers for external names. Empty means the host's servers.
     pub upstream: Vec<IpAddr>,
-    /// The namespace belongs to a container's own users: the kernel lets no rule there write into packets.
+    /// Whether the namespace is owned by a container's user namespace, where the kernel forbids rules that write into
+    /// packets.
     pub is_foreign: bool,
-    /// Aliases of `--link`, each to the linked container's name.
+    /// Maps each `--link` alias to the linked container's name.
     pub links: BTreeMap<String, String>,
 }
 
@@ -176,12 +173,12 @@ pub struct ResolverConfig {
 pub struct Backend {
     pub task: TaskId,
     pub address: IpAddr,
-    /// Also resolvable by this name (`web.1.<task id>`), empty for none.
+    /// The task's own DNS name (`web.1.<task id>`), or empty.
     pub name: String,
-    /// And by these: the container's host name and short id.
+    /// Additional DNS names: the container's host name and short id.
     #[serde(default)]
     pub aliases: Vec<String>,
-    /// 0 while draining: keeps open connections, takes no new one.
+    /// Load balancing weight. 0 while draining: open connections stay, but no new ones arrive.
     pub weight: u16,
 }
 
@@ -194,44 +191,43 @@ pub struct DesiredService {
     pub network: NetworkId,
     /// `None` in `dnsrr` mode: the name resolves to the backends themselves.
     pub vip: Option<IpAddr>,
-    /// Beside `vip`, on networks with IPv6.
+    /// The IPv6 virtual IP, on networks with IPv6.
     #[serde(default)]
     pub vip_ipv6: Option<IpAddr>,
-    /// All connections of one client go to one backend, for as long as that is there.
+    /// Whether all connections from one client go to the same backend while that backend exists.
     #[serde(default)]
     pub by_source: bool,
     pub backends: Vec<Backend>,
 }
 
 impl DesiredService {
-    /// Its virtual addresses, at most one of each family.
+    /// Returns the service's virtual IPs, at most one per address family.
     pub fn vips(&self) -> impl Iterator<Item = IpAddr> + use<> {
         self.vip.into_iter().chain(self.vip_ipv6)
     }
 }
 
-/// Where a published port's connections may go.
+/// A backend of a published port.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum IngressBackend {
-    /// A task on this node: the address is looked up from the endpoint that this
-    /// container's id has on the gateway bridge.
+    /// A task on this node. Its address is that of the container's endpoint on the gateway bridge.
     Local {
         task: TaskId,
         container: ContainerId,
-        /// Told to stop: it keeps what it has and takes only what other nodes, which may
-        /// not know yet, send when nobody else is here to take it.
+        /// Whether the task is stopping. It keeps its open connections, and accepts new ones only from other nodes
+        /// (which may not know yet) when there is no other local backend.
         #[serde(default)]
         draining: bool,
-        /// Where it is not the service's: an update has changed that, and this task is of before.
+        /// The task's target port, if it differs from the service's because the task predates an update.
         #[serde(default)]
         target_port: Option<u16>,
     },
-    /// A task elsewhere, reached through that node's ingress address.
+    /// A task on another node, reached through that node's ingress address.
     Remote {
         task: TaskId,
         node_address: IpAddr,
-        /// It also takes connections over IPv6.
+        /// Whether the task also accepts connections over IPv6.
         #[serde(default)]
         ipv6: bool,
     },
@@ -245,65 +241,64 @@ pub struct DesiredIngress {
     /// Default for backends without a port of their own.
     pub target_port: u16,
     pub protocol: Protocol,
-    /// All connections of one client go to one backend, for as long as that is there.
+    /// Whether all connections from one client go to the same backend while that backend exists.
     #[serde(default)]
     pub by_source: bool,
     #[serde(deserialize_with = "known_items")]
     pub backends: Vec<IngressBackend>,
 }
 
-/// Something on a swarm network that lives on another node: a task's leg, or that
-/// node's own balancer.
+/// An endpoint of a swarm network on another node: a task's endpoint or that node's load balancer.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct RemoteEndpoint {
-    /// At most one of each family.
+    /// The endpoint's addresses, at most one per address family.
     pub addresses: Vec<IpAddr>,
     pub mac: [u8; 6],
-    /// Where its node's end of the tunnel is.
+    /// Tunnel endpoint address of the remote node.
     pub tunnel: IpAddr,
 }
 
-/// Secrets that this node shares with one other each.
+/// Pairwise encryption keys, by peer node address.
 pub type PeerKeys = BTreeMap<IpAddr, Vec<SecretBytes>>;
 
-/// Everything the swarm wants of this node's network.
+/// The network state that the swarm requires on this node.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ClusterNetState {
     pub generation: u64,
-    /// Where this node's end of every tunnel is; `None` leaves it to the kernel.
+    /// Local address of all tunnels. `None` lets the kernel choose.
     pub data_path_address: Option<IpAddr>,
     #[serde(deserialize_with = "known_items")]
     pub networks: Vec<DesiredNetwork>,
-    /// Endpoints of those networks on other nodes.
+    /// Endpoints on other nodes, by network.
     pub remotes: BTreeMap<NetworkId, Vec<RemoteEndpoint>>,
-    /// This node's own address on each overlay, where its balancer answers.
+    /// This node's load balancer address on each overlay.
     pub load_balancer_addresses: BTreeMap<NetworkId, IpNet>,
-    /// The same of networks with IPv6.
+    /// This node's IPv6 load balancer address on each overlay that has IPv6.
     pub load_balancer_addresses_ipv6: BTreeMap<NetworkId, IpNet>,
-    /// Addresses of the mesh's other nodes, whose own connections may be balanced back to them.
+    /// Addresses of the other nodes in the routing mesh, whose own connections may be balanced back to them.
     pub node_addresses: BTreeSet<IpAddr>,
     pub services: Vec<DesiredService>,
     #[serde(deserialize_with = "known_items")]
     pub ingress: Vec<DesiredIngress>,
-    /// For each node that shares an encrypted network with this one, by its end of the tunnels:
-    /// keys that only these two have, oldest first.
+    /// Pairwise keys, oldest first, for each node that shares an encrypted network with this one, by the node's tunnel
+    /// address.
     pub keys: PeerKeys,
 }
 
-/// Everything the engine wants.
+/// The network state that the local engine requires.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct LocalNetState {
     pub networks: Vec<DesiredNetwork>,
     pub endpoints: Vec<DesiredEndpoint>,
-    /// Namespace path to its resolver.
+    /// Resolver settings by network namespace path.
     pub resolvers: BTreeMap<PathBuf, ResolverConfig>,
-    /// Whether this host forwards packets is its owner's to say, but for what the swarm needs.
+    /// Leaves the host's IP forwarding setting to the administrator, except where the swarm needs it.
     pub leaves_forwarding: bool,
-    /// The same of the packet filters that this host has besides ours.
+    /// Leaves the host's other packet filters to the administrator, except where the swarm needs changes.
     pub leaves_filters: bool,
-    /// The host may route between its own links, although it was skep that turned forwarding on.
+    /// Allows the host to route between its own interfaces even if skep was what enabled forwarding.
     pub forwards_all: bool,
 }
 
@@ -317,14 +312,14 @@ pub struct NetdStatus {
     pub cluster_generation: u64,
     /// Kernel objects found different from the desired state and repaired since start.
     pub repairs: u64,
-    /// Objects that could not be made so, with the reason.
+    /// Objects that could not be reconciled, each with the reason.
     pub failing: Vec<String>,
     pub counters: NetdCounters,
-    /// Found by the last verification.
+    /// Conflicts with the host's setup, found by the last verification.
     pub host_findings: Vec<HostFinding>,
 }
 
-/// A conflict between the host's own network setup and skep's, for the doctor.
+/// A conflict between the host's own network setup and skep's, reported by `skep doctor`.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct HostFinding {
@@ -351,20 +346,20 @@ pub enum Severity {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct NetdCounters {
-    /// Since netd started.
+    /// DNS queries received since netd started.
     pub dns_queries: u64,
-    /// That were no query.
+    /// DNS packets that were not valid queries.
     pub dns_malformed: u64,
-    /// Beyond a container's share.
+    /// DNS queries dropped because a container exceeded its quota.
     pub dns_dropped: u64,
-    /// Frames whose sender posed as another, of each overlay that has some, since its namespace
-    /// was made.
+    /// Frames with a spoofed sender, per overlay, since the overlay's namespace was created. Overlays with none are
+    /// omitted.
     pub forged_frames: BTreeMap<NetworkId, u64>,
-    /// For the overlays' tunnels, from machines that are no nodes of theirs.
+    /// Overlay tunnel packets from hosts that are not nodes of the overlay.
     pub foreign_tunnel_packets: u64,
 }
 
-/// All legs of one container, attached together or not at all.
+/// A request to attach all endpoints of one container atomically.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ConnectRequest {
     pub endpoints: Vec<DesiredEndpoint>,

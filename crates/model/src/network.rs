@@ -1,4 +1,4 @@
-//! Networks and ports as users speak of them.
+//! User-facing types for networks and ports.
 
 use crate::error::{Error, Result};
 use crate::id::{ContainerId, EndpointId, NetworkId};
@@ -86,9 +86,9 @@ impl From<PortKey> for String {
 /// Where on the host a container port is published.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
 pub struct PortBinding {
-    /// `None` is every address.
+    /// Host address to bind; `None` means all addresses.
     pub host_ip: Option<IpAddr>,
-    /// 0 lets the engine choose.
+    /// Host port; 0 lets the engine choose.
     pub host_port: u16,
     /// Last port of a range to choose from; 0 when a single port was given.
     pub host_port_end: u16,
@@ -101,7 +101,7 @@ pub struct IpamConfig {
     pub subnet: Option<IpNet>,
     pub ip_range: Option<IpNet>,
     pub gateway: Option<IpAddr>,
-    /// Name to reserved address.
+    /// Reserved addresses by name.
     pub aux_addresses: BTreeMap<String, IpAddr>,
     pub unknown: Unknown,
 }
@@ -111,20 +111,20 @@ pub struct IpamConfig {
 pub struct NetworkSpec {
     pub name: String,
     pub labels: BTreeMap<String, String>,
-    /// `bridge`, `overlay`, ...
+    /// Network driver, such as `bridge` or `overlay`.
     pub driver: String,
     pub options: BTreeMap<String, String>,
     pub internal: bool,
     pub attachable: bool,
     pub ingress: bool,
     pub enable_ipv6: bool,
-    /// The opposite of the API's `EnableIPv4`, which most leave out.
+    /// The inverse of the API's `EnableIPv4`, which most clients omit.
     #[stored(sparse)]
     pub disable_ipv4: bool,
-    /// No network, but what others are made like.
+    /// Whether this is only a configuration template for other networks.
     #[stored(sparse)]
     pub config_only: bool,
-    /// Name of the network that this one is like.
+    /// Name of the config-only network that this network takes its configuration from.
     #[stored(sparse)]
     pub config_from: String,
     pub ipam_driver: String,
@@ -147,15 +147,15 @@ pub struct NetworkInfo {
     pub id: NetworkId,
     pub created: Timestamp,
     pub scope: NetworkScope,
-    /// With the addresses that were chosen filled in.
+    /// The network's spec, with the allocated addresses filled in.
     pub spec: NetworkSpec,
     /// Kernel name of the bridge, empty where there is none.
     pub bridge: String,
     /// VXLAN identifier of an overlay, else 0.
     pub vni: u32,
-    /// Legs of the containers that run on it.
+    /// Endpoints of the containers running on this network.
     pub containers: BTreeMap<ContainerId, NetworkContainer>,
-    /// This node's own leg on a network of the swarm, where its balancer answers.
+    /// This node's load balancer endpoint on a swarm network.
     pub balancer: Option<NetworkContainer>,
     /// Nodes that take part in a network of the swarm, by their data-path address.
     pub peers: Vec<IpAddr>,
@@ -186,7 +186,7 @@ pub fn mac_of(address: IpAddr) -> [u8; 6] {
     }
 }
 
-/// `02:42:ac:11:00:02`
+/// Formats a MAC address as `02:42:ac:11:00:02`.
 pub fn mac_text(mac: [u8; 6]) -> String {
     mac.map(|byte| format!("{byte:02x}")).join(":")
 }

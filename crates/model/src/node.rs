@@ -1,4 +1,4 @@
-//! A member of the swarm.
+//! Swarm nodes: their spec, description and status.
 
 use crate::cluster::Meta;
 use crate::error::Error;
@@ -42,16 +42,16 @@ impl Role {
 pub enum Availability {
     #[default]
     Active,
-    /// Keeps what it runs, gets nothing new.
+    /// Existing tasks keep running, but no new ones are scheduled.
     Pause,
-    /// Runs nothing.
+    /// The node runs no tasks.
     Drain,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, Stored)]
 #[serde(rename_all = "lowercase")]
 pub enum NodeState {
-    /// Not heard of since the leader changed.
+    /// The node has not been heard from since the leader changed.
     #[default]
     Unknown,
     Down,
@@ -70,7 +70,7 @@ pub struct NodeSpec {
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
 pub struct Platform {
-    /// `x86_64`
+    /// CPU architecture, such as `x86_64`.
     pub architecture: String,
     pub os: String,
     pub unknown: Unknown,
@@ -86,28 +86,27 @@ pub struct NodeDescription {
     pub platform: Platform,
     pub nano_cpus: i64,
     pub memory_bytes: i64,
-    /// Kind to how many there are.
+    /// Counted generic resources: the amount of each kind.
     pub generic_resources: BTreeMap<String, i64>,
-    /// Kind to the names of those that differ, such as the ids of GPUs. A kind is
-    /// either counted or named.
+    /// Named generic resources, such as GPU ids, by kind. A kind is either counted or named.
     pub named_resources: BTreeMap<String, BTreeSet<String>>,
     pub engine_version: String,
-    /// Its [`Level::OLDEST_PEER`].
+    /// The node's [`Level::OLDEST_PEER`].
     #[stored(sparse)]
     pub oldest_peer: Level,
-    /// IPv4 and IPv6 addresses of its links at which others may reach it.
+    /// IPv4 and IPv6 addresses of the node's interfaces at which other nodes may reach it.
     pub addresses: BTreeSet<IpAddr>,
-    /// Ranges of those links, which no overlay should have.
+    /// Subnets of the node's interfaces, which overlays should not overlap.
     #[stored(sparse)]
     pub subnets: BTreeSet<IpNet>,
-    /// Access that its operator allows services; see [`crate::host_access::HostAccess::grants`].
+    /// Host access that the node's operator allows for services; see [`crate::host_access::HostAccess::grants`].
     #[stored(sparse)]
     pub grants: BTreeSet<String>,
-    /// Its host is going down, so it takes no new tasks.
+    /// Whether the host is shutting down, in which case the node takes no new tasks.
     #[stored(sparse)]
     pub shutting_down: bool,
     pub engine_labels: BTreeMap<String, String>,
-    /// (type, name), e.g. `("Volume", "local")`.
+    /// Plugins as (type, name) pairs, e.g. `("Volume", "local")`.
     pub plugins: Vec<(String, String)>,
     /// PEM of the root this node trusts.
     pub trust_root_pem: String,
@@ -120,7 +119,7 @@ pub struct NodeDescription {
 pub struct NodeStatus {
     pub state: NodeState,
     pub message: String,
-    /// Address the managers see.
+    /// The node's address as seen by the managers.
     pub address: String,
     /// When `state` last changed. Set by the store.
     pub since: Timestamp,
@@ -130,11 +129,11 @@ pub struct NodeStatus {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
 pub struct ManagerStatus {
     pub raft_id: u64,
-    /// `host:port`
+    /// The manager's address as `host:port`.
     pub address: String,
     pub leader: bool,
     pub reachable: bool,
-    /// It does not vote (yet): it still has to be reached, or to catch up.
+    /// Whether the manager is a non-voting Raft learner that still has to be reached or to catch up.
     pub learner: bool,
     pub unknown: Unknown,
 }
@@ -142,12 +141,12 @@ pub struct ManagerStatus {
 /// The managers' record of a node's newest certificate.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
 pub struct NodeCertificate {
-    /// Digest of the root that signed it.
+    /// Digest of the root that signed the certificate.
     pub issuer: String,
-    /// SHA-256 of its public key, in hex.
+    /// SHA-256 of the certificate's public key, in hex.
     pub key_digest: String,
     pub not_after: Timestamp,
-    /// The node is to ask for another one now.
+    /// Whether the node should renew its certificate now.
     pub renewal_due: bool,
     pub unknown: Unknown,
 }
@@ -156,9 +155,9 @@ pub struct NodeCertificate {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
 pub struct ContainerAttachment {
     pub network: NetworkId,
-    /// One of each family that the network has.
+    /// One address for each address family of the network.
     pub addresses: Vec<IpNet>,
-    /// DNS names, the container's name first; empty while it does not run.
+    /// DNS names, starting with the container's name. Empty while the container is not running.
     pub names: Vec<String>,
     pub unknown: Unknown,
 }
@@ -167,19 +166,19 @@ pub struct ContainerAttachment {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct AttachmentWish {
-    /// Name or id.
+    /// Network name or id.
     pub network: String,
-    /// Fixed addresses, at most one of each family; the managers choose the others.
+    /// Static addresses, at most one per address family. The managers allocate the rest.
     pub addresses: Vec<IpAddr>,
     pub names: Vec<String>,
 }
 
-/// The managers' answer to a node's wishes.
+/// The managers' response to a node's attachment requests.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct GrantedAttachments {
     pub attachments: BTreeMap<AttachmentId, ContainerAttachment>,
-    /// `Unavailable` may pass: it is worth asking again.
+    /// Rejected requests with their errors. `Unavailable` is temporary and worth retrying.
     pub refused: BTreeMap<AttachmentId, Error>,
 }
 
@@ -191,34 +190,35 @@ pub struct Node {
     pub description: NodeDescription,
     pub status: NodeStatus,
     pub manager_status: Option<ManagerStatus>,
-    /// Role its certificate may say; follows `spec.role`, a demotion once it is out of Raft.
+    /// The role to put in the node's certificate. Follows `spec.role`, but a demotion takes effect only after the node
+    /// has left Raft.
     pub role: Role,
-    /// This node's own balancer address on each overlay it runs tasks on.
+    /// The node's load balancer address on each overlay where it runs tasks.
     pub attachments: BTreeMap<NetworkId, IpNet>,
-    /// The same of those with IPv6, beside the IPv4 address.
+    /// The node's IPv6 load balancer address on each such overlay that has IPv6.
     pub attachments_ipv6: BTreeMap<NetworkId, IpNet>,
     /// Attachments of this node's standalone containers.
     pub container_attachments: BTreeMap<AttachmentId, ContainerAttachment>,
-    /// `host` part of the address peers reach its data path at.
+    /// Host part of the address that peers use for data path traffic to this node.
     pub data_path_address: String,
     pub certificate: NodeCertificate,
-    /// Named volumes on its own disk, as it last reported them.
+    /// Named volumes on the node's local disk, as last reported.
     #[stored(sparse)]
     pub volumes: BTreeSet<String>,
     /// Details of each of `volumes`. A node before level 0.4 reports none.
     #[stored(sparse)]
     pub copies: BTreeMap<String, VolumeCopy>,
-    /// Approximate free space on the file system of its volumes, if it has reported that.
+    /// Approximate free space on the node's volume file system, if reported.
     #[stored(sparse)]
     pub volume_space_bytes: Option<u64>,
-    /// Volumes on their way from this node to others.
+    /// Volume moves from this node to other nodes.
     #[stored(sparse)]
     pub moves: Vec<VolumeMove>,
     pub unknown: Unknown,
 }
 
 impl Node {
-    /// Returns its feature level, once it has had a session.
+    /// Returns the node's feature level, or `None` before its first session.
     pub fn level(&self) -> Option<Level> {
         Level::parse(&self.description.engine_version)
     }

@@ -5,7 +5,7 @@
 #[derive(Debug, Clone)]
 pub struct Pattern {
     tokens: Vec<Token>,
-    /// The longest text that every match contains.
+    /// The longest literal substring that every match must contain.
     literal: String,
 }
 
@@ -14,9 +14,9 @@ enum Token {
     Literal(char),
     One,
     Star,
-    /// `**` at the end: the rest, whatever it is.
+    /// A trailing `**`, which matches the rest of the path.
     Rest,
-    /// `**` elsewhere: nothing, or anything up to and with a slash.
+    /// A non-trailing `**`, which matches zero or more directories.
     Directories,
     Class {
         negated: bool,
@@ -25,7 +25,7 @@ enum Token {
 }
 
 impl Pattern {
-    /// `deep` gives `**` its meaning. `None` for a malformed pattern.
+    /// Compiles a pattern; `**` spans directories only if `deep` is set. Returns `None` if the pattern is malformed.
     #[must_use]
     pub fn compile(text: &str, deep: bool) -> Option<Self> {
         let characters: Vec<char> = text.chars().collect();
@@ -65,13 +65,13 @@ impl Pattern {
         Some(Self { tokens, literal })
     }
 
-    /// `false` where neither the path nor one above it can match. Costs next to nothing.
+    /// A cheap pre-check. `false` means that neither the path nor any of its ancestors can match.
     #[must_use]
     pub fn may_match(&self, path: &str) -> bool {
         path.contains(&self.literal)
     }
 
-    /// Whether the whole path matches. Takes time in the product of both lengths.
+    /// Whether the whole path matches. Runs in O(pattern length × path length).
     #[must_use]
     pub fn matches(&self, path: &str) -> bool {
         let path: Vec<char> = path.chars().collect();
@@ -89,7 +89,7 @@ impl Pattern {
 }
 
 impl Token {
-    /// Marks where matching may go on when this token starts at `at`.
+    /// Marks in `next` each position where this token can end if it starts at `at`.
     fn advance(&self, path: &[char], at: usize, next: &mut [bool]) {
         let here = path.get(at).copied();
         match self {
@@ -117,7 +117,7 @@ impl Token {
     }
 }
 
-/// The class whose first character is at `at`, and where it ends.
+/// Parses the character class that starts at `at`, and returns it with its end position.
 fn class(characters: &[char], mut at: usize) -> Option<(Token, usize)> {
     let negated = characters.get(at) == Some(&'^');
     if negated {
@@ -146,7 +146,7 @@ fn class_character(characters: &[char], at: usize) -> Option<(char, usize)> {
     }
 }
 
-/// Whether the text has pattern characters at all.
+/// Whether the text contains any wildcard or escape characters.
 #[must_use]
 pub fn is_pattern(text: &str) -> bool {
     text.contains(['*', '?', '[', '\\'])

@@ -1,5 +1,5 @@
-//! `/etc/resolv.conf` as the C library reads it. The file is bytes: a comment in an old encoding
-//! must cost nobody their name servers.
+//! Parses `/etc/resolv.conf` like the C library does. The input is bytes, so that a comment in a legacy encoding cannot
+//! make the name servers unreadable.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -7,11 +7,11 @@ use std::net::IpAddr;
 /// The settings of resolv.conf(5).
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ResolvConf {
-    /// In the order in which they are asked.
+    /// Name servers, in the order they are queried.
     pub servers: Vec<NameServer>,
-    /// Domains that short names are looked for in.
+    /// Search domains for short names.
     pub search: Vec<String>,
-    /// `ndots:2` and its like.
+    /// Resolver options such as `ndots:2`.
     pub options: Vec<String>,
 }
 
@@ -19,12 +19,12 @@ pub struct ResolvConf {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NameServer {
     pub address: IpAddr,
-    /// The link by which a link-local address is reached, by name or number; else empty.
+    /// Interface name or index for a link-local address; otherwise empty.
     pub zone: String,
 }
 
 impl ResolvConf {
-    /// Reads the file. Lines that say nothing to the C library say nothing here.
+    /// Parses the file, ignoring the lines that the C library ignores.
     #[must_use]
     pub fn parse(file: &[u8]) -> Self {
         let mut found = Self::default();
@@ -33,9 +33,9 @@ impl ResolvConf {
             let mut words = line.split_ascii_whitespace();
             let (key, mut words) = (words.next().unwrap_or_default(), words.map(str::to_owned).peekable());
             match key {
-                // What stands behind the address is of no concern.
+                // Anything after the address is ignored.
                 "nameserver" => found.servers.extend(words.next().and_then(|word| NameServer::parse(&word))),
-                // The last line that names any counts, whichever of the two it is.
+                // The last non-empty `domain` or `search` line wins.
                 "domain" if words.peek().is_some() => found.search = words.take(1).collect(),
                 "search" if words.peek().is_some() => found.search = words.collect(),
                 "options" => found.options.extend(words),
@@ -53,7 +53,7 @@ impl NameServer {
         (zone.is_empty() || address.is_ipv6()).then(|| Self { address, zone: zone.to_owned() })
     }
 
-    /// Whether it is reached by one link of the machine only, and from no other place.
+    /// Whether the address is link-local, and so reachable only through one interface of the host.
     #[must_use]
     pub fn is_link_local(&self) -> bool {
         match self.address {

@@ -1,29 +1,30 @@
-//! Jobs that run by the clock.
+//! Scheduled (cron) jobs and backups.
 
 use crate::id::{NodeId, TaskId};
 use crate::stored::{Stored, Unknown};
 use crate::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
-/// Entry of `ServiceSpec::left_out`: the client sent a service of no replicas with swarm-cronjob's labels, and
-/// gets it back as one, although it is stored as a job.
+/// Marker in `ServiceSpec::left_out`: the client sent a zero-replica service with swarm-cronjob labels. It is stored as
+/// a job but returned to clients as a service.
 pub const SENT_AS_SERVICE: &str = "Mode.ReplicatedJob";
 
-/// A job's times, derived from its labels, and its last runs.
+/// A job's schedule, derived from its labels, and its recent runs.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
 pub struct Schedule {
-    /// In cron's notation; empty while the job runs only by hand.
+    /// Cron expression; empty if the job is only run manually.
     pub pattern: String,
-    /// Name in the time zone database.
+    /// Time zone, by its name in the tz database.
     pub zone: String,
-    /// A time that passed without a leader is not made up for.
+    /// Whether runs that fell due while the swarm had no leader are skipped instead of started late.
     pub skips_missed: bool,
     pub overlap: Overlap,
-    /// First time that is not dealt with. It moves in the same write that begins a run, so no time runs twice.
+    /// The next due time that has not been handled. It advances in the same write that starts a run, so no run starts
+    /// twice.
     pub next: Timestamp,
-    /// Time of the run that waits for the present one to end.
+    /// Due time of the run that is queued behind the current one.
     pub queued: Timestamp,
-    /// Oldest first.
+    /// Recent runs, oldest first.
     pub runs: Vec<Run>,
     pub unknown: Unknown,
 }
@@ -34,7 +35,7 @@ impl Schedule {
     }
 }
 
-/// Treatment of a time that comes while the last run goes on.
+/// What to do when a run is due while the previous run is still in progress.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, Stored)]
 #[serde(rename_all = "lowercase")]
 pub enum Overlap {
@@ -46,13 +47,13 @@ pub enum Overlap {
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
 pub struct Run {
-    /// The job's iteration; 0 if it did not start.
+    /// The job iteration of this run; 0 if the run did not start.
     pub number: u64,
     pub due: Timestamp,
     pub started_at: Timestamp,
     pub ended_at: Timestamp,
     pub result: RunResult,
-    /// The task that failed, else the last one; the fields below are its.
+    /// The task that failed, or else the last task. The following fields describe this task.
     pub task: TaskId,
     pub node: NodeId,
     pub exit_code: Option<i32>,
@@ -67,27 +68,27 @@ pub enum RunResult {
     Complete,
     #[default]
     Failed,
-    /// Stopped for the next run.
+    /// Stopped to make way for the next run.
     Replaced,
-    /// Not started, because the last run went on.
+    /// Not started because the previous run was still in progress.
     Skipped,
     /// Not started, because the swarm had no leader.
     Missed,
 }
 
-/// A service's backups by the clock.
+/// Status of a service's scheduled backups.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
 pub struct BackupStatus {
-    /// The next backup is due at the schedule's first time after this.
+    /// Time of the last attempt. The next backup is due at the first scheduled time after it.
     pub tried_at: Timestamp,
     pub succeeded_at: Timestamp,
-    /// Attempts that have failed in a row. The delay before the next one grows with them.
+    /// Number of consecutive failed attempts, which determines the retry back-off.
     #[stored(sparse)]
     pub failures: u32,
-    /// Number of the last run that a user asked for.
+    /// Sequence number of the last backup that a user requested.
     #[stored(sparse)]
     pub requested: u64,
-    /// Number of the last requested run that has ended.
+    /// Sequence number of the last requested backup that has finished.
     #[stored(sparse)]
     pub served: u64,
     pub unknown: Unknown,

@@ -9,9 +9,9 @@ use std::collections::BTreeMap;
 pub struct SecretSpec {
     pub name: String,
     pub labels: BTreeMap<String, String>,
-    /// 1 to 511,999 bytes. Never leaves the managers but to nodes whose tasks use it.
+    /// The secret's content, 1 to 511,999 bytes. Managers send it only to nodes whose tasks use it.
     pub data: Vec<u8>,
-    /// `golang`: `data` is a template that each task's node fills in. Empty: it is not.
+    /// `golang` if `data` is a template to be rendered on each task's node; otherwise empty.
     pub template_driver: String,
     pub unknown: Unknown,
 }
@@ -27,7 +27,7 @@ pub struct Secret {
     pub id: SecretId,
     pub meta: Meta,
     pub spec: SecretSpec,
-    /// The secret that had this content, if it was replaced or removed and is kept for a rollback.
+    /// If this is a previous version kept for rollback, the id of the secret that was replaced or removed.
     #[stored(sparse)]
     pub former_of: Option<SecretId>,
     pub unknown: Unknown,
@@ -37,9 +37,9 @@ pub struct Secret {
 pub struct ConfigSpec {
     pub name: String,
     pub labels: BTreeMap<String, String>,
-    /// 1 to 1,023,999 bytes.
+    /// The config's content, 1 to 1,023,999 bytes.
     pub data: Vec<u8>,
-    /// `golang`: `data` is a template that each task's node fills in. Empty: it is not.
+    /// `golang` if `data` is a template to be rendered on each task's node; otherwise empty.
     pub template_driver: String,
     pub unknown: Unknown,
 }
@@ -49,7 +49,7 @@ pub struct Config {
     pub id: ConfigId,
     pub meta: Meta,
     pub spec: ConfigSpec,
-    /// As [`Secret::former_of`].
+    /// If this is a previous version kept for rollback, the id of the config that was replaced or removed.
     #[stored(sparse)]
     pub former_of: Option<ConfigId>,
     pub unknown: Unknown,

@@ -25,23 +25,23 @@ pub struct ServiceSpec {
     pub update: Option<UpdateConfig>,
     pub rollback: Option<UpdateConfig>,
     pub endpoint: EndpointSpec,
-    /// Parts of the API's form that the client did not send; what they stand for is in the fields above.
+    /// API fields that the client omitted. The fields above hold their effective values.
     #[stored(sparse)]
     pub left_out: BTreeSet<String>,
-    /// Nodes whose builds `--follow-tag` rolls out, by the name in the label. Each name is bound to an id once,
-    /// because a node can change its own host name.
+    /// Nodes whose builds `--follow-tag` rolls out, by the name given in the label. Each name is resolved to an id only
+    /// once, because a node can change its own host name.
     #[stored(sparse)]
     pub followed_nodes: BTreeMap<String, NodeId>,
     pub unknown: Unknown,
 }
 
-/// Label of a service whose clients each stay with one of its tasks; the API has no field for it.
+/// Service label that enables session affinity, for which the API has no field.
 pub const AFFINITY_LABEL: &str = "skep.session-affinity";
-/// The label's value: who has the same address is the same client.
+/// Value of [`AFFINITY_LABEL`] that identifies clients by source address.
 pub const AFFINITY_BY_ADDRESS: &str = "client-address";
 
 impl ServiceSpec {
-    /// All connections of one client go to one task, for as long as that is there.
+    /// Whether all connections from one client go to the same task while that task exists.
     pub fn has_affinity(&self) -> bool {
         self.labels.get(AFFINITY_LABEL).is_some_and(|value| value == AFFINITY_BY_ADDRESS)
     }
@@ -63,21 +63,21 @@ impl Default for ServiceMode {
 }
 
 impl ServiceMode {
-    /// Its tasks are to end, not to stay.
+    /// Whether tasks run to completion instead of running indefinitely.
     pub fn is_job(self) -> bool {
         matches!(self, Self::ReplicatedJob { .. } | Self::GlobalJob)
     }
 
-    /// One task per node that may have one, instead of numbered slots.
+    /// Whether the service runs one task per eligible node instead of numbered slots.
     pub fn is_per_node(self) -> bool {
         matches!(self, Self::Global | Self::GlobalJob)
     }
 }
 
-/// How often a job was started.
+/// A job's current iteration and last start time.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
 pub struct JobStatus {
-    /// Raised by every update: all tasks run again. Tasks carry it.
+    /// Incremented by every update, which reruns all tasks. Each task records its iteration.
     pub iteration: u64,
     pub last_execution: Timestamp,
     pub unknown: Unknown,
@@ -102,7 +102,7 @@ pub enum UpdateOrder {
 
 #[derive(Debug, Clone, PartialEq, Stored)]
 pub struct UpdateConfig {
-    /// Slots changed at a time; 0 is all.
+    /// Number of slots updated at a time; 0 means all.
     pub parallelism: u64,
     pub delay: Duration,
     pub failure_action: FailureAction,
@@ -137,10 +137,10 @@ pub enum EndpointMode {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize, Stored)]
 #[serde(rename_all = "lowercase")]
 pub enum PublishMode {
-    /// On every node, balanced over all tasks.
+    /// Published on every node and balanced across all tasks.
     #[default]
     Ingress,
-    /// On the task's own node only.
+    /// Published only on the node that runs the task.
     Host,
 }
 
@@ -149,7 +149,7 @@ pub struct PortConfig {
     pub name: String,
     pub protocol: Protocol,
     pub target_port: u16,
-    /// 0 in a spec lets the swarm choose from 30000-32767.
+    /// The published port. 0 in a spec lets the swarm choose one from 30000-32767.
     pub published_port: u16,
     pub publish_mode: PublishMode,
     pub unknown: Unknown,
@@ -167,7 +167,7 @@ pub struct EndpointSpec {
 pub struct ServiceEndpoint {
     /// The spec this was allocated for.
     pub spec: EndpointSpec,
-    /// With published ports filled in.
+    /// The spec's ports, with the published ports allocated.
     pub ports: Vec<PortConfig>,
     pub virtual_ips: Vec<VirtualIp>,
     pub unknown: Unknown,
@@ -207,41 +207,41 @@ pub struct Service {
     pub id: ServiceId,
     pub meta: Meta,
     pub spec: ServiceSpec,
-    /// Store version at which `spec.task` or `spec.endpoint` last changed; tasks carry it.
+    /// Store version at which `spec.task` or `spec.endpoint` last changed. Each task records it.
     pub spec_version: u64,
     pub previous_spec: Option<Box<ServiceSpec>>,
     pub endpoint: ServiceEndpoint,
     pub update_status: Option<UpdateStatus>,
     /// Set for jobs only.
     pub job_status: Option<JobStatus>,
-    /// Removal was asked for; goes once its tasks are down.
+    /// Whether removal was requested. The service is deleted once its tasks are down.
     pub pending_delete: bool,
-    /// Restarts made per slot (or node, for global), with their times: the facts
-    /// that `max_attempts` and `window` count, kept over a change of leader.
+    /// Restart timestamps per slot (per node for global services), used for `max_attempts` and `window`. Stored so that
+    /// they survive a leader change.
     pub restarts: BTreeMap<String, Vec<Timestamp>>,
-    /// Lowest level that understands `spec`. An older manager leaves the service as it is.
+    /// Lowest feature level that understands `spec`. Older managers leave the service untouched.
     #[stored(sparse)]
     pub level: Level,
-    /// Set for jobs that run by the clock.
+    /// Set for scheduled jobs.
     #[stored(sparse)]
     pub schedule: Option<Schedule>,
-    /// Node with each slot's volumes, by the slot's number. Managers before level 0.4 place tasks by it.
+    /// Volume affinity: the node that has each slot's volumes, by slot number. Managers before level 0.4 use it for
+    /// placement.
     #[stored(sparse)]
     pub homes: BTreeMap<String, NodeId>,
-    /// Its updates stop a task that writes to a volume first, unless a label says otherwise. Not set for a service
-    /// from before level 0.4, which keeps its order.
+    /// Whether updates stop a task that writes to a volume before starting its replacement, unless a label overrides
+    /// this. False for services from before level 0.4, which keep their update order.
     #[stored(sparse)]
     pub has_single_writer: bool,
     #[stored(sparse)]
     pub backup: Option<BackupStatus>,
-    /// Image last rolled out because its tag moved; one that failed is not tried again.
+    /// The last image rolled out because its tag moved. An image that failed is not retried.
     #[stored(sparse)]
     pub followed: String,
-    /// When the build that the service runs got its tag, if that is later than its pin says. An older build is not
-    /// rolled out.
+    /// When the running build was tagged, if that is later than its pin says. Older builds are not rolled out.
     #[stored(sparse)]
     pub followed_build_at: Timestamp,
-    /// Present failures of the leader's upkeep, by topic: `backup`, `certificate of HOST`.
+    /// Current failures of the leader's maintenance jobs, by topic, such as `backup` or `certificate of HOST`.
     #[stored(sparse)]
     pub troubles: BTreeMap<String, String>,
     pub unknown: Unknown,
@@ -254,15 +254,15 @@ pub struct TaskSpec {
     pub restart: RestartConfig,
     pub placement: Placement,
     pub networks: Vec<NetworkAttachmentConfig>,
-    /// Driver name and options; `None` is the node's default.
+    /// Log driver name and options; `None` means the node's default.
     pub log_driver: Option<(String, BTreeMap<String, String>)>,
-    /// Raised to replace every task without any other change.
+    /// Counter that is incremented to replace all tasks without any other change.
     pub force_update: u64,
     pub unknown: Unknown,
 }
 
 impl TaskSpec {
-    /// Equal, and with the same credentials: one may stand for the other.
+    /// Whether the specs are interchangeable: equal, including the registry credentials that `==` ignores.
     pub fn is_same(&self, other: &Self) -> bool {
         self == other && self.container.pull_auth.is_same(&other.container.pull_auth)
     }
@@ -283,14 +283,14 @@ pub struct TaskContainer {
     pub groups: Vec<String>,
     pub init: Option<bool>,
     pub stop_signal: String,
-    /// `None` is 10 s.
+    /// Time between the stop signal and SIGKILL; `None` means 10 s.
     pub stop_grace_period: Option<Duration>,
     pub tty: bool,
     pub open_stdin: bool,
     pub read_only: bool,
     pub mounts: Vec<Mount>,
     pub healthcheck: Option<HealthConfig>,
-    /// `ip name...`
+    /// Extra `/etc/hosts` entries, each as `ip name...`.
     pub hosts: Vec<String>,
     pub dns_nameservers: Vec<String>,
     pub dns_search: Vec<String>,
@@ -302,9 +302,9 @@ pub struct TaskContainer {
     pub capability_drop: Vec<String>,
     pub ulimits: Vec<Ulimit>,
     pub oom_score_adj: i32,
-    /// As `--security-opt` says it.
+    /// Security options in `--security-opt` syntax.
     pub security_opt: Vec<String>,
-    /// How nodes log in to pull the image; nothing else of the task depends on it.
+    /// Credentials that nodes use to pull the image. Nothing else about the task depends on them.
     pub pull_auth: PullAuth,
     #[stored(sparse)]
     pub image_pin: Option<ImagePin>,
@@ -313,14 +313,13 @@ pub struct TaskContainer {
     pub unknown: Unknown,
 }
 
-/// Credentials for an image's registry. They live in the replicated store and in agents'
-/// memory, and are in no answer and no error. Two are always equal: a service whose
-/// password changed is the same service, and its tasks go on.
+/// Registry credentials. They exist only in the replicated store and in agents' memory, and never appear in responses
+/// or errors. Any two values compare equal, so that a password change does not restart a service's tasks.
 #[derive(Clone, Default, Stored)]
 pub struct PullAuth {
     pub username: String,
     pub password: String,
-    /// In place of a password.
+    /// Token used instead of a password.
     pub identity_token: String,
     pub unknown: Unknown,
 }
@@ -354,7 +353,7 @@ impl std::fmt::Debug for PullAuth {
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
 pub struct FileTarget {
-    /// Relative names go below /run/secrets (secrets) or / (configs).
+    /// Target path. Relative paths are resolved against /run/secrets for secrets and / for configs.
     pub name: String,
     pub uid: String,
     pub gid: String,
@@ -402,9 +401,9 @@ pub enum RestartCondition {
 pub struct RestartConfig {
     pub condition: RestartCondition,
     pub delay: Duration,
-    /// 0 is unlimited.
+    /// Maximum number of restarts; 0 means unlimited.
     pub max_attempts: u64,
-    /// Attempts older than this do not count; zero counts all.
+    /// Only restarts within this window count towards `max_attempts`; zero counts all.
     pub window: Duration,
     pub unknown: Unknown,
 }
@@ -423,11 +422,11 @@ impl Default for RestartConfig {
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
 pub struct Placement {
-    /// `node.labels.disk == ssd`
+    /// Constraint expressions such as `node.labels.disk == ssd`.
     pub constraints: Vec<String>,
     /// Labels to spread over, in order (`node.labels.zone`).
     pub spread: Vec<String>,
-    /// 0 is unlimited.
+    /// Maximum number of replicas on one node; 0 means unlimited.
     pub max_replicas_per_node: u64,
     pub platforms: Vec<Platform>,
     pub unknown: Unknown,
@@ -447,16 +446,16 @@ pub struct NetworkAttachmentConfig {
 pub struct ClusterNetwork {
     pub id: NetworkId,
     pub meta: Meta,
-    /// With subnet and gateway filled in once allocated.
+    /// The network's spec, with subnet and gateway filled in once allocated.
     pub spec: NetworkSpec,
-    /// 0 until allocated, then from 4096.
+    /// VXLAN network identifier, starting at 4096; 0 until allocated.
     pub vni: u32,
-    /// A driver that every node has by itself (`host`, `bridge`): nothing is allocated.
+    /// Whether the driver is node-local (`host`, `bridge`), so that nothing is allocated.
     pub node_local: bool,
     pub pending_delete: bool,
-    /// Serial allocation: the last address handed out, so that one just freed is not reused at once.
+    /// The last IPv4 address allocated. Allocation is sequential, so a freed address is not reused immediately.
     pub last_address: Option<std::net::IpAddr>,
-    /// The same for IPv6.
+    /// The last IPv6 address allocated.
     pub last_address_ipv6: Option<std::net::IpAddr>,
     pub unknown: Unknown,
 }

@@ -47,14 +47,14 @@ use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
-/// Which process the shim is to start.
+/// The process that the shim should start.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ShimTarget {
     /// The container's init, from `config.json` in the run directory.
     Init,
-    /// One more process inside a running container; `process.json` beside
-    /// `shim.json` holds its OCI process. The run directory is `<container>/exec/<id>`.
+    /// An additional process in a running container, described by `process.json` next to `shim.json`. The run directory
+    /// is `<container>/exec/<id>`.
     Exec { container_root: PathBuf },
 }
 
@@ -76,46 +76,45 @@ pub struct ShimConfig {
     pub log: Option<ShimLog>,
     /// Root filesystem to mount on `rootfs/`; `None` for an exec.
     pub rootfs: Option<OverlayMount>,
-    /// Images that the container mounts beside it.
+    /// Images that the container mounts in addition to its root filesystem.
     #[serde(default)]
     pub images: Vec<ImageMount>,
-    /// Parts of volumes that the container mounts.
+    /// Volume subpaths that the container mounts.
     #[serde(default)]
     pub subpaths: Vec<SubpathMount>,
     /// Main processes of the containers whose namespaces this one joins by `/proc/<pid>/ns`. The start fails if one
     /// has ended by then, because its pid may belong to a process of the host.
     #[serde(default)]
     pub joined: Vec<Started>,
-    /// The container has users of its own, who are nobody on the host; `None` has the host's.
+    /// User namespace settings. `None` uses the host's user namespace.
     #[serde(default)]
     pub users: Option<ShimUsers>,
-    /// Make a network namespace; otherwise the OCI spec names one, or the host's is used.
+    /// Whether to create a network namespace. Otherwise the one named in the OCI spec, or the host's, is used.
     pub new_network_namespace: bool,
     /// PID 1 is a minimal init that runs the process as its child, forwards signals and reaps.
     #[serde(default)]
     pub init: bool,
-    /// The container has no process namespace of its own: when its process ends, what is
-    /// left in its cgroup is killed.
+    /// Whether the container shares a PID namespace. If so, the processes left in its cgroup are killed when its main
+    /// process exits.
     #[serde(default)]
     pub shared_process_namespace: bool,
-    /// Directories of the host whose mounts go both ways: what the container mounts below them
-    /// appears on the host, if they are on a shared mount there.
+    /// Host directories with bidirectional mount propagation: the container's mounts below them appear on the host, if
+    /// they are on a shared mount there.
     #[serde(default)]
     pub shared_mounts: Vec<PathBuf>,
     /// `net.*` settings for the new network namespace, applied once it is attached.
     #[serde(default)]
     pub network_sysctls: BTreeMap<String, String>,
-    /// Capabilities of the process, `CAP_...`; it can never get others.
+    /// The process's capabilities, as `CAP_...` names. It can never gain others.
     pub capabilities: BTreeSet<String>,
-    /// The system calls the process may make: a profile in OCI form, see [`SeccompProfile`].
-    /// `None` allows all.
+    /// The process's seccomp profile. `None` allows all system calls.
     pub seccomp: Option<SeccompProfile>,
-    /// The AppArmor profile of the process, which is loaded.
+    /// Name of the process's AppArmor profile, which must already be loaded.
     #[serde(default)]
     pub apparmor_profile: Option<String>,
 }
 
-/// Which users of the host a container's are: its root is `first`.
+/// The range of host ids that a container's users are mapped to. Container root maps to `first`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UserRange {
     pub first: u32,
@@ -123,64 +122,64 @@ pub struct UserRange {
 }
 
 impl UserRange {
-    /// A user or group of the container, on the host.
+    /// Maps a container UID or GID to the host id.
     pub fn outside(self, id: u32) -> u32 {
         self.first.saturating_add(id)
     }
 
-    /// One of the host, in the container. Whom it does not have it shows as the kernel does.
+    /// Maps a host UID or GID to the container id. Unmapped ids become 65534 (`nobody`), as in the kernel.
     pub fn inside(self, id: u32) -> u32 {
         const NOBODY: u32 = 65_534;
         id.checked_sub(self.first).filter(|id| *id < self.count).unwrap_or(NOBODY)
     }
 }
 
-/// How a container gets users of its own.
+/// User namespace settings of a container.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ShimUsers {
     pub range: UserRange,
-    /// The user namespace of another container, whose other namespaces this one shares.
+    /// The user namespace to join, if this container shares other namespaces with another container.
     pub namespace: Option<PathBuf>,
-    /// Where the shim shows the container's files to them: a folder that nobody else uses in its mounts.
+    /// Directory where the shim exposes the container's files to the remapped users. Nothing else in the shim's mounts
+    /// uses it.
     pub place: PathBuf,
-    /// Folder below which mount sources belong to the container's users; all others belong to the host's.
+    /// Mount sources below this directory belong to the container's users; all others belong to the host's users.
     pub own_files: PathBuf,
 }
 
 impl ShimConfig {
-    /// A user of the container's, on the host.
+    /// Maps a container user id to the host id.
     pub fn outside(&self, user: u32) -> u32 {
         self.users.as_ref().map_or(user, |users| users.range.outside(user))
     }
 }
 
-/// A seccomp profile in the engine's exec root, named by its content and shared by all
-/// containers that have it.
+/// A seccomp profile in the engine's exec root, content-addressed and shared by all containers that use it.
 ///
-/// Compiling one takes longer than all else of a start, so the first shim that needs it
-/// leaves the compiled filter beside it. Both live on a file system that does not survive a
-/// reboot, because which system calls have names depends on the kernel.
+/// Compiling a profile takes longer than the rest of a container start, so the first shim that needs it caches the
+/// compiled filter next to it. Both files are on a file system that does not survive a reboot, because the set of known
+/// system calls depends on the kernel.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SeccompProfile {
     /// OCI `linux.seccomp` as JSON.
     pub source: PathBuf,
-    /// Made from it; may not exist yet.
+    /// Path of the cached compiled filter, which may not exist yet.
     pub compiled: PathBuf,
 }
 
 /// An overlayfs mount.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OverlayMount {
-    /// Topmost first.
+    /// Lower directories, topmost first.
     pub lower: Vec<PathBuf>,
     pub upper: PathBuf,
     pub work: PathBuf,
 }
 
-/// Layers of an image as one read-only tree, at a directory of the run directory.
+/// A read-only overlay of an image's layers, mounted inside the run directory.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ImageMount {
-    /// Topmost first, at least two: overlayfs takes no fewer without a writable one.
+    /// Lower directories, topmost first. Overlayfs needs at least two when there is no upper directory.
     pub lower: Vec<PathBuf>,
     pub target: PathBuf,
 }
@@ -196,9 +195,8 @@ pub struct SubpathMount {
     pub target: PathBuf,
 }
 
-/// Whether overlayfs of this kernel release (as `uname -r` says it) takes layers one by
-/// one, with `lowerdir+`. Asking the kernel itself would leave a complaint in its log each
-/// time.
+/// Whether overlayfs in this kernel release (`uname -r`) supports adding layers with `lowerdir+`. Probing the kernel
+/// instead would write an error to the kernel log each time.
 #[must_use]
 pub fn takes_layers_one_by_one(release: &str) -> bool {
     let mut numbers = release.split(|c: char| !c.is_ascii_digit()).map(|text| text.parse::<u32>().unwrap_or(0));
@@ -224,42 +222,42 @@ pub enum StartCommand {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ShimLog {
     pub path: PathBuf,
-    /// Rotate when larger; 0 never.
+    /// Size at which the log is rotated; 0 disables rotation.
     pub max_size_bytes: u64,
     pub max_files: u32,
-    /// Labels and variables that stand in each line.
+    /// Labels and environment variables included in each log line.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub details: BTreeMap<String, String>,
-    /// A log service of the machine that gets each line too.
+    /// A log service to which each line is also forwarded.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub forward: Option<LogForward>,
 }
 
-/// A log service, and what is said of a container with each of its lines.
+/// A log service to forward to, and the container metadata sent with each line.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum LogForward {
     Syslog {
         to: LogAddress,
         format: SyslogFormat,
-        /// 0 (kern) to 23 (local7).
+        /// Syslog facility, from 0 (kern) to 23 (local7).
         facility: u8,
-        /// Name of this machine.
+        /// Name of this host.
         hostname: String,
         tag: String,
     },
-    /// Journald's own protocol; the fields go with each line.
+    /// Journald's native protocol. The fields are sent with each line.
     Journal { socket: PathBuf, fields: BTreeMap<String, String> },
 }
 
-/// Where datagrams go.
+/// Destination of log datagrams.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum LogAddress {
     Unix(PathBuf),
-    /// In the host's network, also for a container with one of its own.
+    /// A UDP address in the host's network namespace, even if the container has its own.
     Udp(std::net::SocketAddr),
 }
 
-/// How a line of syslog begins.
+/// Format of the syslog header.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SyslogFormat {
     /// RFC 3164 without a host name, as `/dev/log` expects it.
@@ -268,27 +266,27 @@ pub enum SyslogFormat {
     Rfc5424,
 }
 
-/// The process runs.
+/// Record of a successfully started process.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Started {
     pub shim_pid: u32,
-    /// Start time of the shim from /proc/PID/stat, so that a reused pid is not taken for it.
+    /// Start time of the shim from /proc/PID/stat, used to detect PID reuse.
     pub shim_start_ticks: u64,
     pub pid: u32,
     pub pid_start_ticks: u64,
     pub at: Timestamp,
 }
 
-/// The process ended, or never started.
+/// Record of a process that exited or failed to start.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ExitRecord {
     /// 128 + signal for a killed process; 126 or 127 when it could not be started.
     pub exit_code: i32,
     pub at: Timestamp,
     pub oom_killed: bool,
-    /// Why it could not start, else empty.
+    /// Why the process failed to start; otherwise empty.
     pub error: String,
-    /// It did start.
+    /// Whether the process started at all.
     pub started: bool,
 }
 
@@ -301,7 +299,7 @@ pub enum ShimRequest {
     Resize { height: u16, width: u16 },
     /// Send a signal to the process (only it, not its children).
     Signal { number: i32 },
-    /// Answer when the process has ended, with its record.
+    /// Reply with the exit record once the process has exited.
     Wait,
     /// Close the process's stdin.
     CloseStdin,

@@ -1,20 +1,20 @@
-//! How a line of syslog begins.
+//! Formatting of syslog headers.
 
 use crate::shim::SyslogFormat;
 use crate::time::Timestamp;
 use chrono::{DateTime, TimeZone};
 use std::fmt::Display;
 
-/// Longer names are cut, as RFC 5424 has it.
+/// Maximum APP-NAME length in RFC 5424. Longer names are truncated.
 const APP_NAME_LENGTH_MAX: usize = 48;
 
 /// The header of one program's syslog lines.
 #[derive(Debug, Clone, Copy)]
 pub struct SyslogHead<'a> {
     pub format: SyslogFormat,
-    /// 0 (kern) to 23 (local7).
+    /// Syslog facility, from 0 (kern) to 23 (local7).
     pub facility: u8,
-    /// Name of this machine.
+    /// Name of this host.
     pub hostname: &'a str,
     pub tag: &'a str,
     /// Process that sends the lines.
@@ -22,7 +22,7 @@ pub struct SyslogHead<'a> {
 }
 
 impl SyslogHead<'_> {
-    /// The older formats name no time zone: whoever reads them takes the time for that of `zone`.
+    /// Formats the header. The older formats carry no time zone, so their timestamp is written in `zone`.
     pub fn text<Z: TimeZone<Offset: Display>>(&self, severity: u8, at: Timestamp, zone: &Z) -> String {
         let Self { format, facility, hostname, tag, pid } = *self;
         let priority = facility * 8 + severity;

@@ -10,43 +10,42 @@ use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// The ladder a task climbs. It never goes down. The numbers are the reference's,
-/// with gaps on purpose.
+/// The state of a task, which only ever advances. The numbers, including their gaps, are the same as in Docker Swarm.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize, Stored)]
 #[serde(rename_all = "lowercase")]
 pub enum TaskState {
-    /// Made by an orchestrator, waits for addresses and ports.
+    /// Created by an orchestrator; waiting for addresses and ports.
     #[default]
     New = 0,
-    /// Waits for a node.
+    /// Waiting to be scheduled on a node.
     Pending = 64,
-    /// Has a node.
+    /// Assigned to a node.
     Assigned = 192,
-    /// The node's agent knows of it.
+    /// Received by the node's agent.
     Accepted = 256,
-    /// Image, networks and container are being made.
+    /// The image, networks and container are being prepared.
     Preparing = 320,
-    /// Could start at once.
+    /// Prepared and able to start immediately.
     Ready = 384,
     Starting = 448,
-    /// Runs, and is healthy if it has a health check.
+    /// Running, and healthy if it has a health check.
     Running = 512,
-    /// Ended with exit code 0.
+    /// Exited with code 0.
     Complete = 576,
-    /// Ended because it was told to.
+    /// Stopped on request.
     Shutdown = 640,
-    /// Ended by itself with another exit code, or became unhealthy.
+    /// Exited on its own with a non-zero code, or became unhealthy.
     Failed = 704,
     /// Could not be prepared.
     Rejected = 768,
-    /// Only as desired state: stop and forget.
+    /// Used only as a desired state: stop the task and delete it.
     Remove = 800,
-    /// Its node has been away too long or was removed.
+    /// The task's node has been down for too long or was removed.
     Orphaned = 832,
 }
 
 impl TaskState {
-    /// No process exists any more, and none will.
+    /// Whether the task has finished for good and has no process.
     pub fn is_terminal(self) -> bool {
         self > Self::Running
     }
@@ -76,14 +75,14 @@ impl TaskState {
 pub struct TaskStatus {
     pub state: TaskState,
     pub timestamp: Timestamp,
-    /// The present step (`started`, `preparing`).
+    /// Description of the current step, such as `started` or `preparing`.
     pub message: String,
-    /// Why it waits or ended, empty if all is well.
+    /// Why the task is waiting or has stopped; empty if there is no problem.
     pub err: String,
     pub container: Option<TaskContainerStatus>,
-    /// Host-mode ports really bound.
+    /// Host-mode ports that are actually bound.
     pub ports: Vec<PortConfig>,
-    /// Its node is going to stop it, and it must get no new connections.
+    /// Whether the node is about to stop the task, so that it must get no new connections.
     pub draining: bool,
     pub unknown: Unknown,
 }
@@ -91,32 +90,32 @@ pub struct TaskStatus {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
 pub struct TaskContainerStatus {
     pub container_id: ContainerId,
-    /// By which others on its networks may find it.
+    /// Host name by which other containers on its networks can resolve this container.
     pub hostname: String,
     pub pid: u32,
-    /// Published ports may lead to it over IPv6.
+    /// Whether published ports can be forwarded to the container over IPv6.
     pub ipv6: bool,
     pub exit_code: i32,
-    /// It has no health check, and did not listen on its ports right after its start. Its task is STARTING until it
-    /// does, but has its DNS names already.
+    /// Set if the container has no health check and was not listening on its ports right after starting. The task stays
+    /// STARTING until it listens, but its DNS names already resolve.
     #[stored(sparse)]
     pub awaits_ports: bool,
     pub unknown: Unknown,
 }
 
-/// On a task's container: its service.
+/// Label on a task's container that holds the service id.
 pub const SERVICE_ID_LABEL: &str = "com.docker.swarm.service.id";
-/// Label of the container of a job's task, with the number of its run. No prune removes such a container.
+/// Label on a job task's container that holds the run number. Such containers are never pruned.
 pub const JOB_RUN_LABEL: &str = "skep.job-run";
 
-/// A leg that the allocator gave the task.
+/// A task's network attachment, as assigned by the allocator.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
 pub struct TaskAttachment {
     pub network: NetworkId,
-    /// Empty for a network that every node has by itself (`host`, `bridge`).
+    /// Allocated addresses. Empty for node-local networks (`host`, `bridge`).
     pub addresses: Vec<IpNet>,
     pub aliases: Vec<String>,
-    /// How users call it: the only name under which a node finds a network of its own.
+    /// The network's name, which is the only way for a node to find a node-local network.
     pub network_name: String,
     pub unknown: Unknown,
 }
@@ -135,62 +134,61 @@ pub struct Task {
     pub meta: Meta,
     pub service_id: ServiceId,
     pub service_name: String,
-    /// Like the spec one for all tasks of a service that have the same: there may be a million
-    /// of them.
+    /// The service's labels. Like `spec`, shared between tasks with equal values, since there may be a million tasks.
     pub service_labels: Arc<BTreeMap<String, String>>,
     pub spec: Arc<TaskSpec>,
     /// The service's `spec_version` this was made from.
     pub spec_version: u64,
-    /// From 1 for replicated services, 0 for global ones.
+    /// Slot number: from 1 for replicated services, 0 for global ones.
     pub slot: u64,
-    /// The job's iteration that it belongs to.
+    /// The job iteration that this task belongs to.
     pub job_iteration: Option<u64>,
     /// Empty until scheduled; preset for global services. Never changes once set.
     pub node_id: NodeId,
     pub status: TaskStatus,
     pub desired_state: TaskState,
     pub attachments: Vec<TaskAttachment>,
-    /// Kind to what the scheduler reserved of it on the node.
+    /// Generic resources that the scheduler reserved on the node, by kind.
     pub resources: BTreeMap<String, AssignedResource>,
     pub endpoint: ServiceEndpoint,
     /// Do not go beyond READY before this time (restart delay).
     pub start_not_before: Timestamp,
-    /// The task this one replaces, awaited before it starts.
+    /// The task that this one replaces, and waits for before starting.
     pub replaces: Option<TaskId>,
-    /// The task of the same slot that runs until this one does, and is told to stop then:
-    /// a move from one node to another without a gap.
+    /// A task of the same slot that keeps running until this one is running, and is then stopped. Used to move a slot
+    /// between nodes without downtime.
     pub beside: Option<TaskId>,
     /// The volume copies that the scheduler chose, by name, each identified by its time of creation. An unset time
     /// stands for a volume that is new, or on a node that reports no times.
     #[stored(sparse)]
     pub volumes: BTreeMap<String, Timestamp>,
-    /// It may start while a task that is stopping still writes to one of its volumes.
+    /// Whether this task may start while a stopping task still writes to one of its volumes.
     #[stored(sparse)]
     pub shares_volumes: bool,
-    /// Raft index of its creation: the order of a slot's tasks, whatever leaders' clocks
-    /// say. Set by the store.
+    /// Raft index at which the task was created. Orders a slot's tasks independently of the leaders' clocks. Set by the
+    /// store.
     pub created_index: u64,
-    /// When the store first saw it RUNNING. Set by the store, so on the leader's clock.
+    /// When the store first saw the task RUNNING, by the leader's clock. Set by the store.
     pub running_at: Timestamp,
-    /// When the store first saw it ended. Set by the store.
+    /// When the store first saw the task in a terminal state. Set by the store.
     pub ended_at: Timestamp,
     pub unknown: Unknown,
 }
 
 impl TaskStatus {
-    /// Whether published ports may lead to its container over IPv6.
+    /// Whether published ports can be forwarded to the task's container over IPv6.
     pub fn has_ipv6(&self) -> bool {
         self.container.as_ref().is_some_and(|container| container.ipv6)
     }
 }
 
 impl Task {
-    /// The number clients know the slot by: as in the reference, those of jobs begin at 0.
+    /// Returns the slot number shown to clients. As in Docker Swarm, job slots start at 0.
     pub fn public_slot(&self) -> u64 {
         self.slot.saturating_sub(u64::from(self.job_iteration.is_some()))
     }
 
-    /// `web.1`, or `agent.<node id>` where clients see no number.
+    /// Returns the slot's name: `web.1`, or `agent.<node id>` if the public slot number is 0.
     pub fn slot_name(&self) -> String {
         match self.public_slot() {
             0 => format!("{}.{}", self.service_name, self.node_id),
@@ -217,7 +215,7 @@ impl Task {
         })
     }
 
-    /// Counts against its slot: neither ended nor meant to end.
+    /// Whether the task occupies its slot: it has not terminated and is not meant to stop.
     pub fn is_wanted(&self) -> bool {
         self.desired_state <= TaskState::Complete && !self.status.state.is_terminal()
     }

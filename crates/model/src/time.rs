@@ -1,4 +1,4 @@
-//! A point in time as plain data. Reading the clock is the caller's business.
+//! Timestamps as plain data. This module never reads the clock.
 
 use chrono::{DateTime, SecondsFormat, Utc};
 use serde::{Deserialize, Serialize};
@@ -13,7 +13,7 @@ pub struct Timestamp(pub i64);
 impl crate::stored::Stored for Timestamp {}
 
 impl Timestamp {
-    /// The point that stands for "never happened".
+    /// The unset timestamp, meaning "never happened".
     pub const NEVER: Self = Self(0);
 
     /// Whether this is a real point in time.
@@ -40,7 +40,7 @@ impl Timestamp {
         parsed.timestamp_nanos_opt().map(Self)
     }
 
-    /// The same point as a chrono value.
+    /// Converts to a chrono value.
     pub fn to_chrono(self) -> DateTime<Utc> {
         DateTime::from_timestamp_nanos(self.0)
     }
@@ -55,12 +55,12 @@ impl Timestamp {
         self.0.div_euclid(1_000_000_000)
     }
 
-    /// This point plus a duration, saturating.
+    /// Adds a duration, saturating on overflow.
     pub fn plus(self, by: Duration) -> Self {
         Self(self.0.saturating_add(i64::try_from(by.as_nanos()).unwrap_or(i64::MAX)))
     }
 
-    /// Time from `earlier` to this point; zero if it lies in the future.
+    /// Returns the time elapsed since `earlier`, or zero if `earlier` is later.
     pub fn since(self, earlier: Self) -> Duration {
         Duration::from_nanos(u64::try_from(self.0.saturating_sub(earlier.0)).unwrap_or(0))
     }

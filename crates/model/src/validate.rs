@@ -1,14 +1,14 @@
-//! Rules for names and limits, with the texts users know.
+//! Validation of names, with Docker's error messages.
 
 use crate::error::{Error, Result};
 
 const SERVICE_NAME_LENGTH_MAX: usize = 63;
 const CONTAINER_NAME_LENGTH_MAX: usize = 255;
 
-/// Names of services and swarm networks: a DNS label.
+/// Validates the name of a service or swarm network, which must be a DNS label.
 ///
 /// # Errors
-/// The text says which rule is broken.
+/// The name is invalid; the message says why.
 pub fn service_name(name: &str) -> Result<()> {
     let alphanumeric = |c: char| c.is_ascii_alphanumeric();
     let legal = |c: char| alphanumeric(c) || c == '-' || c == '_';
@@ -27,10 +27,10 @@ pub fn service_name(name: &str) -> Result<()> {
     Ok(())
 }
 
-/// Names of containers, volumes and local networks: `[a-zA-Z0-9][a-zA-Z0-9_.-]+`.
+/// Validates an object name (container, volume, local network) against `[a-zA-Z0-9][a-zA-Z0-9_.-]+`.
 ///
 /// # Errors
-/// Docker's text, with the kind of object (`container`, `volume`, ...).
+/// The name is invalid. The message is Docker's and includes `kind`, such as `container`.
 pub fn object_name(kind: &str, name: &str) -> Result<()> {
     let legal = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '.' | '-');
     let shaped = name.len() > 1 && name.starts_with(|c: char| c.is_ascii_alphanumeric()) && name.chars().all(legal);
@@ -48,10 +48,10 @@ pub fn object_name(kind: &str, name: &str) -> Result<()> {
     Ok(())
 }
 
-/// Names of this machine's networks, which are free but for what no list could show.
+/// Validates the name of a local network. Any name that can be shown in a listing is allowed.
 ///
 /// # Errors
-/// It is empty, too long, or has control characters or a slash.
+/// The name is empty, too long, or contains control characters or a slash.
 pub fn network_name(name: &str) -> Result<()> {
     if name.trim().is_empty() {
         return Err(Error::invalid("invalid name: name is empty"));

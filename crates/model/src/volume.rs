@@ -1,4 +1,4 @@
-//! Named storage of a node.
+//! Volumes, and the swarm's records of their copies and moves.
 
 use crate::cluster::Meta;
 use crate::id::{ContainerId, NodeId, VolumeId};
@@ -12,18 +12,19 @@ pub struct VolumeInfo {
     pub name: String,
     /// `local`, `sshfs` or the name of a plugin.
     pub driver: String,
-    /// The same volume on every machine, says its plugin.
+    /// Whether the plugin reports global scope, i.e. the volume is the same on every host.
     pub global: bool,
     pub mountpoint: String,
     pub created: Timestamp,
     pub labels: BTreeMap<String, String>,
-    /// As given, but for passwords, which are hidden.
+    /// Driver options, with passwords redacted.
     pub options: BTreeMap<String, String>,
-    /// Made without a name.
+    /// Whether the volume was created without a name.
     pub anonymous: bool,
-    /// The container it was made for and lives no longer than; empty for every other volume.
+    /// The container that this volume was created for and is removed with. Empty for all other volumes.
     pub made_for: ContainerId,
-    /// The slot whose task used it last, such as `db.1`. By it a worker knows that a volume has a service's data.
+    /// The slot whose task last used the volume, such as `db.1`. Lets a worker recognise volumes that hold service
+    /// data.
     #[stored(sparse)]
     pub used_by: String,
     /// See [`VolumeCopy::restored_at`].
@@ -36,8 +37,7 @@ pub struct VolumeInfo {
 }
 
 impl VolumeInfo {
-    /// Its content is in a directory below the data root: whoever walks through it asks no
-    /// other machine.
+    /// Whether the content is in a directory under the data root, so that reading it involves no other host.
     #[must_use]
     pub fn is_on_this_disk(&self) -> bool {
         matches!(self.driver.as_str(), "" | "local") && self.options.is_empty()
@@ -47,12 +47,12 @@ impl VolumeInfo {
 /// A named volume on a node's own disk, as that node reports it.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
 pub struct VolumeCopy {
-    /// Identifies the copy: a volume that is removed and created again has another time.
+    /// Creation time, which identifies the copy: a volume that is removed and recreated gets a new one.
     pub created: Timestamp,
-    /// Approximate space that it takes on the disk; `None` until it has been measured.
+    /// Approximate disk usage; `None` until measured.
     pub size_bytes: Option<u64>,
     pub has_content: bool,
-    /// When a restore last replaced its content. Earlier backups hold other data.
+    /// When a restore last replaced the content. Earlier backups hold different data.
     pub restored_at: Timestamp,
     /// When the swarm chose another copy in its place. The node stores this mark with the volume, so that it also
     /// holds in a swarm that is restored from an older backup.
@@ -69,7 +69,7 @@ pub struct Volume {
     pub meta: Meta,
     pub name: String,
     pub state: VolumeState,
-    /// Node of the current copy. It may have left the swarm.
+    /// The node that has the current copy. It may have left the swarm.
     pub node: NodeId,
     /// Host name of `node`, kept for when that node is gone.
     pub hostname: String,
@@ -79,13 +79,13 @@ pub struct Volume {
     pub chosen_at: Timestamp,
     /// [`VolumeCopy::created`] of the copies that were current before, oldest first.
     pub superseded: Vec<Timestamp>,
-    /// Slots that use it or have used it, by the name of their service. Global services have slot 0.
+    /// Slots that use or have used the volume, by service name. Global services have slot 0.
     pub users: BTreeMap<String, BTreeSet<u64>>,
-    /// Whether a service that stays with its volumes has used it. No task waits for other volumes.
+    /// Whether a service with volume affinity has used this volume. Tasks only wait for such volumes.
     pub is_binding: bool,
-    /// Name of the slot that used it last, such as `db.1`.
+    /// Name of the slot that last used the volume, such as `db.1`.
     pub last_user: String,
-    /// When its last user stopped; unset while it is in use.
+    /// When the volume's last user stopped; unset while it is in use.
     pub idle_since: Timestamp,
     /// Last known [`VolumeCopy::size_bytes`] of the current copy.
     pub size_bytes: Option<u64>,
@@ -98,31 +98,31 @@ pub struct Volume {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, Stored)]
 #[serde(rename_all = "lowercase")]
 pub enum VolumeState {
-    /// A task is about to create it on its node.
+    /// A task is about to create the volume on its node.
     Reserved,
-    /// Its node has reported it.
+    /// The node has reported that the volume exists.
     #[default]
     Created,
 }
 
-/// Volumes that go to another node together, because tasks use them together.
+/// A move to another node of volumes that tasks use together.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
 pub struct VolumeMove {
     pub id: String,
     pub volumes: BTreeSet<String>,
     pub to: NodeId,
     pub phase: MovePhase,
-    /// Begun by a drain, not by a user.
+    /// Whether the move was started by a node drain rather than by a user.
     pub by_drain: bool,
-    /// Reason of [`MovePhase::Failed`].
+    /// The error, in phase [`MovePhase::Failed`].
     pub error: String,
-    /// Begun because a placement constraint excludes the node, not by a user.
+    /// Whether the move was started because a placement constraint excludes the node, rather than by a user.
     #[stored(sparse)]
     pub by_constraint: bool,
-    /// Earlier moves of these volumes to the same node that have failed.
+    /// Number of earlier failed attempts to move these volumes to the same node.
     #[stored(sparse)]
     pub retries: u32,
-    /// When the planner saw that it had failed.
+    /// When the planner saw that the move had failed.
     #[stored(sparse)]
     pub failed_at: Timestamp,
     pub unknown: Unknown,
@@ -135,9 +135,9 @@ pub enum MovePhase {
     Copying,
     /// Tasks stop, then the rest is copied.
     Stopping,
-    /// The other node has it all; the copy on this one is out of date.
+    /// The target node has all the data; the source copy is stale.
     Removing,
-    /// The volumes stay here.
+    /// The move failed and the volumes stay on the source node.
     #[default]
     Failed,
 }

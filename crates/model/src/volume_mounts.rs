@@ -1,4 +1,4 @@
-//! The named volumes that a task mounts, and whether two tasks can get in each other's way on them.
+//! The named volumes that a task mounts, and write conflicts between tasks on them.
 
 use crate::container::{Mount, MountKind};
 use crate::service::{Service, TaskSpec};
@@ -55,7 +55,7 @@ impl<'a> SlotMounts<'a> {
         names
     }
 
-    /// Finds a node-local volume that these mounts write to and `other` mounts.
+    /// Returns a node-local volume that this slot writes to and `other` also mounts.
     pub fn written_under(self, other: SlotMounts<'_>) -> Option<String> {
         let written = self.written_names();
         if written.is_empty() {
@@ -95,7 +95,8 @@ fn has_local_driver(mount: &Mount) -> bool {
     matches!(mount.volume_driver.as_str(), "" | "local")
 }
 
-/// A `device` that is a path is a directory or a disk of the node. NFS has `:/path`, and CIFS `//host/share`.
+/// Whether the volume's data is on the node. A `device` that is a plain path is a local directory or disk; NFS uses
+/// `:/path` and CIFS `//host/share`.
 fn is_node_local(mount: &Mount) -> bool {
     let is_path = |device: &String| device.starts_with('/') && !device.starts_with("//");
     has_local_driver(mount) && mount.volume_options.get("device").is_none_or(is_path)

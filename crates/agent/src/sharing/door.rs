@@ -1,7 +1,7 @@
-//! Turns a tunnel through the leader into a direct connection, where the network allows one.
+//! Upgrades a tunnel through the leader to a direct connection, if the network allows one.
 //!
-//! The sender writes a random token into the tunnel, and listens on port 7946. The receiver connects there and
-//! shows the token, or writes a byte into the tunnel if it cannot. So the port is open only while an image is
+//! The sender writes a random token into the tunnel and listens on port 7946. The receiver connects to that port and
+//! presents the token, or writes a byte into the tunnel if it cannot. The port is thus open only while an image is
 //! offered, and only to the node that the leader named.
 
 use skep_identity::Identity;
@@ -18,12 +18,12 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 use tokio::sync::{Semaphore, oneshot};
 use tokio::time::timeout;
 
-/// Time for a direct connection with its handshake. A firewall that drops packets costs each transfer this much.
+/// Timeout for a direct connection and its handshake. A firewall that drops packets delays each transfer by this much.
 const CONNECT_MAX: Duration = Duration::from_secs(2);
-/// Time for the token's way through the tunnel, and for the answer to it.
+/// Timeout for sending the token through the tunnel and receiving the response.
 const OFFER_MAX: Duration = Duration::from_secs(15);
 const HANDSHAKES_MAX: usize = 32;
-/// The token of a sender whose port another program has.
+/// The token sent when the sender cannot listen because another program uses the port.
 const NO_TOKEN: u128 = 0;
 
 type Expected = Arc<Mutex<BTreeMap<(NodeId, u128), oneshot::Sender<Link>>>>;
@@ -31,7 +31,7 @@ type Expected = Arc<Mutex<BTreeMap<(NodeId, u128), oneshot::Sender<Link>>>>;
 pub(super) struct Door {
     identity: Identity,
     address: SocketAddr,
-    /// Shared by the offers that wait.
+    /// The listening socket, shared by all pending offers.
     listener: tokio::sync::Mutex<Weak<TcpListener>>,
     expected: Expected,
     handshakes: Arc<Semaphore>,
@@ -43,7 +43,7 @@ impl Door {
         Self { identity, address, listener: Default::default(), expected: Expected::default(), handshakes }
     }
 
-    /// The sender's side. Returns the direct connection, if the receiver made one, and the tunnel.
+    /// Offers a direct connection to the receiver. Returns the connection, if the receiver made one, and the tunnel.
     pub(super) async fn offer(
         &self,
         receiver: &NodeId,
@@ -83,7 +83,7 @@ impl Door {
         Some(listener)
     }
 
-    /// Hands each caller to the offer whose token it shows, which may be another one than this.
+    /// Accepts connections and passes each to the pending offer whose token it presents.
     async fn accept(&self, listener: Option<&TcpListener>) -> io::Error {
         let Some(listener) = listener else { return std::future::pending().await };
         loop {
@@ -103,7 +103,8 @@ impl Door {
         }
     }
 
-    /// The receiver's side. Returns the direct connection; without one the image comes through the tunnel.
+    /// Responds to a sender's offer. Returns the direct connection, or `None` if the image must come through the
+    /// tunnel.
     pub(super) async fn accept_offer(
         &self,
         source: &ImageSource,
@@ -119,7 +120,7 @@ impl Door {
             link.flush().await.ok()?;
             Some(link)
         };
-        // Once the token has left, the sender may have chosen this connection: it gets more time to say so.
+        // Once the token is sent, the sender may have chosen this connection, so allow more time for its confirmation.
         if let Ok(Some(mut link)) = timeout(CONNECT_MAX, Box::pin(connect)).await
             && matches!(timeout(OFFER_MAX, link.read_u8()).await, Ok(Ok(_)))
         {

@@ -15,13 +15,13 @@ use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status, Streaming};
 
-/// Senders that one attempt tries. If so many fail, the cause is probably here, such as a full disk.
+/// Maximum number of senders tried per fetch. If this many fail, the cause is probably local, such as a full disk.
 pub(super) const SENDERS_MAX: usize = 5;
-/// Time that a change of leader may take.
+/// How long to keep retrying during a leader change.
 const LEADER_WAIT_MAX: Duration = Duration::from_secs(20);
 const ASK_AGAIN_PAUSE: Duration = Duration::from_millis(250);
 
-/// An open call of `Fetch`.
+/// An open `Fetch` RPC.
 pub(crate) struct Call {
     incoming: Streaming<TunnelPiece>,
     outgoing: mpsc::Sender<TunnelPiece>,
@@ -29,15 +29,16 @@ pub(crate) struct Call {
 
 pub(crate) enum Fetched {
     Here,
-    /// It is this node's turn to pull the image; other nodes and this node's other tasks wait while this lives.
+    /// This node should pull the image. Other nodes, and other tasks on this node, wait until the value is dropped.
     Pull(Box<(Call, OwnedMutexGuard<()>)>),
-    /// The leader is of a version that shares no images.
+    /// The leader's version does not support image sharing.
     OldLeader,
     Failed(Error),
 }
 
 impl Sharing {
-    /// Gets the image `name` of a task, unless it `is_here` once this node's other tasks are done with it.
+    /// Fetches the image `name` for a task. Waits for this node's other fetches of the same image first, and does
+    /// nothing if `is_here` then returns true.
     pub(crate) async fn fetch(
         &self,
         task: &Task,
@@ -73,7 +74,7 @@ impl Sharing {
                     break Fetched::Failed(failure.clone().unwrap_or_else(|| Error::not_found(status.message())));
                 }
             };
-            // Nothing proves a bare tag, and a leader of 0.3 offers any worker's image for it.
+            // A tag without digest cannot be verified, and a 0.3 leader offers any worker's image for it.
             let received = match source.is_manager || pin.is_some() || name.contains('@') {
                 true => self.receive(&source, name, None, call).await,
                 false => Err(Error::forbidden("only a worker has an image of that name")),
@@ -103,7 +104,7 @@ impl Sharing {
         lock
     }
 
-    /// Asks for a source; through a change of leader, if need be.
+    /// Asks the leader for a source, retrying during a leader change.
     pub(super) async fn ask_patiently(&self, wish: &ImageWish) -> Result<(ImageSource, Call), Status> {
         let mut give_up = None;
         loop {
@@ -123,16 +124,16 @@ impl Sharing {
 
     async fn ask(&self, wish: &ImageWish) -> Result<(ImageSource, Call), Status> {
         let (outgoing, pieces) = mpsc::channel(PIECES_QUEUED_MAX);
-        // The queue is empty.
+        // Cannot fail: the queue is empty.
         let _ = outgoing.try_send(TunnelPiece { data: encode(wish), ..TunnelPiece::default() });
         let opened = async { self.connect(&self.session()?.1).await?.fetch(ReceiverStream::new(pieces)).await };
         let mut incoming = in_time(opened).await?.into_inner();
-        // Without a limit: the answer comes when it is this node's turn, and keepalives find a dead leader.
+        // No timeout: the response comes when it is this node's turn, and keepalives detect a dead leader.
         let first = incoming.message().await?.ok_or_else(|| Status::unavailable("the leader has stopped"))?;
         Ok((decode(&first.data)?, Call { incoming, outgoing }))
     }
 
-    /// Receives the image `name`, or with `pulled` only layers of it.
+    /// Receives the image `name`, or only layers of it if `pulled` is given.
     pub(super) async fn receive(
         &self,
         source: &ImageSource,
@@ -145,7 +146,7 @@ impl Sharing {
         let received = async {
             let direct = self.door.accept_offer(source, &mut tunnel).await?;
             let way = if direct.is_some() { "directly" } else { "through the leader" };
-            // The tunnel stays open beside a direct connection: by it the leader counts the sender as busy.
+            // Keep the tunnel open during a direct transfer: the leader uses it to count the sender as busy.
             let (stream, _tunnel): (Box<dyn Duplex>, _) = match direct {
                 Some(direct) => (Box::new(direct), Some(tunnel)),
                 None => (Box::new(tunnel), None),
@@ -160,7 +161,7 @@ impl Sharing {
             Ok(())
         };
         let carried = async {
-            // A direct transfer outlives the leader; one in the tunnel fails by itself.
+            // A direct transfer survives the loss of the leader; a tunnelled one fails by itself.
             drop(carry(far_end, incoming, outgoing, |piece| piece).await);
             std::future::pending().await
         };

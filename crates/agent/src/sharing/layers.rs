@@ -1,4 +1,4 @@
-//! Spares a pull the layers that other nodes have, or download just now, as part of other images.
+//! Lets a pull fetch layers from other nodes that have them, or are downloading them, as part of other images.
 
 use super::Sharing;
 use super::fetch::{Call, SENDERS_MAX};
@@ -12,12 +12,12 @@ use tokio::sync::Mutex;
 pub(crate) struct SwarmLayers<'a> {
     sharing: &'a Sharing,
     wish: ImageWish,
-    /// This node's turn to download the rest; others that need those layers wait while it lives.
+    /// This node's turn to download the remaining layers. Other nodes that need them wait while it is held.
     turn: Mutex<Option<Call>>,
 }
 
 impl<'a> SwarmLayers<'a> {
-    /// `image` must have a digest, as the task names it.
+    /// Creates a layer source for `image`, which must be the task's reference including its digest.
     pub(crate) fn new(sharing: &'a Sharing, task: &Task, image: &str) -> Self {
         let wish = ImageWish { task: task.id.clone(), image: image.to_owned(), may_pull: true, ..ImageWish::default() };
         Self { sharing, wish, turn: Mutex::default() }
@@ -28,14 +28,14 @@ impl<'a> SwarmLayers<'a> {
 impl LayerSource for SwarmLayers<'_> {
     async fn bring(&self, image: &Described) {
         let (mut wish, mut turn) = (self.wish.clone(), self.turn.lock().await);
-        // A mirror has failed in the middle: whoever holds a turn must wait for nobody.
+        // A mirror failed midway. Release the turn, since its holder must never wait for another node.
         *turn = None;
         while wish.failed.len() < SENDERS_MAX {
             wish.layers = self.sharing.engine.images().missing_layers(image);
             if wish.layers.is_empty() {
                 return;
             }
-            // Without the leader, the registry has them all.
+            // If the leader is unreachable, pull all layers from the registry.
             let Ok((source, call)) = self.sharing.ask_patiently(&wish).await else { return };
             if source.node.is_empty() {
                 *turn = Some(call);

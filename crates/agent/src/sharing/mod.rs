@@ -33,15 +33,15 @@ use tonic::{Code, Status};
 use volumes::VolumeMeter;
 pub(crate) use volumes::check_copies;
 
-/// Time for one call to the leader, with its connection.
+/// Timeout for one call to the leader, including connecting.
 const CALL_MAX: Duration = Duration::from_secs(10);
-/// Time for which the response to a user's change of a volume waits until the leader knows of it.
+/// How long the response to a user's volume change waits for the change to be reported to the leader.
 const CHANGE_REPORT_MAX: Duration = Duration::from_secs(3);
-/// Pause between two looks at the inventory without an event, which not every change has.
+/// Interval for polling the inventory, since not every change emits an event.
 const LOOK_PERIOD: Duration = Duration::from_secs(20);
 /// Pause after a report that failed.
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
-/// Images in a report, those with names first; a message has 4 MiB at most.
+/// Maximum number of images in a report, named ones first. A message is limited to 4 MiB.
 const IMAGES_MAX: usize = 5_000;
 const LAYERS_MAX: usize = 50_000;
 
@@ -50,18 +50,19 @@ pub(crate) struct Sharing {
     identity: Identity,
     door: Door,
     view: OnceLock<watch::Receiver<SwarmView>>,
-    /// The last report that the leader took whole, with the number of the session. Held during a report, so that
-    /// an older one cannot overtake it.
+    /// The last report that the leader accepted in full, with its session number. Locked while reporting, so that an
+    /// older report cannot overtake a newer one.
     reported: tokio::sync::Mutex<Option<(u64, Inventory)>>,
     /// One lock for each image that is being fetched: many tasks wait for one transfer.
     fetches: Mutex<BTreeMap<String, Weak<tokio::sync::Mutex<()>>>>,
-    /// Told of each layer that a pull has unpacked, which no event tells and other nodes may wait for.
+    /// Notified when a pull has unpacked a layer. There is no event for this, and other nodes may be waiting for the
+    /// layer.
     pub(crate) layer_came: Notify,
     meter: VolumeMeter,
 }
 
 impl Sharing {
-    /// Guards the engine's images for as long as the result lives.
+    /// Starts image sharing, and registers as the engine's image guard for as long as the result lives.
     pub(crate) fn start(engine: Engine, identity: Identity, address: IpAddr) -> Arc<Self> {
         let door = Door::new(identity.clone(), address);
         let sharing = Arc::new(Self {
@@ -83,7 +84,7 @@ impl Sharing {
         self.meter.keep_measuring(&self.engine).await;
     }
 
-    /// Reports with each session, and whenever images or volumes change.
+    /// Reports the inventory at the start of each session, and whenever images or volumes change.
     pub(crate) async fn keep_reporting(&self, view: watch::Receiver<SwarmView>) {
         let mut view = self.view.get_or_init(|| view).clone();
         let (_, mut events) = self.engine.events().subscribe(None);
@@ -122,7 +123,7 @@ impl Sharing {
         }
     }
 
-    /// Reports a change at once. After a failure the loop does.
+    /// Reports the inventory immediately. On failure, the reporting loop retries.
     pub(crate) async fn report_now(&self) {
         drop(self.report().await);
     }
@@ -155,14 +156,14 @@ impl Sharing {
         Ok(())
     }
 
-    /// Returns the number of the present session, and its leader's address.
+    /// Returns the current session's number and the leader's address.
     fn session(&self) -> Result<(u64, String), Status> {
         let view = self.view.get().map(|view| view.borrow()).filter(|view| view.connected);
         view.map(|view| (view.sessions, view.leader.clone()))
             .ok_or_else(|| Status::unavailable("there is no session with a manager"))
     }
 
-    /// Opens a connection beside the session's, whose heartbeats must not wait behind an image.
+    /// Opens a separate connection to the leader, so that session heartbeats do not queue behind an image.
     async fn connect(&self, leader: &str) -> Result<InventoriesClient<Channel>, Status> {
         let channel = self.identity.connect(leader).await.map_err(|error| Status::unavailable(error.to_string()))?;
         Ok(InventoriesClient::new(channel))
@@ -171,7 +172,7 @@ impl Sharing {
     /// Sends an image to the node at the other end of `tunnel`: directly if that node can connect, else through it.
     pub(crate) async fn send(&self, granted: Granted<'_>, receiver: NodeId, tunnel: DuplexStream) {
         let sent = match self.door.offer(&receiver, tunnel).await {
-            // The tunnel stays open meanwhile: by it the leader counts this node as busy.
+            // Keep the tunnel open meanwhile: the leader uses it to count this node as busy.
             Ok((Some(direct), _tunnel)) => self.engine.images().send(granted, Box::new(direct)).await,
             Ok((None, tunnel)) => self.engine.images().send(granted, Box::new(tunnel)).await,
             Err(error) => Err(error.into()),

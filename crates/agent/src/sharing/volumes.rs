@@ -9,17 +9,17 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::sync::Notify;
 
-/// Least time between two measurements of a volume.
+/// Minimum interval between measurements of a volume.
 const MEASURE_PERIOD: Duration = Duration::from_secs(10);
-/// A volume with many files is measured so seldom that it takes at most one part in so many of the time.
+/// Measuring a volume may take at most 1/N of the time, so volumes with many files are measured less often.
 const MEASURE_COST_SHARE: u32 = 200;
-/// Each new figure is a write to the swarm's store, so it must differ from the last by one part in so many.
+/// A new size is reported only if it differs from the last by 1/N, since each report is a write to the swarm's store.
 const CHANGE_SHARE: u64 = 10;
 
-/// The last figures that were worth a report.
+/// The most recent reportable volume sizes and free space.
 #[derive(Default)]
 struct Figures {
-    /// By name and time of creation.
+    /// Volume sizes by name and creation time.
     sizes: BTreeMap<(String, Timestamp), Size>,
     free_bytes: Option<u64>,
 }
@@ -32,7 +32,7 @@ struct Size {
 #[derive(Default)]
 pub(super) struct VolumeMeter {
     figures: Mutex<Figures>,
-    /// Notified when a figure has changed.
+    /// Notified when a size or the free space has changed.
     pub(super) changed: Notify,
 }
 
@@ -55,7 +55,7 @@ impl VolumeMeter {
         (named_volumes(engine).map(describe).collect(), figures.free_bytes)
     }
 
-    /// Measures the volumes and the free space, until it is dropped.
+    /// Periodically measures volumes and free space until the future is dropped.
     pub(super) async fn keep_measuring(&self, engine: &Engine) {
         loop {
             if self.measure(engine).await {
@@ -65,7 +65,7 @@ impl VolumeMeter {
         }
     }
 
-    /// Returns whether a figure has changed enough for a report.
+    /// Measures once, and returns whether any value changed enough to be reported.
     async fn measure(&self, engine: &Engine) -> bool {
         let mut has_changed = false;
         let volumes: Vec<VolumeInfo> = named_volumes(engine).collect();
@@ -91,7 +91,7 @@ impl VolumeMeter {
             has_changed |= before != Some(bytes);
             figures.sizes.insert(key, Size { bytes, due: began + began.elapsed() * MEASURE_COST_SHARE });
         }
-        // A node that cannot tell is tried like one of an earlier version.
+        // A node that cannot measure its free space is treated like one of an earlier version.
         let space = engine.space_for_volumes(Vec::new()).await.ok();
         let mut figures = self.figures();
         let free_bytes =
@@ -110,7 +110,7 @@ fn named_volumes(engine: &Engine) -> impl Iterator<Item = VolumeInfo> + use<> {
     engine.volume_list().into_iter().filter(|volume| !volume.anonymous && volume.is_on_this_disk())
 }
 
-/// Keeps the previous figure unless the new one differs enough.
+/// Keeps the previous value unless the new one differs significantly.
 fn smoothed(before: Option<u64>, measured: u64) -> u64 {
     before.filter(|before| before.abs_diff(measured) <= before / CHANGE_SHARE).unwrap_or(measured)
 }

@@ -5,7 +5,7 @@ use crate::store::Store;
 use skep_model::netstate::{Backend, DesiredService};
 use std::collections::BTreeSet;
 
-/// Start of the DNS name that lists a service's tasks.
+/// Prefix of the DNS name that lists a service's tasks.
 const TASKS_PREFIX: &str = "tasks.";
 
 /// Returns entries that answer `tasks.NAME` while a service of that name has starting tasks. netd would list only the

@@ -1,4 +1,4 @@
-//! Attachments to networks of containers that belong to no task.
+//! Network attachments of standalone containers.
 
 use crate::assign::is_encrypted;
 use crate::command::{Key, Kind, Object, Write};
@@ -13,19 +13,19 @@ use skep_model::{Error, Result};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// On one node; more than containers that a machine can run is a mistake.
+/// Maximum number of attachments per node, more than a host can run containers.
 const ATTACHMENTS_MAX: usize = 4096;
-/// Limit of names for one container.
+/// Maximum number of DNS names per attachment.
 const NAMES_MAX: usize = 64;
 
 type Wishes = BTreeMap<skep_model::id::AttachmentId, AttachmentWish>;
 
-/// Makes the attachments of a node's containers what the node wants: all of them, each time. What it
-/// names no more is given back, and what it has keeps its addresses.
+/// Replaces a node's container attachments with its full list of requests. Attachments no longer listed are released;
+/// existing ones keep their addresses.
 ///
 /// # Errors
-/// The node is not in the swarm (any more), or asks for too much. What cannot be given to one
-/// container is told beside what the others got.
+/// The node is not in the swarm, or requests too much. A request that cannot be granted is reported in the result
+/// instead.
 pub fn set_attachments(store: &Store, id: &NodeId, wishes: &Wishes) -> Result<(GrantedAttachments, Vec<Write>)> {
     let Some(present) = store.node(id.as_str()) else { return Err(super::not_found("node", id.as_str())) };
     if wishes.len() > ATTACHMENTS_MAX || wishes.values().any(|wish| wish.names.len() > NAMES_MAX) {
@@ -45,7 +45,7 @@ pub fn set_attachments(store: &Store, id: &NodeId, wishes: &Wishes) -> Result<(G
     Ok((attached, draft.writes(present)))
 }
 
-/// The store with those given so far.
+/// A working copy of the store with the attachments granted so far.
 struct Draft {
     store: Store,
     node: Node,
@@ -78,7 +78,7 @@ impl Draft {
         })
     }
 
-    /// Whether a container may be there at all.
+    /// Checks that a container on this node may attach to the network.
     fn check(&self, network: &ClusterNetwork) -> Result<()> {
         let name = &network.spec.name;
         if !network.spec.attachable || !is_overlay(network) {
@@ -89,7 +89,7 @@ impl Draft {
             let node = &self.node.description.hostname;
             return Err(super::precondition(format!("network {name} is encrypted, which the kernel of {node} cannot")));
         }
-        // It was made a moment ago.
+        // A newly created network may not be allocated yet.
         if is_allocated(network) {
             Ok(())
         } else {
@@ -119,7 +119,7 @@ impl Draft {
         self.store.put_unchecked(Object::Node(Arc::new(self.node.clone())));
     }
 
-    /// Nothing if nothing changed.
+    /// Returns the resulting writes, or none if nothing changed.
     fn writes(self, present: &Node) -> Vec<Write> {
         if self.node == *present {
             return Vec::new();

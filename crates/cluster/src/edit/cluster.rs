@@ -1,4 +1,4 @@
-//! The swarm as a whole.
+//! Creation and update of the cluster object.
 
 use super::{check_version, not_found};
 use crate::command::{Object, Write};
@@ -24,7 +24,7 @@ const DEFAULT_SUBNET_SIZE: u8 = 24;
 const DEFAULT_DATA_PATH_PORT: u16 = 4789;
 const CERT_EXPIRY_MIN: Duration = Duration::from_secs(3600);
 
-/// Facts a new swarm starts with. See [`bootstrap`].
+/// The initial objects of a new swarm. See [`bootstrap`].
 #[derive(Debug, Clone)]
 pub struct Bootstrap {
     pub cluster: Cluster,
@@ -32,8 +32,8 @@ pub struct Bootstrap {
     pub node: Node,
 }
 
-/// The first command of a swarm: cluster, first node, the `ingress` network and those that each
-/// node has of its own. Pools, subnet size and port that were not chosen get their defaults.
+/// Returns the first writes of a swarm: the cluster, the first node, the `ingress` network and the predefined
+/// node-local networks. Unset address pools, subnet size and data path port get their defaults.
 pub fn bootstrap(facts: Bootstrap, now: Timestamp, ids: &mut dyn IdSource) -> Vec<Write> {
     let Bootstrap { mut cluster, mut node } = facts;
     if cluster.id.is_empty() {
@@ -56,7 +56,7 @@ pub fn bootstrap(facts: Bootstrap, now: Timestamp, ids: &mut dyn IdSource) -> Ve
     objects.into_iter().chain(of_nodes).map(|object| Write::Put { object, expected: 0 }).collect()
 }
 
-/// The mesh takes the first subnet of the pools: 10.0.0.0/24 unless the user chose others.
+/// Builds the ingress network on the first subnet of the address pools, 10.0.0.0/24 by default.
 fn ingress_network(cluster: &Cluster, id: String) -> ClusterNetwork {
     let first = cluster.default_address_pools.iter().find_map(|pool| match pool {
         IpNet::V4(pool) => pool.subnets(cluster.subnet_size.max(pool.prefix_len())).ok()?.next(),
@@ -83,7 +83,7 @@ fn ingress_network(cluster: &Cluster, id: String) -> ClusterNetwork {
 /// Changes the swarm's settings.
 ///
 /// # Errors
-/// A value is out of range, or the version is not the present one.
+/// A value is out of range, or `version` is stale.
 pub fn update_cluster(store: &Store, version: u64, spec: ClusterSpec) -> Result<Vec<Write>> {
     let Some(present) = store.cluster() else { return Err(not_found("cluster", "default")) };
     check_version(present.meta.version, version)?;
@@ -96,7 +96,7 @@ pub fn update_cluster(store: &Store, version: u64, spec: ClusterSpec) -> Result<
     Ok(vec![Write::put(Object::Cluster(cluster.into()))])
 }
 
-/// Settings that a swarm can live with, be it a new one.
+/// Validates the settings of a new or existing swarm.
 ///
 /// # Errors
 /// A value is out of range.

@@ -10,10 +10,10 @@ use skep_model::task::TaskStatus;
 use skep_model::{Error, Result};
 use std::sync::Arc;
 
-/// A node was given its certificate and enters the swarm, not heard of yet.
+/// Adds a node that has been issued a certificate but has not connected yet.
 ///
 /// # Errors
-/// Its id is taken.
+/// The node's id is already in use.
 pub fn join_node(store: &Store, node: Node) -> Result<Vec<Write>> {
     if store.node(node.id.as_str()).is_some() {
         return Err(super::exists(format!("node {} already exists", node.id)));
@@ -21,11 +21,11 @@ pub fn join_node(store: &Store, node: Node) -> Result<Vec<Write>> {
     Ok(vec![Write::Put { object: Object::Node(Arc::new(node)), expected: 0 }])
 }
 
-/// A node opened a session: description and address, state READY. Nothing is written
-/// when nothing changed.
+/// Marks a node READY and records its description and addresses when it opens a session. Writes nothing if nothing
+/// changed.
 ///
 /// # Errors
-/// It is not in the swarm (any more).
+/// The node is not in the swarm.
 pub fn node_ready(
     store: &Store,
     id: &NodeId,
@@ -42,10 +42,10 @@ pub fn node_ready(
     })
 }
 
-/// A heartbeat expired or a session ended.
+/// Sets a node's state after a heartbeat expired or a session ended.
 ///
 /// # Errors
-/// It is not in the swarm (any more).
+/// The node is not in the swarm.
 pub fn node_state(store: &Store, id: &NodeId, state: NodeState, message: &str) -> Result<Vec<Write>> {
     change_node(store, id, |node| {
         node.status.state = state;
@@ -63,14 +63,14 @@ fn change_node(store: &Store, id: &NodeId, change: impl FnOnce(&mut Node)) -> Re
     Ok(vec![Write::put(Object::Node(Arc::new(node)))])
 }
 
-/// A node reports its tasks' statuses. Reports about tasks that are gone, and those that
-/// would go back or say nothing new, are skipped: they were overtaken.
+/// Records the task statuses that a node reports. Reports that are outdated, unchanged or about deleted tasks are
+/// skipped.
 ///
-/// Propose the writes as an independent command; what is dropped (a planner wrote in
-/// between) is to be built again from the same reports.
+/// Propose the writes as an independent command, and rebuild dropped writes (a planner wrote in between) from the same
+/// reports.
 ///
 /// # Errors
-/// A task of another node.
+/// A task belongs to another node.
 pub fn task_status(store: &Store, node: &NodeId, updates: &[(String, TaskStatus)]) -> Result<Vec<Write>> {
     let mut newest: std::collections::BTreeMap<&str, skep_model::task::Task> = Default::default();
     for (id, status) in updates {

@@ -1,4 +1,4 @@
-//! Removed nodes keep a valid certificate for a while; the managers remember not to take it.
+//! Blocklist of removed nodes, whose certificates remain valid for a while.
 
 use crate::command::{Object, Write};
 use crate::store::Store;
@@ -7,11 +7,11 @@ use skep_model::cluster::Cluster;
 use skep_model::id::NodeId;
 use std::time::Duration;
 
-/// How much longer than its certificate a node is remembered: clocks may differ.
+/// How long a removed node stays blocked after its certificate expires, to allow for clock skew.
 const REMEMBERED_LONGER: Duration = Duration::from_secs(7 * 24 * 3600);
 
-/// Locks out a node that is being removed, and forgets those whose certificates are over.
-/// To be proposed in one command with the removal.
+/// Blocks a node that is being removed, and drops entries whose certificates have expired. Must be proposed in the same
+/// command as the removal.
 pub fn lock_out(store: &Store, id: &NodeId, now: Timestamp) -> Vec<Write> {
     let (Some(cluster), Some(node)) = (store.cluster(), store.node(id.as_str())) else { return Vec::new() };
     let newest = now.plus(cluster.spec.node_cert_expiry);
@@ -22,8 +22,8 @@ pub fn lock_out(store: &Store, id: &NodeId, now: Timestamp) -> Vec<Write> {
     vec![Write::put(Object::Cluster(cluster.into()))]
 }
 
-/// Whether a certificate of that node is worthless, however valid. A store that is behind
-/// may say no too long, never yes too early.
+/// Whether the node's certificates must be rejected even if valid. A lagging store may give a false negative, but never
+/// a false positive.
 pub fn is_locked_out(store: &Store, id: &NodeId) -> bool {
     store.cluster().is_some_and(|cluster| cluster.removed_nodes.contains_key(id))
 }

@@ -1,5 +1,5 @@
-//! A user's or a node's request becomes a command, or an error with the reference's
-//! text. Pure: the caller proposes the writes.
+//! Turns requests from users and nodes into writes, or into errors with Docker's wording. Pure: the caller proposes the
+//! writes.
 
 mod attachments;
 mod cluster;
@@ -32,7 +32,7 @@ pub use volumes::{abandon_volume, advance_move, move_volume, node_volumes, note_
 use crate::store::Store;
 use skep_model::{Error, Result};
 
-/// Swarm's answers carry their gRPC code in the text, and scripts match it.
+/// Builds an `InvalidArgument` error. Swarm's errors include their gRPC code in the text, and scripts match on it.
 fn invalid(text: impl std::fmt::Display) -> Error {
     Error::invalid(format!("rpc error: code = InvalidArgument desc = {text}"))
 }
@@ -49,13 +49,13 @@ fn not_found(kind: &str, id: &str) -> Error {
     Error::not_found(format!("{kind} {id} not found"))
 }
 
-/// The version a user's change was made from must be the present one.
+/// Checks that the version a change is based on is the current one.
 fn check_version(present: u64, given: u64) -> Result<()> {
     if present == given { Ok(()) } else { out_of_sequence() }
 }
 
-/// The same for a node or a service, in which managers note how it is: only what users wrote since
-/// then is in the way.
+/// Like [`check_version`], for nodes and services, whose status managers also write. Only user changes since `given`
+/// cause a conflict.
 fn check_wish(store: &Store, id: &str, present: u64, given: u64) -> Result<()> {
     let missed_nothing = given < present && store.is_wanted_since(id, given);
     if missed_nothing { Ok(()) } else { check_version(present, given) }

@@ -1,4 +1,4 @@
-//! Overlay networks.
+//! Creation, validation and removal of swarm networks.
 
 use super::{not_found, precondition};
 use crate::assign::{ENCRYPTED_OPTION, MTU_OPTION, is_encrypted};
@@ -20,27 +20,27 @@ use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
-/// A subnet with fewer addresses has no room for a gateway and a task.
+/// Minimum number of host bits in a subnet. A smaller one has no room for a gateway and a task.
 const SUBNET_BITS_MIN: u8 = 3;
-/// The smallest packet that every IPv4 host takes.
+/// Minimum MTU for IPv4.
 const MTU_MIN: u32 = 68;
-/// The same of IPv6; on a link that takes less the kernel has none.
+/// Minimum MTU for IPv6. The kernel disables IPv6 on interfaces with a smaller one.
 const MTU_MIN_IPV6: u32 = 1280;
-/// The largest IP packet without what the tunnel puts around it.
+/// Maximum MTU: the largest IP packet minus the VXLAN overhead.
 const MTU_MAX: u32 = 65_535 - 50;
 /// Options of the overlay driver.
 const OPTIONS: [&str; 3] = [ENCRYPTED_OPTION, MTU_OPTION, VNI_OPTION];
-/// "This network", the loopback and multicast: no host can have an address there.
+/// Ranges that cannot hold host addresses: "this network", loopback and multicast.
 const NOT_FOR_HOSTS: [Ipv4Net; 3] = [
     Ipv4Net::new_assert(Ipv4Addr::new(0, 0, 0, 0), 8),
     Ipv4Net::new_assert(Ipv4Addr::new(127, 0, 0, 0), 8),
     Ipv4Net::new_assert(Ipv4Addr::new(224, 0, 0, 0), 4),
 ];
 
-/// A new network; its subnet and identifier are chosen by the leader's next plan unless given.
+/// Creates a network. Unless specified, its subnet and VNI are allocated by the leader's next plan.
 ///
 /// # Errors
-/// The name is taken or illegal, a subnet overlaps another network's, or an option is not supported.
+/// The name is taken or invalid, a subnet overlaps another network's, or an option is not supported.
 pub fn create_network(
     store: &Store,
     spec: NetworkSpec,
@@ -96,11 +96,11 @@ fn check_options(store: &Store, spec: &NetworkSpec) -> Result<()> {
     for (at, config) in spec.ipam.iter().enumerate() {
         check_subnet(store, spec, config, &spec.ipam[..at])?;
     }
-    // Before there is a cluster object there are no networks that could have taken it all.
+    // Without a cluster object there are no networks that could have exhausted the pools.
     if overlay && store.cluster().is_some() { check_room(store, spec) } else { Ok(()) }
 }
 
-/// Some node must be able to: tasks go to those that are.
+/// Checks that at least one node supports encryption. Tasks are scheduled only on such nodes.
 fn check_encryption(store: &Store, spec: &NetworkSpec) -> Result<()> {
     if spec.ingress {
         return Err(Error::not_implemented("an encrypted ingress network is not supported"));
@@ -114,7 +114,7 @@ fn check_encryption(store: &Store, spec: &NetworkSpec) -> Result<()> {
     Err(Error::forbidden(format!("network {name} cannot be encrypted: no IPsec (ESP) in the kernel of {names}")))
 }
 
-/// Families without a subnet need one in the pools.
+/// Checks that the address pools have a free subnet for each family that has none specified.
 fn check_room(store: &Store, spec: &NetworkSpec) -> Result<()> {
     let any_open = spec.ipam.iter().any(|config| config.subnet.is_none());
     if (any_open || !has_family(spec, Family::V4)) && free_subnet(store).is_err() {
@@ -128,7 +128,7 @@ fn check_room(store: &Store, spec: &NetworkSpec) -> Result<()> {
     Ok(())
 }
 
-/// A packet must hold the smallest that the protocol allows, and a tunnel adds to it.
+/// Checks that the MTU is at least the protocol's minimum and leaves room for the tunnel's overhead.
 fn check_mtu(spec: &NetworkSpec) -> Result<()> {
     let Some(text) = spec.options.get(MTU_OPTION) else { return Ok(()) };
     // 0 is the default.
@@ -176,7 +176,7 @@ fn check_subnet(store: &Store, spec: &NetworkSpec, config: &IpamConfig, before: 
         Some((net, name, leaving)) => Err(Error::forbidden(format!(
             "invalid pool request: Pool overlaps with other one on this address space: {subnet} with {net} of \
              network {name}{}",
-            // Lists do not show it any more.
+            // Say so, because such a network is no longer listed.
             if leaving { ", which was removed but has tasks that still stop" } else { "" }
         ))),
         None => Ok(()),
@@ -199,10 +199,10 @@ fn check_subnet_ipv6(spec: &NetworkSpec, subnet: Ipv6Net) -> Result<()> {
     Ok(())
 }
 
-/// Removes a network, at once if no address on it is in use, else when the last is free.
+/// Removes a network immediately if none of its addresses is in use, otherwise once the last is released.
 ///
 /// # Errors
-/// A service or a task that is to run uses it.
+/// A service, or a task that is meant to run, uses the network.
 pub fn remove_network(store: &Store, id: &NetworkId) -> Result<Vec<Write>> {
     let network = store.network(id.as_str()).filter(|network| !network.pending_delete);
     let Some(network) = network else { return Err(not_found("network", id.as_str())) };
@@ -221,8 +221,8 @@ pub fn remove_network(store: &Store, id: &NetworkId) -> Result<Vec<Write>> {
             return Err(precondition(format!("network {id} is in use by service {}", service.id)));
         }
     }
-    // Tasks of a service that is going are going too, though no planner may have said so yet:
-    // `stack rm` removes both in one breath.
+    // Ignore tasks of services that are being removed, even if no planner has stopped them yet: `stack rm` removes
+    // services and networks together.
     let staying = |service: &skep_model::id::ServiceId| {
         service.as_str().is_empty() || store.service(service.as_str()).is_some_and(|service| !service.pending_delete)
     };

@@ -1,4 +1,4 @@
-//! Nodes of the swarm.
+//! Updates, removal and manager admission of nodes.
 
 use super::{check_wish, not_found, precondition};
 use crate::command::{Key, Kind, Object, Write};
@@ -11,11 +11,10 @@ use std::sync::Arc;
 
 const LOSS_OF_QUORUM: &str = "can't remove member from the raft: this would result in a loss of quorum";
 
-/// Changes name, labels, availability or role. The role in the certificate follows later.
+/// Changes a node's name, labels, availability or role. The role in the certificate follows later.
 ///
 /// # Errors
-/// The last manager must not be demoted, nor one without which the others are no majority;
-/// the version must be the present one.
+/// `version` is stale, or the update would demote the last manager or lose the quorum.
 pub fn update_node(store: &Store, id: &NodeId, version: u64, spec: NodeSpec) -> Result<Vec<Write>> {
     let Some(present) = store.node(id.as_str()) else { return Err(not_found("node", id.as_str())) };
     check_wish(store, id.as_str(), present.meta.version, version)?;
@@ -35,12 +34,12 @@ pub fn update_node(store: &Store, id: &NodeId, version: u64, spec: NodeSpec) -> 
     Ok(vec![Write::put(Object::Node(Arc::new(node)))])
 }
 
-/// Forgets a node. The leader's next plan gives its tasks up and replaces them; a manager
-/// that is down and removed by force is taken out of Raft next.
+/// Removes a node. The leader's next plan orphans and replaces its tasks. A force-removed manager that is down is then
+/// removed from Raft.
 ///
 /// # Errors
-/// It takes part in Raft, unless it is down, `force` is given and the others are a majority;
-/// or it is up and `force` is not given.
+/// The node is a Raft member, unless it is down, `force` is set and the others have a quorum; or it is up and `force`
+/// is not set.
 pub fn remove_node(store: &Store, id: &NodeId, force: bool) -> Result<Vec<Write>> {
     let Some(node) = store.node(id.as_str()) else { return Err(not_found("node", id.as_str())) };
     let is_lost = |status: &ManagerStatus| force && !status.reachable && node.status.state != NodeState::Ready;
@@ -59,10 +58,10 @@ pub fn remove_node(store: &Store, id: &NodeId, force: bool) -> Result<Vec<Write>
     Ok(vec![Write::Remove { key, expected: node.meta.version }])
 }
 
-/// A node with a manager's certificate is about to take part in Raft, or has another address.
+/// Records that a node with a manager certificate is joining Raft, or has a new address.
 ///
 /// # Errors
-/// It is not in the swarm (any more), or not to be a manager (any more).
+/// The node is not in the swarm, or its desired role is not manager.
 pub fn admit_manager(store: &Store, id: &NodeId, raft_id: u64, address: &str) -> Result<Vec<Write>> {
     let Some(present) = store.node(id.as_str()) else { return Err(not_found("node", id.as_str())) };
     if present.spec.role != Role::Manager {
@@ -86,7 +85,7 @@ pub fn admit_manager(store: &Store, id: &NodeId, raft_id: u64, address: &str) ->
     Ok(vec![Write::put(Object::Node(Arc::new(Node { manager_status: Some(status), ..Node::clone(present) })))])
 }
 
-/// The swarm goes on with one manager alone: the others are none any more, in their specs too.
+/// Demotes all managers except `remaining`, in their specs too, so that the swarm continues with a single manager.
 pub fn demote_others(store: &Store, remaining: &NodeId) -> Vec<Write> {
     let others = store.nodes().filter(|node| node.id != *remaining);
     let managers = others.filter(|node| node.spec.role == Role::Manager || node.manager_status.is_some());
@@ -103,8 +102,7 @@ fn is_last_manager(store: &Store, node: &Node) -> bool {
     node.spec.role == Role::Manager && others.count() == 0
 }
 
-/// Whether the managers that answer are a majority when this one is gone. A node that does
-/// not vote in Raft may always go.
+/// Whether the other reachable managers have a quorum without `leaving`. Always true if `leaving` is not a Raft voter.
 fn others_have_quorum(store: &Store, leaving: &Node) -> bool {
     if vote(leaving).is_none() {
         return true;
@@ -118,7 +116,7 @@ fn vote(node: &Node) -> Option<&ManagerStatus> {
     node.manager_status.as_ref().filter(|status| !status.learner)
 }
 
-/// Whether `reachable` of `total` managers can decide.
+/// Whether `reachable` out of `total` managers form a quorum.
 pub fn has_quorum(total: usize, reachable: usize) -> bool {
     reachable > total / 2
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 const QUORUM: &str = "rpc error: code = FailedPrecondition desc = can't remove member from the raft: this would result \
                       in a loss of quorum";
 
-/// A swarm whose nodes `n1`, `n2`, ... are managers, of which the named ones answer.
+/// A swarm whose nodes `n1`, `n2`, ... are managers, of which the named ones are reachable.
 fn managers(count: usize, reachable: &[&str]) -> World {
     let mut world = World::with_nodes(count + 1);
     for number in 1..=count {
@@ -132,7 +132,7 @@ fn only_another_users_change_is_in_the_way_of_a_change() {
     reported.description.hostname = "renamed".into();
     world.apply(vec![Write::put(Object::Node(Arc::new(reported)))]).unwrap();
     let promote = |store: &Store| update_node(store, &seen.id, seen.meta.version, promoted.clone());
-    // What a snapshot does not tell is not taken for granted.
+    // A snapshot does not record the last user change, so an old version is rejected.
     let restored = Store::from_bytes(&world.store.to_bytes()).unwrap();
     assert!(promote(&restored).unwrap_err().message.ends_with("update out of sequence"));
     let writes = promote(&world.store).unwrap();

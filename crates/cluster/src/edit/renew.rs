@@ -1,5 +1,5 @@
-//! Secrets and configs that get new content under their old name and id, and the services
-//! that use them started anew, all in one command.
+//! In-place updates of secrets and configs. The new content and the rolling update of the services that use it are
+//! written in one command.
 
 use super::secret::{CONFIG_BYTES_LIMIT, SECRET_BYTES_LIMIT, check_size};
 use super::{check_version, invalid, not_found};
@@ -10,10 +10,10 @@ use skep_model::Result;
 use skep_model::id::{ConfigId, SecretId};
 use skep_model::secret::{ConfigSpec, SecretSpec};
 
-/// New labels and, unless `spec.data` is empty, new content and template driver.
+/// Updates a secret's labels and, unless `spec.data` is empty, its content and template driver.
 ///
 /// # Errors
-/// The version is not the present one, the name differs, or the content is too large.
+/// `version` is stale, the name differs, or the content is too large.
 pub fn update_secret(store: &Store, id: &SecretId, version: u64, spec: SecretSpec) -> Result<Vec<Write>> {
     let Some(present) = store.secret(id.as_str()) else { return Err(not_found("secret", id.as_str())) };
     check_version(present.meta.version, version)?;
@@ -39,10 +39,10 @@ pub fn update_secret(store: &Store, id: &SecretId, version: u64, spec: SecretSpe
     Ok(writes)
 }
 
-/// New labels and, unless `spec.data` is empty, new content and template driver.
+/// Updates a config's labels and, unless `spec.data` is empty, its content and template driver.
 ///
 /// # Errors
-/// The version is not the present one, the name differs, or the content is too large.
+/// `version` is stale, the name differs, or the content is too large.
 pub fn update_config(store: &Store, id: &ConfigId, version: u64, spec: ConfigSpec) -> Result<Vec<Write>> {
     let Some(present) = store.config(id.as_str()) else { return Err(not_found("config", id.as_str())) };
     check_version(present.meta.version, version)?;

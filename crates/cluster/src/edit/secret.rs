@@ -1,4 +1,4 @@
-//! Secrets and configs.
+//! Creation and removal of secrets and configs.
 
 use super::{exists, invalid, not_found};
 use crate::command::{Key, Kind, Object, Write};
@@ -11,13 +11,15 @@ use skep_model::secret::{Config, ConfigSpec, Secret, SecretSpec};
 use skep_model::service::{Service, TaskSpec};
 
 const NAME_LENGTH_MAX: usize = 64;
-/// Exclusive.
+/// Exclusive upper limit on a secret's size.
 pub(super) const SECRET_BYTES_LIMIT: usize = 512_000;
-/// Exclusive.
+/// Exclusive upper limit on a config's size.
 pub(super) const CONFIG_BYTES_LIMIT: usize = 1_024_000;
 
+/// Creates a secret.
+///
 /// # Errors
-/// The name is taken or illegal, or the data is empty or too large.
+/// The name is taken or invalid, or the data is empty or too large.
 pub fn create_secret(store: &Store, spec: SecretSpec, ids: &mut dyn IdSource) -> Result<(SecretId, Vec<Write>)> {
     check_name(&spec.name)?;
     check_size("secret", spec.data.len(), SECRET_BYTES_LIMIT)?;
@@ -29,8 +31,10 @@ pub fn create_secret(store: &Store, spec: SecretSpec, ids: &mut dyn IdSource) ->
     Ok((id, vec![Write::put(Object::Secret(secret.into()))]))
 }
 
+/// Removes a secret, keeping its content if a service could be rolled back to it.
+///
 /// # Errors
-/// A service uses it.
+/// A service uses the secret.
 pub fn remove_secret(store: &Store, id: &SecretId) -> Result<Vec<Write>> {
     let Some(secret) = store.secret(id.as_str()) else { return Err(not_found("secret", id.as_str())) };
     let uses = |spec: &TaskSpec| File::Secret.is_used(store, &spec.container, id.as_str());
@@ -51,8 +55,10 @@ pub fn remove_secret(store: &Store, id: &SecretId) -> Result<Vec<Write>> {
     Ok(vec![Write::Remove { key, expected: secret.meta.version }])
 }
 
+/// Creates a config.
+///
 /// # Errors
-/// The name is taken or illegal, or the data is empty or too large.
+/// The name is taken or invalid, or the data is empty or too large.
 pub fn create_config(store: &Store, spec: ConfigSpec, ids: &mut dyn IdSource) -> Result<(ConfigId, Vec<Write>)> {
     check_name(&spec.name)?;
     check_size("config", spec.data.len(), CONFIG_BYTES_LIMIT)?;
@@ -64,8 +70,10 @@ pub fn create_config(store: &Store, spec: ConfigSpec, ids: &mut dyn IdSource) ->
     Ok((id, vec![Write::put(Object::Config(config.into()))]))
 }
 
+/// Removes a config, keeping its content if a service could be rolled back to it.
+///
 /// # Errors
-/// A service uses it.
+/// A service uses the config.
 pub fn remove_config(store: &Store, id: &ConfigId) -> Result<Vec<Write>> {
     let Some(config) = store.config(id.as_str()) else { return Err(not_found("config", id.as_str())) };
     let uses = |spec: &TaskSpec| File::Config.is_used(store, &spec.container, id.as_str());
@@ -96,7 +104,7 @@ pub(super) fn check_size(kind: &str, length: usize, limit: usize) -> Result<()> 
     Err(invalid(format!("{kind} data must be larger than 0 and less than {limit} bytes")))
 }
 
-/// Only present specs count, as in the reference: an old one is history.
+/// Fails if a service uses the secret or config. As in Docker Swarm, only current specs count, not previous ones.
 fn check_unused(store: &Store, kind: &str, name: &str, uses: impl Fn(&TaskSpec) -> bool) -> Result<()> {
     let users = store.services_where(|service: &Service| uses(&service.spec.task));
     if users.is_empty() {

@@ -1,4 +1,4 @@
-//! Services: the user's wishes.
+//! Creation, update and removal of services.
 
 use super::service_check::{check, check_change};
 use super::service_labels;
@@ -20,10 +20,10 @@ use skep_model::stored::Unknown;
 use skep_model::{Error, Result, Timestamp};
 use std::sync::Arc;
 
-/// Validates, checks name and port conflicts, resolves network targets to ids.
+/// Creates a service: validates the spec, checks for name and port conflicts, and resolves network names to ids.
 ///
 /// # Errors
-/// The first rule that is broken, in the reference's words.
+/// The first validation failure, in Docker's wording.
 pub fn create_service(
     store: &Store,
     spec: ServiceSpec,
@@ -51,10 +51,10 @@ pub fn create_service(
     Ok((id, put_with_level(store, service)?))
 }
 
-/// A new spec, or with `rollback` the previous one (`spec` is not looked at then).
+/// Updates a service to `spec`. With `rollback`, restores the previous spec and ignores `spec`.
 ///
 /// # Errors
-/// As for `create_service`; mode and name must stay; the version must be the present one.
+/// As for `create_service`; also if the mode or name changes, or `version` is stale.
 pub fn update_service(
     store: &Store,
     id: &ServiceId,
@@ -88,7 +88,7 @@ pub fn update_service(
         check_change(&before, &spec)?;
         backups::check_new(&spec, Some(&before))?;
         service.spec = with_network_ids(store, spec)?;
-        // A service that is stored with such a port can still be changed.
+        // A service that already has such a port can still be updated.
         if check_host_network(store, &before).is_ok() {
             check_host_network(store, &service.spec)?;
         }
@@ -108,17 +108,17 @@ pub fn update_service(
             runs::fire(&mut service, now, now);
         }
     } else if let Some(job) = &mut service.job_status {
-        // Every update of a job runs it again, as in the reference.
+        // Every update of a job runs it again, as in Docker Swarm.
         (job.iteration, job.last_execution) = (job.iteration + 1, now);
     }
     service.previous_spec = Some(Box::new(if rollback { before } else { previous_spec(store, present, before) }));
     put_with_level(store, service)
 }
 
-/// Runs a job now, beside its schedule if it has one.
+/// Runs a job now, independently of its schedule.
 ///
 /// # Errors
-/// It is no job, or its last run goes on and must not be overlapped.
+/// The service is not a job, or its previous run is still in progress and must not be overlapped.
 pub fn run_job(store: &Store, id: &ServiceId, now: Timestamp) -> Result<Vec<Write>> {
     let mut service = (**find(store, id)?).clone();
     let name = service.spec.name.clone();
@@ -154,10 +154,10 @@ fn put_with_level(store: &Store, mut service: Service) -> Result<Vec<Write>> {
     Ok([Write::put(Object::Service(Arc::new(service)))].into_iter().chain(first_use).collect())
 }
 
-/// Its name is free at once; it goes when its tasks have stopped.
+/// Marks a service for removal. Its name is released immediately, and it is deleted once its tasks have stopped.
 ///
 /// # Errors
-/// It does not exist.
+/// The service does not exist.
 pub fn remove_service(store: &Store, id: &ServiceId, _now: Timestamp) -> Result<Vec<Write>> {
     let mut service = (**find(store, id)?).clone();
     service.pending_delete = true;
@@ -169,7 +169,7 @@ fn find<'a>(store: &'a Store, id: &ServiceId) -> Result<&'a Arc<Service>> {
     present.ok_or_else(|| Error::not_found(format!("service {id} not found")))
 }
 
-/// Networks may be named; what is stored is ids.
+/// Resolves the spec's network names to ids, which are what is stored.
 fn with_network_ids(store: &Store, mut spec: ServiceSpec) -> Result<ServiceSpec> {
     let mut seen: Vec<NetworkId> = Vec::new();
     for config in &mut spec.task.networks {
@@ -191,7 +191,8 @@ fn with_network_ids(store: &Store, mut spec: ServiceSpec) -> Result<ServiceSpec>
     Ok(spec)
 }
 
-/// Refuses a mesh port that would be dead: the mesh leads to a task's leg on the gateway bridge.
+/// Rejects ingress ports on the host network. They would not work, since the routing mesh forwards to a task's endpoint
+/// on the gateway bridge.
 fn check_host_network(store: &Store, spec: &ServiceSpec) -> Result<()> {
     let mut networks = spec.task.networks.iter().filter_map(|config| store.network(&config.target));
     let on_host = networks.any(|network| network.spec.driver == "host");
@@ -205,7 +206,8 @@ fn check_host_network(store: &Store, spec: &ServiceSpec) -> Result<()> {
     }
 }
 
-/// A mesh port is the swarm's; a host port collides with mesh ports only.
+/// Checks for port conflicts with other services. An ingress port is exclusive swarm-wide; a host-mode port conflicts
+/// only with ingress ports.
 fn check_ports(store: &Store, endpoint: &EndpointSpec, own: Option<&ServiceId>) -> Result<()> {
     check_ports_of_swarm(store, endpoint)?;
     if endpoint.ports.iter().all(|port| port.published_port == 0) {
@@ -227,7 +229,8 @@ fn check_ports(store: &Store, endpoint: &EndpointSpec, own: Option<&ServiceId>) 
     Ok(())
 }
 
-/// The mesh would take them on every node, and no node could reach another any more.
+/// Rejects ingress ports that the swarm itself uses. The routing mesh would capture them on every node and cut the
+/// nodes off from each other.
 fn check_ports_of_swarm(store: &Store, endpoint: &EndpointSpec) -> Result<()> {
     let port_of = |node: &Arc<Node>| node.manager_status.as_ref()?.address.rsplit_once(':')?.1.parse().ok();
     let managers = store.nodes().filter_map(port_of).map(|port| (Protocol::Tcp, port, "managers"));
@@ -244,7 +247,7 @@ fn check_ports_of_swarm(store: &Store, endpoint: &EndpointSpec) -> Result<()> {
     Ok(())
 }
 
-/// The mesh may have been removed by hand.
+/// Checks that the ingress network exists if the service needs it. A user may have removed it.
 fn check_ingress(store: &Store, endpoint: &EndpointSpec) -> Result<()> {
     if publishes_ingress(endpoint) && store.ingress_network().is_none() {
         return Err(precondition("service needs ingress network, but no ingress network is present"));

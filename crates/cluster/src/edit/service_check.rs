@@ -12,17 +12,19 @@ use skep_model::{Error, Result, validate};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// 0.001 CPU.
+/// Minimum CPU limit or reservation: 0.001 CPU.
 const NANO_CPUS_MIN: i64 = 1_000_000;
 const MEMORY_BYTES_MIN: i64 = 4 << 20;
 const HEALTH_DURATION_MIN: Duration = Duration::from_millis(1);
-/// More replicas than this are a typing error; every one costs an object.
+/// Maximum number of replicas. More is assumed to be a typo, and each replica costs a stored object.
 const REPLICAS_MAX: u64 = 1_000_000;
-/// Clients' counts are signed; one beyond this was negative.
+/// Clients send signed counts, so any value above this was negative.
 const COUNT_MAX: u64 = i64::MAX as u64;
 
+/// Validates a service spec.
+///
 /// # Errors
-/// The first rule that is broken.
+/// The first rule that the spec violates.
 pub(super) fn check(store: &Store, spec: &ServiceSpec) -> Result<()> {
     validate::service_name(&spec.name)?;
     check_mode(&spec.mode)?;
@@ -165,7 +167,7 @@ fn check_affinity(spec: &ServiceSpec) -> Result<()> {
     }
 }
 
-/// References to secrets and configs, which must exist.
+/// Checks that references to secrets and configs are well-formed and that their targets exist.
 fn check_files(store: &Store, container: &TaskContainer) -> Result<()> {
     let secrets = container.secrets.iter();
     if secrets.clone().any(|reference| reference.secret_id.is_empty() || reference.secret_name.is_empty()) {

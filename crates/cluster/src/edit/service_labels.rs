@@ -1,4 +1,4 @@
-//! Checks a service's `skep.*` labels against the swarm, and derives the fields that they stand for.
+//! Validates a service's `skep.*` labels against the swarm, and derives spec fields from them.
 
 use super::invalid;
 use super::service_schedules::{check_patterns, is_cronjob};
@@ -13,7 +13,7 @@ use skep_model::service::{RestartCondition, Service, ServiceMode, ServiceSpec};
 use skep_model::{Result, Timestamp};
 use std::collections::BTreeSet;
 
-/// Completes a client's spec; `present` is the service that it changes.
+/// Fills in the fields derived from a spec's labels. `present` is the service being updated, if any.
 pub(super) fn derive(store: &Store, mut spec: ServiceSpec, present: Option<&Service>) -> Result<ServiceSpec> {
     labels::check(&spec.labels).map_err(invalid)?;
     let access = labels::host_access(&spec.labels).map_err(invalid)?;
@@ -41,14 +41,14 @@ pub(super) fn derive(store: &Store, mut spec: ServiceSpec, present: Option<&Serv
             "label {label}: only jobs have a schedule: use the mode replicated-job or global-job"
         )));
     }
-    // The default would repeat a failing run for ever, in the way of all later ones.
+    // The default policy would retry a failing run forever and block all later runs.
     if spec.left_out.contains("RestartPolicy") {
         spec.task.restart.condition = RestartCondition::None;
     }
     Ok(spec)
 }
 
-/// Makes a service's schedule what its labels say, keeping its runs.
+/// Updates a service's schedule from its labels, keeping its run history.
 pub(super) fn set_schedule(service: &mut Service, now: Timestamp) -> Result<()> {
     let spec = &service.spec;
     let of_cronjob = || spec.left_out.contains(SENT_AS_SERVICE).then(|| labels::cronjob(&spec.labels).0);
@@ -60,7 +60,7 @@ pub(super) fn set_schedule(service: &mut Service, now: Timestamp) -> Result<()> 
     } else if wanted.pattern.is_empty() {
         Timestamp::NEVER
     } else {
-        // This manager's clock may be behind the leader's that began the last run.
+        // This manager's clock may be behind that of the leader that started the last run.
         let from = before.runs.last().map_or(now, |last| last.due.max(now));
         let next = Timetable::parse(&wanted.pattern, &wanted.zone).map_err(wrong)?.after(from);
         next.ok_or_else(|| wrong(format!("{:?} names no time that will come", wanted.pattern)))?

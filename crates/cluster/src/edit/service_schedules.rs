@@ -1,4 +1,4 @@
-//! Checks the schedules in a service's labels, and decides whether it runs by those of swarm-cronjob.
+//! Validates the schedules in a service's labels, and decides whether swarm-cronjob's labels apply.
 
 use crate::labels::{self, BACKUP, CRONJOB, SCHEDULE, ZONE};
 use crate::levels;
@@ -7,13 +7,14 @@ use crate::timetable::Timetable;
 use skep_model::schedule::SENT_AS_SERVICE;
 use skep_model::service::{Service, ServiceMode, ServiceSpec};
 
-/// Go's spellings, which swarm-cronjob reads.
+/// The boolean spellings that Go, and thus swarm-cronjob, accepts.
 const BOOLEANS: [&str; 12] = ["1", "t", "T", "true", "True", "TRUE", "0", "f", "F", "false", "False", "FALSE"];
 
-/// Checks the patterns that `before` did not have: a stored service stays updatable, whatever its patterns are.
+/// Validates the cron patterns that are new since `before`. Existing patterns are not checked, so that a stored service
+/// can always be updated.
 ///
 /// # Errors
-/// The first that cannot be read, or would not do what it says.
+/// A pattern is malformed or would not do what it says.
 pub(super) fn check_patterns(spec: &ServiceSpec, before: Option<&ServiceSpec>) -> Result<(), String> {
     let zone = labels::get(&spec.labels, ZONE).unwrap_or_default();
     let of_cronjob = format!("{CRONJOB}schedule");
@@ -22,7 +23,7 @@ pub(super) fn check_patterns(spec: &ServiceSpec, before: Option<&ServiceSpec>) -
     for key in keys {
         let Some(pattern) = labels::get(&spec.labels, key) else { continue };
         let same = before.filter(|before| labels::get(&before.labels, key) == Some(pattern));
-        // A pattern that was disabled may never have been read.
+        // A pattern that was disabled may never have been validated.
         let is_enabled_now = key == of_cronjob && is_enabled(spec) && !same.is_some_and(is_enabled);
         if same.is_none() || (is_enabled_now && Timetable::parse(pattern, zone).is_err()) {
             Timetable::check(pattern, zone).map_err(|reason| format!("label {key}: {reason}"))?;
@@ -36,8 +37,8 @@ fn is_enabled(spec: &ServiceSpec) -> bool {
     !labels::cronjob(&spec.labels).0.pattern.is_empty()
 }
 
-/// Whether a service runs by swarm-cronjob's labels. That is decided once, when it is created: an older service is
-/// left to that helper, which may still run, and whose updates start nothing in a newer one.
+/// Whether skep runs the service according to its swarm-cronjob labels. This is decided once, at creation. An older
+/// service is left to swarm-cronjob, which may still be running and whose updates start nothing in a newer service.
 pub(super) fn is_cronjob(store: &Store, spec: &ServiceSpec, present: Option<&Service>) -> bool {
     match present {
         Some(present) => present.spec.left_out.contains(SENT_AS_SERVICE),
@@ -45,7 +46,7 @@ pub(super) fn is_cronjob(store: &Store, spec: &ServiceSpec, present: Option<&Ser
     }
 }
 
-/// Says why a new service with enabled labels would not run by them, and what to do.
+/// Explains why skep cannot run a new service by its enabled swarm-cronjob labels, and how to fix that.
 fn obstacle(store: &Store, spec: &ServiceSpec) -> Option<String> {
     let (schedule, _) = labels::cronjob(&spec.labels);
     if let Err(reason) = Timetable::parse(&schedule.pattern, &schedule.zone) {
@@ -67,7 +68,7 @@ fn obstacle(store: &Store, spec: &ServiceSpec) -> Option<String> {
     }
 }
 
-/// Warns of swarm-cronjob's labels that skep will not act on. `present` is the service that `spec` changes.
+/// Returns warnings about swarm-cronjob labels that skep will ignore. `present` is the service being updated, if any.
 pub fn cronjob_warnings(store: &Store, spec: &ServiceSpec, present: Option<&Service>) -> Vec<String> {
     let name = &spec.name;
     let value = |key: &str| labels::get(&spec.labels, &format!("{CRONJOB}{key}"));

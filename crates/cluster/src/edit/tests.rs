@@ -130,7 +130,7 @@ fn the_progress_of_an_update_is_in_no_users_way() {
     let same = |world: &World| update_service(&world.store, &id, seen.meta.version, spec("web", 1), false, world.now);
     let writes = same(&world).unwrap();
     world.apply(writes).unwrap();
-    // That was an update, though it changes nothing: a second one of the same version is another user's.
+    // That counted as an update though it changed nothing, so a second update of the same version conflicts.
     assert!(same(&world).unwrap_err().message.ends_with("update out of sequence"));
 }
 

@@ -1,4 +1,5 @@
-//! Changes by the leader's upkeep. None is an update: no task is replaced, and the previous spec stays.
+//! Writes made by the leader's maintenance jobs. They are not service updates: no task is replaced, and the previous
+//! spec is kept.
 
 use crate::command::{Object, Write};
 use crate::ids::IdSource;
@@ -10,7 +11,7 @@ use skep_model::secret::{Secret, SecretSpec};
 use skep_model::service::{PullAuth, Service};
 use std::sync::Arc;
 
-/// Lets `note` change the status fields of a service, if it is still there.
+/// Changes a service's status fields through `note`. Does nothing if the service no longer exists.
 pub fn note_service(store: &Store, id: &ServiceId, note: impl FnOnce(&mut Service)) -> Vec<Write> {
     let Some(present) = store.service(id.as_str()) else { return Vec::new() };
     let mut service = Service::clone(present);
@@ -18,7 +19,8 @@ pub fn note_service(store: &Store, id: &ServiceId, note: impl FnOnce(&mut Servic
     if service == **present { Vec::new() } else { vec![Write::put(Object::Service(Arc::new(service)))] }
 }
 
-/// Gives a user's new credentials to the services that have that user's for that registry. Returns their names.
+/// Updates the credentials of all services that use the same user name for `registry`. Returns the names of those
+/// services and the writes.
 pub fn renew_login(store: &Store, registry: &str, login: &PullAuth) -> (Vec<String>, Vec<Write>) {
     let (mut names, mut writes) = (Vec::new(), Vec::new());
     for present in store.services().filter(|service| !service.pending_delete && levels::too_new(service).is_none()) {

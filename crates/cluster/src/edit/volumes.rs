@@ -1,4 +1,4 @@
-//! Volumes of nodes: their reports, the steps of a move from one node to another, and a user's choice of a copy.
+//! Volume edits: node reports, the phases of a move between nodes, and a user's choice of the current copy.
 
 use super::{invalid, not_found, precondition};
 use crate::command::{Key, Kind, Object, Write};
@@ -20,7 +20,7 @@ use skep_model::{Error, Result, Timestamp};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// Volumes stored of one node.
+/// Maximum number of volumes stored per node.
 const VOLUMES_MAX: usize = 10_000;
 
 fn find(store: &Store, id: &NodeId) -> Result<Node> {
@@ -39,11 +39,11 @@ fn remove_record(record: &Volume) -> Write {
     Write::Remove { key: Key::new(Kind::Volume, record.id.as_str()), expected: record.meta.version }
 }
 
-/// Stores a node's report of its volumes. A move is over once they are gone from the node that they left.
+/// Stores a node's report of its volumes. A move is complete once its volumes are gone from the source node.
 ///
-/// Records change in the same command where a later one would be too late: a volume that a task has just created must
-/// be known before the task starts, and one that a user has removed must be forgotten before the next service is
-/// created.
+/// Volume records are updated in the same command where a later one would be too late: a volume that a task has just
+/// created must be known before the task starts, and one that a user has removed must be forgotten before the next
+/// service is created.
 ///
 /// # Errors
 /// The node is not in the swarm.
@@ -73,7 +73,8 @@ pub fn node_volumes(store: &Store, id: &NodeId, report: &Inventory) -> Result<Ve
     Ok(writes)
 }
 
-/// A service that has not run yet has no slot in the record, and would still take it over.
+/// Whether a service uses the record. Includes services that have not run yet, which have no slot in the record but
+/// would adopt it.
 fn is_named_by_a_service(store: &Store, record: &Volume) -> bool {
     let is_only_one = store.volumes_named(&record.name).count() == 1;
     let mut services = store.services().filter(|service| !service.pending_delete && binds(service));
@@ -81,10 +82,10 @@ fn is_named_by_a_service(store: &Store, record: &Volume) -> bool {
         || (is_only_one && services.any(|service| SlotMounts::of_service(service, 1).names().contains(&record.name)))
 }
 
-/// Begins to move a volume, with the other volumes of its unit.
+/// Starts moving a volume, together with the volumes that are used with it.
 ///
 /// # Errors
-/// It is not on `from`, moves already, or cannot be used on `to`.
+/// The volume is not on `from`, is already moving, or cannot be used on `to`.
 pub fn move_volume(
     store: &Store,
     volume: &str,
@@ -100,7 +101,7 @@ pub fn move_volume(
     if from == to {
         return Err(invalid(format!("volume {volume} is on node {} already", node.description.hostname)));
     }
-    // On its new node it would lose its mark, and could be taken for good data.
+    // On the new node the copy would lose its stale mark and could be mistaken for current data.
     if is_stale(store, &node, volume) {
         let host = &node.description.hostname;
         return Err(precondition(format!(
@@ -124,11 +125,11 @@ fn no_copy(node: &Node, volume: &str) -> Error {
     Error::not_found(format!("node {} has no volume {volume} on its disk", node.description.hostname))
 }
 
-/// Takes a move from the phase in `seen` to `next`; `None` forgets it. With [`MovePhase::Removing`] the new copies
-/// become the current ones in the same command.
+/// Advances a move from the phase in `seen` to `next`; `None` deletes the move. Entering [`MovePhase::Removing`] makes
+/// the new copies current in the same command.
 ///
 /// # Errors
-/// It is in another phase by now, or gone.
+/// The move is gone or in another phase by now.
 pub fn advance_move(
     store: &Store,
     from: &NodeId,
@@ -158,7 +159,7 @@ pub fn advance_move(
     Ok(writes)
 }
 
-/// Returns the writes that make a move's new copies current, or the reason why the old ones must stay so.
+/// Returns the writes that make a move's new copies current, or the reason why the old copies must stay current.
 fn switch_to_target(
     store: &Store,
     from: &Node,
@@ -182,11 +183,11 @@ fn switch_to_target(
     Ok(writes)
 }
 
-/// Makes the copy of a volume on `node` the current one. `from` is the node of the present one, by host name or id,
-/// which is needed where several volumes have that name.
+/// Makes the copy of a volume on `node` the current one. `from` is the host name or id of the current copy's node,
+/// needed if several volumes have that name.
 ///
 /// # Errors
-/// The node has no such copy, a task runs on the present one, or it is not clear which volume is meant.
+/// The node has no such copy, a task is using the current copy, or the volume name is ambiguous.
 pub fn use_copy(
     store: &Store,
     (volume, from): (&str, Option<&str>),
@@ -233,10 +234,10 @@ pub fn use_copy(
     Ok(unbound.map(|other| remove_record(other)).into_iter().chain([put_record(record)]).collect())
 }
 
-/// Gives up the data of a volume: its tasks start with an empty one. No copy is removed.
+/// Abandons a volume's data, so that its tasks start with an empty volume. No copy is removed.
 ///
 /// # Errors
-/// No service has used it, a task runs on it, or it is not clear which volume is meant.
+/// No service has used the volume, a task is using it, or the name is ambiguous.
 pub fn abandon_volume(
     store: &Store,
     (volume, from): (&str, Option<&str>),
@@ -256,7 +257,7 @@ pub fn abandon_volume(
     let others = store.nodes().filter(|node| !is_current_on(node)).filter_map(|node| node.copies.get(volume));
     superseded.extend(others.map(|copy| copy.created));
     let has_copies = store.nodes().any(|node| node.volumes.contains(volume));
-    // Without a record, the next service of that volume would take over a copy that is left.
+    // Without a record, the next service to use that name would adopt a leftover copy.
     let replacement = (has_copies || is_named_by_a_service(store, record)).then(|| Volume {
         id: ids.swarm_id().into(),
         name: record.name.clone(),
@@ -273,7 +274,7 @@ pub fn abandon_volume(
     Ok([remove_record(record)].into_iter().chain(replacement.map(put_record)).collect())
 }
 
-/// Finds the record that a user means: the only one of that name, the only one that is lost, or the one on `from`.
+/// Resolves a volume name to its record: the one on `from`, the only one of that name, or the only one that is lost.
 fn find_record<'a>(store: &'a Store, volume: &str, from: Option<&str>) -> Result<Option<&'a Arc<Volume>>> {
     let mut records: Vec<&Arc<Volume>> = store.volumes_named(volume).filter(|record| record.is_binding).collect();
     let hosts: Vec<&str> =
@@ -315,7 +316,7 @@ fn check_at_rest(store: &Store, record: &Volume) -> Result<()> {
     }
 }
 
-/// Notes the time of a backup of these volumes. Those that are gone by now are left out.
+/// Records the time of a backup of these volumes, skipping those that no longer exist.
 pub fn note_backup(store: &Store, volumes: &[VolumeId], at: Timestamp) -> Vec<Write> {
     let records = volumes.iter().filter_map(|id| store.volume(id.as_str())).filter(|record| record.backed_up_at < at);
     records.map(|record| put_record(Volume { backed_up_at: at, ..Volume::clone(record) })).collect()

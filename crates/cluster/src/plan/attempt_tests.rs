@@ -1,4 +1,4 @@
-//! How often a task is tried that no node can prepare.
+//! Tests how often a task is retried when no node can prepare it.
 
 use crate::testing::{World, spec};
 use skep_model::node::Availability;
@@ -12,8 +12,8 @@ const WATCHED: Duration = Duration::from_secs(20);
 /// each delay.
 const ATTEMPTS: usize = 6;
 
-/// Lets nodes reject every task for which `fails`, the leader waking only when something
-/// changed or when it wanted to. Returns how many were rejected.
+/// Has nodes reject every task for which `fails` holds, running the leader only on changes and timers. Returns the
+/// number of rejections.
 fn rejected(world: &mut World, fails: impl Fn(&Task) -> bool) -> usize {
     let end = world.now.plus(WATCHED);
     let mut rejected = 0;

@@ -12,14 +12,14 @@ use skep_model::task::{Task, TaskState};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// How a node's engine begins when it has no image and could not pull it either.
+/// Prefix of the engine's error when an image is missing and could not be pulled.
 const NO_IMAGE: &str = "No such image: ";
-/// How an agent begins where the exit code says it all.
+/// Prefix of the agent's error for a non-zero exit code.
 const EXIT_CODE: &str = "task: non-zero exit (";
-/// Slots that are spoken of; services have thousands, which mostly fail alike.
+/// Maximum number of slots described. A service may have thousands, which mostly fail alike.
 const SLOTS_MAX: usize = 10;
 
-/// A line for each cause, the most general first.
+/// Returns one line per cause, the most general first.
 pub(super) fn causes(store: &Store, service: &Service, now: Timestamp) -> Vec<String> {
     let all = slots(store, service.id.as_str());
     let attempts: Vec<Vec<&Arc<Task>>> =
@@ -36,7 +36,7 @@ pub(super) fn causes(store: &Store, service: &Service, now: Timestamp) -> Vec<St
     lines
 }
 
-/// Describes what nodes lack for the pending tasks. Tasks of one spec lack the same.
+/// Explains why pending tasks cannot be scheduled. Tasks with the same spec have the same reasons.
 fn placement(store: &Store, service: &Service, all: &BTreeMap<SlotKey, Slot>) -> Vec<String> {
     let waits = |task: &&Arc<Task>| task.is_wanted() && task.status.state == TaskState::Pending;
     let mut lines: Vec<String> = Vec::new();
@@ -45,7 +45,7 @@ fn placement(store: &Store, service: &Service, all: &BTreeMap<SlotKey, Slot>) ->
         Some(task) => lines.extend(lacks(store, task)),
         None => waiting.take(SLOTS_MAX).for_each(|task| lines.extend(lacks(store, task))),
     }
-    // A global service has no task for a node that does not suit, and so may have none.
+    // A global service gets no task on an ineligible node, so it may have no tasks at all.
     if all.is_empty()
         && service.schedule.is_none()
         && matches!(service.spec.mode, ServiceMode::Global | ServiceMode::GlobalJob)
@@ -57,8 +57,8 @@ fn placement(store: &Store, service: &Service, all: &BTreeMap<SlotKey, Slot>) ->
     lines
 }
 
-/// The attempts of a slot that ended although nobody wanted it, oldest first. None where they
-/// are long ago and it runs, or where another spec failed.
+/// Returns a slot's tasks of the current spec that terminated unexpectedly, oldest first. Empty if the slot is running
+/// and the failures are not recent.
 fn failed_attempts<'s>(service: &Service, slot: &'s Slot, now: Timestamp) -> Vec<&'s Arc<Task>> {
     let is_failure = |task: &&Arc<Task>| {
         let done = service.spec.mode.is_job() && task.status.state == TaskState::Complete;
@@ -70,7 +70,7 @@ fn failed_attempts<'s>(service: &Service, slot: &'s Slot, now: Timestamp) -> Vec
     if runs && !recent { Vec::new() } else { found }
 }
 
-/// A line for each image that a slot's last attempt was refused for.
+/// Returns one line per missing image that caused a slot's last attempt to be rejected.
 fn images(store: &Store, service: &Service, attempts: &[Vec<&Arc<Task>>]) -> Vec<String> {
     let refused = |task: &&Arc<Task>| task.status.err.starts_with(NO_IMAGE);
     let last: BTreeMap<&str, &Arc<Task>> = attempts
@@ -97,7 +97,7 @@ fn images(store: &Store, service: &Service, attempts: &[Vec<&Arc<Task>>]) -> Vec
     last.keys().map(|reason| line(reason)).collect()
 }
 
-/// How often a slot's task ended, and how the last one did.
+/// Describes how often a slot's tasks have exited, and how the last one did.
 fn ends(store: &Store, service: &Service, attempts: &[&Arc<Task>], now: Timestamp) -> Option<String> {
     let (first, last) = (attempts.first()?, attempts.last()?);
     if last.status.err.starts_with(NO_IMAGE) {

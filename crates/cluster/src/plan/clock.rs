@@ -1,4 +1,4 @@
-//! Jobs by the clock: begins the runs that are due, and records how they end.
+//! Scheduled jobs: starts the runs that are due and records their results.
 
 use super::draft::Draft;
 use super::job;
@@ -12,12 +12,12 @@ use skep_model::task::{Task, TaskState};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A time that is found later than this was missed; a change of leader is over sooner.
+/// A run that is overdue by more than this counts as missed. A leader change takes less.
 const LATE_MAX: Duration = Duration::from_secs(60);
-/// A run so far ahead was begun by a leader whose clock was wrong.
+/// A run dated this far in the future was started by a leader with a wrong clock.
 const AHEAD_MAX: Duration = Duration::from_secs(24 * 3600);
 
-/// Plans the tasks of the run that goes on, if one does.
+/// Plans the tasks of the current run, if there is one.
 pub(super) fn run(draft: &mut Draft<'_>, service: &Arc<Service>, schedule: &Schedule) {
     if schedule.running().is_some() {
         let progress = job::run(draft, service);
@@ -27,9 +27,9 @@ pub(super) fn run(draft: &mut Draft<'_>, service: &Arc<Service>, schedule: &Sche
     }
 }
 
-/// Deals with the time that has come, if one has. Returns whether that began a run: its tasks must wait for the
-/// next plan. Made in this one, they could be stored while the write that counts the time as done is overtaken,
-/// and the time would run twice.
+/// Handles the schedule's due time, if any, and returns whether a run was started. The run's tasks must wait for the
+/// next plan: otherwise they could be stored while the write that advances the schedule loses a conflict, and the run
+/// would happen twice.
 pub(super) fn begin(draft: &mut Draft<'_>, service: &Service, schedule: &Schedule) -> bool {
     let (now, id) = (draft.now, service.id.as_str());
     let timetable = || Timetable::parse(&schedule.pattern, &schedule.zone).ok();

@@ -1,4 +1,4 @@
-//! Jobs by the clock, and the other settings that are labels.
+//! Tests of scheduled jobs and other label-based settings.
 
 use crate::command::{Object, Write};
 use crate::edit;

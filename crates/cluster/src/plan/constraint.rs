@@ -8,7 +8,7 @@ const NODE_LABELS: &str = "node.labels.";
 const ENGINE_LABELS: &str = "engine.labels.";
 const LABEL_PREFIXES: [&str; 2] = [NODE_LABELS, ENGINE_LABELS];
 
-/// One parsed expression.
+/// A parsed placement constraint.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Constraint {
     key: String,
@@ -16,10 +16,10 @@ pub(crate) struct Constraint {
     value: String,
 }
 
-/// Parses all expressions of a placement.
+/// Parses all constraint expressions of a placement.
 ///
 /// # Errors
-/// The reference's text for the first expression that is malformed.
+/// An expression is malformed. The message is Docker's.
 pub(crate) fn parse(expressions: &[String]) -> Result<Vec<Constraint>, String> {
     expressions.iter().map(|expression| parse_one(expression)).collect()
 }
@@ -38,7 +38,7 @@ pub(crate) fn all_match(constraints: &[Constraint], node: &Node) -> bool {
     constraints.iter().all(|constraint| constraint.matches(node))
 }
 
-/// Whether a node is of one of the platforms; none given means any.
+/// Whether a node matches one of the platforms. An empty list matches any node.
 pub(crate) fn platform_matches(platforms: &[Platform], node: &Node) -> bool {
     let own = &node.description.platform;
     platforms.is_empty()
@@ -83,7 +83,7 @@ impl fmt::Display for Constraint {
 }
 
 impl Constraint {
-    /// The key of the label that a node must have to match at all.
+    /// Returns the key of the label that a node must have to match, for `==` constraints on labels.
     pub(crate) fn wanted_label(&self) -> Option<&str> {
         let key = self.key.to_ascii_lowercase();
         let prefix = LABEL_PREFIXES.into_iter().find(|prefix| key.starts_with(prefix))?;
@@ -132,12 +132,12 @@ impl Constraint {
         self.value.eq_ignore_ascii_case(text)
     }
 
-    /// Label keys keep their case; a missing label is an empty one.
+    /// Whether a label equals the constraint's value. Keys are case-sensitive, and a missing label counts as empty.
     fn label(&self, labels: &std::collections::BTreeMap<String, String>, prefix: &str) -> bool {
         self.is(labels.get(&self.key[prefix.len()..]).map_or("", String::as_str))
     }
 
-    /// The value is an address or a subnet.
+    /// Matches a node's address against the constraint's value, which is an IP address or a subnet.
     fn matches_address(&self, address: &str) -> bool {
         let Ok(address) = address.parse::<std::net::IpAddr>() else { return false };
         if let Ok(net) = self.value.parse::<ipnet::IpNet>() {
@@ -147,7 +147,7 @@ impl Constraint {
     }
 }
 
-/// One word per architecture, whatever tool named it.
+/// Normalises an architecture name, e.g. `x86_64` to `amd64`.
 fn normal_architecture(name: &str) -> String {
     match name.to_ascii_lowercase().as_str() {
         "x86_64" | "amd64" => "amd64".into(),

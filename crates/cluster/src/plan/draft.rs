@@ -15,9 +15,9 @@ use skep_model::volume::Volume;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// A report is for people; beyond this many lines nobody reads it.
+/// Maximum number of lines in the human-readable plan report.
 const REPORT_LINES_MAX: usize = 200;
-/// Ids beyond these come in no order.
+/// Maximum number of ids generated in advance. Further ids are not sorted.
 const DRAWN_MAX: u64 = 1 << 20;
 
 pub(crate) struct Draft<'a> {
@@ -26,9 +26,9 @@ pub(crate) struct Draft<'a> {
     pub(crate) store: Store,
     pub(crate) now: Timestamp,
     ids: &'a mut dyn IdSource,
-    /// Random bits drawn ahead, the smallest last.
+    /// Pre-generated random ids, sorted with the smallest last.
     drawn: Vec<u128>,
-    /// In the order of first touch.
+    /// Keys of the changed objects, in the order they were first changed.
     touched: Vec<Key>,
     known: BTreeSet<Key>,
     /// Tasks that are written even if they stay the same.
@@ -42,7 +42,7 @@ pub(crate) struct Draft<'a> {
     waiting: Vec<String>,
 }
 
-/// Parts of the last task that was made: the next one probably has the same.
+/// The spec and labels of the last task created, cached so that the next task can share them.
 #[derive(Default)]
 pub(crate) struct Shared {
     spec: Arc<TaskSpec>,
@@ -86,7 +86,7 @@ impl<'a> Draft<'a> {
         }
     }
 
-    /// Forgets what the last round waited for; the next one says it again if it still does.
+    /// Clears the wake-up time and wait reasons of the previous round, and returns the number of changes so far.
     pub(crate) fn begin_round(&mut self) -> usize {
         self.wake_at = None;
         self.waiting.clear();
@@ -101,16 +101,15 @@ impl<'a> Draft<'a> {
         self.drawn.pop().map_or_else(|| self.ids.swarm_id(), skep_model::id::swarm_id)
     }
 
-    /// Draws the ids of tasks that are made next, so that they come in ascending order: tasks
-    /// that are looked at one after the other then lie side by side in every table. Among a
-    /// million tasks a search somewhere else costs more than all else that is done with one.
+    /// Pre-generates ids for the next `count` tasks in ascending order, so that tasks processed consecutively are
+    /// adjacent in every table. With a million tasks, random lookups would dominate the cost per task.
     pub(crate) fn expect_tasks(&mut self, count: u64) {
         let ids = &mut self.ids;
         self.drawn.extend((0..count.min(DRAWN_MAX)).map(|_| ids.next()));
         self.drawn.sort_unstable_by(|a, b| b.cmp(a));
     }
 
-    /// 32 bytes that nobody can guess.
+    /// Returns 32 random bytes for use as a key.
     pub(crate) fn fresh_key(&mut self) -> Vec<u8> {
         [self.ids.next(), self.ids.next()].iter().flat_map(|bits| bits.to_be_bytes()).collect()
     }
@@ -120,17 +119,16 @@ impl<'a> Draft<'a> {
         self.base.task(id)
     }
 
-    /// A new task.
+    /// Adds a new task.
     pub(crate) fn put_task(&mut self, task: Task) {
         self.touch_node(task.node_id.as_str());
-        // Its id is fresh, so nothing was written under it.
+        // The id is new, so the key cannot have been touched before.
         self.changes += 1;
         self.touched.push(Key::new(Kind::Task, task.id.as_str()));
         self.store.insert_task_unchecked(task);
     }
 
-    /// Changes a task in place; the caller knows that it will differ. Nothing happens when
-    /// it is gone.
+    /// Changes a task in place, assuming that `change` really modifies it. Does nothing if the task is gone.
     pub(crate) fn change_task(&mut self, id: &str, change: impl FnOnce(&mut Task)) {
         self.change_task_of_known_node(id, change);
         let Some(task) = self.store.task(id) else { return };
@@ -143,15 +141,15 @@ impl<'a> Draft<'a> {
     pub(crate) fn change_task_of_known_node(&mut self, id: &str, change: impl FnOnce(&mut Task)) {
         let Some(task) = self.store.change_task_unchecked(id, change) else { return };
         if task.created_index == 0 {
-            // It was touched when it was made.
+            // A task created in this plan is already marked as touched.
             self.changes += 1;
         } else {
             self.touch(Key::new(Kind::Task, id));
         }
     }
 
-    /// Makes the plan conditional on this task's version: it is written unchanged, so that nothing new comes of its
-    /// service if somebody else was faster.
+    /// Makes the plan conditional on this task's version. The task is written unchanged, so that a concurrent write to
+    /// it prevents new tasks for its service.
     pub(crate) fn rely_on(&mut self, id: &TaskId) {
         let key = Key::new(Kind::Task, id.as_str());
         if self.known.insert(key.clone()) {
@@ -160,14 +158,14 @@ impl<'a> Draft<'a> {
         self.relied_on.insert(id.clone());
     }
 
-    /// Asks for a later stage; never for an earlier one.
+    /// Raises a task's desired state. Never lowers it.
     pub(crate) fn desire(&mut self, id: &str, state: TaskState) {
         if self.store.task(id).is_some_and(|task| task.desired_state < state) {
             self.change_task(id, |task| task.desired_state = state);
         }
     }
 
-    /// Says in a task what it waits for, or why it ended.
+    /// Sets a task's error text to the reason why it is waiting or was stopped.
     pub(crate) fn say_why(&mut self, id: &str, reason: &str) {
         if self.store.task(id).is_some_and(|task| task.status.err != reason) {
             self.change_task(id, |task| task.status.err = reason.to_owned());
@@ -256,7 +254,7 @@ impl<'a> Draft<'a> {
         }
     }
 
-    /// Plan again at `at`, whatever else happens.
+    /// Schedules another plan for `at` at the latest.
     pub(crate) fn wake(&mut self, at: Timestamp) {
         self.wake_at = Some(self.wake_at.map_or(at, |earlier| earlier.min(at)));
     }
@@ -273,17 +271,16 @@ impl<'a> Draft<'a> {
         }
     }
 
-    /// The difference to the snapshot, in an order in which the store takes it: what is
-    /// freed comes before what uses it. An object that was made and dropped again in the
-    /// same plan does not appear at all.
+    /// Returns the plan: the writes that differ from the snapshot, ordered so that resources are freed before they are
+    /// reused. Objects created and removed within the same plan are omitted.
     pub(crate) fn finish(mut self) -> Plan {
         let (mut removes, mut changes, mut creates) = (Vec::new(), Vec::new(), Vec::new());
         for key in std::mem::take(&mut self.touched) {
             let (before, after) = match key.kind {
-                // Tasks are many: they are moved out of the working copy, which ends here.
+                // There are many tasks, so move them out of the working copy instead of cloning.
                 Kind::Task => {
                     let task = self.store.take_task_unchecked(&key.id);
-                    // One that was never stored need not be looked for.
+                    // A task that was never stored need not be looked up.
                     let is_new = task.as_ref().is_some_and(|task| task.created_index == 0);
                     let before = if is_new { None } else { self.base.task(&key.id) };
                     let is_same = before.is_some_and(|before| task.as_ref() == Some(before));
@@ -315,8 +312,8 @@ impl<'a> Draft<'a> {
     }
 }
 
-/// Moves writes that must wait for others, such as for an address to be freed, behind
-/// them. What no order makes acceptable stays at the end, for the store to refuse.
+/// Reorders writes after those they depend on, such as the one that frees an address. Writes that no order makes valid
+/// go last, for the store to reject.
 fn in_order(mut store: Store, writes: Vec<Write>, now: Timestamp) -> Vec<Write> {
     let (mut ordered, mut left) = (Vec::with_capacity(writes.len()), writes);
     while !left.is_empty() {

@@ -1,5 +1,5 @@
-//! Takes tasks off nodes that must not have them: drained, down, gone, or no longer
-//! matching the task's constraints or reservations.
+//! Evicts tasks from nodes that are drained, down or removed, or no longer satisfy the task's constraints or
+//! reservations.
 
 use super::draft::Draft;
 use super::homes::{self, Relocation};
@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A node away for so long will not bring its tasks back.
+/// How long a node may be down before its tasks are orphaned.
 const ORPHAN_AFTER: Duration = Duration::from_secs(24 * 3600);
 
 /// Why a task must leave its node.
@@ -62,10 +62,11 @@ pub(super) fn run(draft: &mut Draft<'_>, nodes: &BTreeSet<String>) {
     }
 }
 
-/// Whether a task that must leave its node keeps running there until it can go on elsewhere.
+/// Whether a task that must leave its node may keep running until it can continue elsewhere.
 fn stays_for_now(draft: &mut Draft<'_>, task: &Task, reason: Reason) -> bool {
     match reason {
-        // The last step of its volumes' move stops it. Without a move, stopping it would only take it down.
+        // A task with bound volumes is stopped by the last phase of their move. Without a move, stopping it would only
+        // cause downtime.
         Reason::Drained => !volumes::binding(&draft.store, task).is_empty() || stays_until_relieved(draft, task),
         Reason::Constraints => {
             let service = draft.store.service(task.service_id.as_str()).cloned();
@@ -95,7 +96,8 @@ fn reason(store: &Store, node: &Node, task: &Task, overfull: &BTreeSet<String>) 
     overfull.contains(task.id.as_str()).then_some(Reason::Resources)
 }
 
-/// The newest tasks beyond what the node now has, e.g. after a restart with less memory.
+/// Returns the newest tasks whose reservations exceed the node's current resources, e.g. after a reboot with less
+/// memory.
 fn overfull(node: &Node, tasks: &[Arc<Task>]) -> BTreeSet<String> {
     if node.spec.availability != Availability::Active {
         return BTreeSet::new();
@@ -107,7 +109,7 @@ fn overfull(node: &Node, tasks: &[Arc<Task>]) -> BTreeSet<String> {
     kept.into_iter().filter(reserves).filter(|task| !left.take(task)).map(|task| task.id.0.clone()).collect()
 }
 
-/// Whether a task asks for a share of its node.
+/// Whether a task reserves any resources.
 pub(super) fn reserves(resources: &TaskResources) -> bool {
     resources.reserve_nano_cpus != 0 || resources.reserve_memory_bytes != 0 || !resources.reserve_generic.is_empty()
 }
@@ -134,7 +136,7 @@ impl<'a> Left<'a> {
         }
     }
 
-    /// Gives a task what it has reserved, unless some of it is not there any more.
+    /// Subtracts a task's reservations. Returns false, and subtracts nothing, if they do not fit.
     fn take(&mut self, task: &Task) -> bool {
         let wanted = &task.spec.resources;
         let there = wanted.reserve_nano_cpus <= self.nano_cpus
@@ -172,8 +174,8 @@ impl<'a> Left<'a> {
     }
 }
 
-/// Looks for tasks that were assigned while a user chose another copy of their volume, and for tasks of a start-first
-/// service that lost the one that was to relieve them on their drained node.
+/// Evicts a service's tasks that were assigned while a user chose another copy of their volume. Also creates new
+/// replacements for start-first tasks on drained nodes that lost theirs.
 pub(super) fn service(draft: &mut Draft<'_>, service: &Service) {
     if volumes::binds(service) {
         let is_misplaced = |task: &&Arc<Task>| task.is_wanted() && homes::uses_superseded_copy(&draft.store, task);
@@ -201,8 +203,8 @@ fn starts_first(service: &Service) -> bool {
     matches!(service.spec.mode, ServiceMode::Replicated { .. }) && order == Some(UpdateOrder::StartFirst)
 }
 
-/// Where a service starts first, and where it is being moved already, a running task leaves a
-/// drained node when its successor runs elsewhere.
+/// Keeps a running task on its drained node until its replacement runs elsewhere, if the service is start-first or the
+/// slot is already being moved. Returns whether the task stays.
 fn stays_until_relieved(draft: &mut Draft<'_>, task: &Task) -> bool {
     let Some(service) = draft.store.service(task.service_id.as_str()).cloned() else { return false };
     let running = task.status.state == TaskState::Running;
@@ -218,10 +220,10 @@ fn stays_until_relieved(draft: &mut Draft<'_>, task: &Task) -> bool {
     if !(is_moved || (starts_first(&service) && goes_on)) {
         return false;
     }
-    // One that this plan tells to go may not hear of it: the next plan sees.
+    // The write that stops a replacement in this plan may be dropped, so leave that case to the next plan.
     let stored = |other: &Task| draft.stored_task(other.id.as_str()).is_some_and(|stored| stored.is_wanted());
     let successor = slot.iter().any(|other| other.id != task.id && (other.is_wanted() || stored(other)));
-    // An outdated one is relieved by one of the present spec, whatever the update's pace.
+    // An outdated task is replaced by one with the current spec, regardless of the update's parallelism and delay.
     if !successor {
         relieve(draft, &service, &key, task, &slot);
     }
@@ -229,7 +231,7 @@ fn stays_until_relieved(draft: &mut Draft<'_>, task: &Task) -> bool {
     true
 }
 
-/// The task is told to stop and, for a replica, its slot filled elsewhere at once.
+/// Stops a task and, for replicated services, immediately refills its slot elsewhere.
 fn displace(draft: &mut Draft<'_>, task: &Task, reason: Reason) {
     draft.desire(task.id.as_str(), TaskState::Shutdown);
     if matches!(reason, Reason::Constraints | Reason::Resources | Reason::Grants) {
@@ -237,13 +239,13 @@ fn displace(draft: &mut Draft<'_>, task: &Task, reason: Reason) {
     }
     draft.done(|| format!("task {} leaves node {}: {}", task.id, task.node_id, reason.text()));
     let Some(service) = draft.store.service(task.service_id.as_str()).cloned() else { return };
-    // A job fills its slots itself, within its limit of tasks at a time.
+    // A job fills its own slots, within its concurrency limit.
     let others_fill = service.spec.mode.is_per_node() || service.spec.mode.is_job();
     if service.pending_delete || others_fill || slot_is_occupied(draft, &service, task) {
         return;
     }
     let key: SlotKey = slot_key(task);
-    // A move is no end of the task's work, so it goes on whatever its restart policy.
+    // A volume move is not a task exit, so the restart policy does not apply.
     if reason == Reason::VolumesMove || after(&service, &key, task, draft.now) == Vacancy::Fill {
         fill(draft, &service, &key, Some(task));
     }
@@ -254,7 +256,7 @@ fn slot_is_occupied(draft: &Draft<'_>, service: &Service, task: &Task) -> bool {
     draft.store.tasks_of_service(service.id.as_str()).any(|other| other.slot == slot && other.is_wanted())
 }
 
-/// Gives up on a task whose node is removed, or was away too long.
+/// Marks a task as orphaned if its node was removed or has been down for too long.
 fn orphan(draft: &mut Draft<'_>, node: Option<&Node>, task: &Task) {
     let lost_at = match node {
         None => draft.now,

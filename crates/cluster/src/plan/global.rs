@@ -1,4 +1,4 @@
-//! One task on every node that may have one.
+//! The orchestrator for global services, which runs one task on every eligible node.
 
 use super::draft::Draft;
 use super::slots::{
@@ -25,15 +25,15 @@ pub(super) fn run(draft: &mut Draft<'_>, service: &Arc<Service>) {
 fn run_node(draft: &mut Draft<'_>, service: &Service, node: &Node, key: &SlotKey, slot: &Slot) {
     let present = wanted(slot).next().is_some();
     if !node_is_eligible(service, node) {
-        // An update of the constraints reaches the tasks here, whatever the update's pace:
-        // the node is not one of the service's any more.
+        // Changed constraints take effect here immediately, regardless of the update config, since the node is no
+        // longer eligible.
         for task in wanted(slot) {
             draft.done(|| format!("service {}: node {} may not run it any more", service.spec.name, node.id));
             draft.desire(task.id.as_str(), TaskState::Shutdown);
         }
         return;
     }
-    // A paused node keeps what it has.
+    // A paused node keeps its tasks.
     if present || !takes_new_tasks(node) {
         return;
     }

@@ -1,4 +1,4 @@
-//! Tasks stay with their volumes, and volumes move.
+//! Tests of volume affinity and volume moves.
 
 use crate::edit;
 use crate::testing::World;

@@ -28,7 +28,7 @@ fn remove_node(world: &mut World, node: &str) -> Arc<Node> {
     removed
 }
 
-/// Lets the machine of a removed node join under a new id.
+/// Rejoins the host of a removed node under a new id.
 fn join_again(world: &mut World, old: &Node) {
     let id = format!("{}-again", old.id);
     world.apply(edit::join_node(&world.store, Node { id: id.as_str().into(), ..Node::default() }).unwrap()).unwrap();
@@ -36,7 +36,7 @@ fn join_again(world: &mut World, old: &Node) {
     world.change_disk(&id, |disk| disk.copies = old.copies.clone());
 }
 
-/// Takes from the store all that version 0.3 does not know.
+/// Removes everything from the store that version 0.3 does not know.
 fn as_of_version_0_3(world: &mut World) {
     let records = world
         .store

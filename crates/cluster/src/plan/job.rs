@@ -1,5 +1,5 @@
-//! Jobs: tasks that are to end. What is done and what is under way is read off the tasks of
-//! the present iteration; those of earlier ones are history.
+//! The orchestrator for jobs, whose tasks run to completion. Progress is derived from the tasks of the current
+//! iteration; those of earlier iterations are history.
 
 use super::draft::Draft;
 use super::slots::{
@@ -11,23 +11,23 @@ use skep_model::task::{Task, TaskState};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// How far a slot of the present iteration is.
+/// The state of a slot in the current job iteration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Standing {
-    /// Nothing was tried, or the next attempt may begin.
+    /// The slot has not been tried yet, or its next attempt may start.
     Vacant,
     Active,
     Done,
-    /// Failed as often as it may.
+    /// The slot has used up its restart attempts.
     GivenUp,
 }
 
-/// The state of the present iteration as a whole.
+/// The overall state of the current job iteration.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Progress {
-    /// Tasks run, or will.
+    /// Whether any tasks are running or will run.
     pub(super) is_active: bool,
-    /// Every slot has ended well.
+    /// Whether every slot has completed successfully.
     pub(super) is_complete: bool,
 }
 
@@ -58,7 +58,7 @@ fn replicated(draft: &mut Draft<'_>, service: &Service, max_concurrent: u64, tot
     for (key, slot) in &slots {
         let SlotKey::Number(number) = *key else { continue };
         if number > total {
-            // A scheduled job was made smaller during its run.
+            // A scheduled job was scaled down during its run.
             wanted(slot).for_each(|task| draft.desire(task.id.as_str(), TaskState::Shutdown));
             continue;
         }
@@ -90,7 +90,7 @@ fn replicated(draft: &mut Draft<'_>, service: &Service, max_concurrent: u64, tot
     Progress { is_active: active > 0 || (left > 0 && max_concurrent > 0), is_complete: done >= total }
 }
 
-/// Once on every node that may run it.
+/// Runs a global job once on every eligible node.
 fn per_node(draft: &mut Draft<'_>, service: &Service) -> Progress {
     let (mut is_active, mut done, mut given_up) = (false, 0, 0);
     let slots = slots(&draft.store, service.id.as_str());
@@ -119,7 +119,7 @@ fn per_node(draft: &mut Draft<'_>, service: &Service) -> Progress {
 fn standing(draft: &mut Draft<'_>, service: &Service, key: &SlotKey, slot: &Slot) -> Standing {
     let present: Slot = slot.iter().filter(|task| task.job_iteration == iteration(service)).cloned().collect();
     if present.iter().any(|task| task.status.state == TaskState::Complete) {
-        // It ended well after its successor was made: one result is enough.
+        // A task completed after its successor was created; one result is enough.
         wanted(&present).for_each(|task| draft.desire(task.id.as_str(), TaskState::Shutdown));
         return Standing::Done;
     }
@@ -128,7 +128,7 @@ fn standing(draft: &mut Draft<'_>, service: &Service, key: &SlotKey, slot: &Slot
     }
     match vacancy(service, key, &present, draft.now) {
         Vacancy::Fill => Standing::Vacant,
-        // It keeps its place among those that run at a time.
+        // The slot still counts towards the concurrency limit.
         Vacancy::Held { until } => {
             draft.wake(until);
             Standing::Active
@@ -140,8 +140,8 @@ fn standing(draft: &mut Draft<'_>, service: &Service, key: &SlotKey, slot: &Slot
     }
 }
 
-/// The task whose end a slot's next one has to respect: one still stopping, of whatever
-/// iteration, else the last of this one.
+/// Returns the task that a slot's next task succeeds: one that is still stopping, from any iteration, or else the last
+/// of this iteration.
 fn predecessor(service: &Service, slot: &Slot) -> Option<Arc<Task>> {
     let leaving = slot.iter().rev().find(|task| is_leaving(task));
     let present =

@@ -1,4 +1,4 @@
-//! Jobs, through the eyes of a user and a node.
+//! Tests of jobs, as seen by users and nodes.
 
 use crate::testing::{World, spec};
 use skep_model::id::ServiceId;

@@ -1,6 +1,5 @@
-//! Reconcilers: look at one snapshot, say what to write next. They take no hint of what
-//! changed beyond the dirty keys, are idempotent and reach a fixed point: after their
-//! writes are applied, planning again writes nothing.
+//! The planners, which compute the next writes from one snapshot. Their only hint of what changed is the set of dirty
+//! keys. They are idempotent and reach a fixed point: after their writes are applied, planning again writes nothing.
 
 mod allocate;
 mod causes;
@@ -50,30 +49,27 @@ use skep_model::service::{Service, ServiceMode};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// Rounds within one call. A service goes from nothing to assigned in one and is checked
-/// in a second; more are left to the next call, so that a planner's mistake costs
-/// writes, which are seen, and not an endless loop, which is not.
+/// Maximum number of rounds per call. A new service is assigned in one round and verified in a second. Further work is
+/// left to the next call, so that a planner bug causes visible writes rather than a silent infinite loop.
 const ROUNDS_MAX: usize = 8;
 
 /// The result of one planning round.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Plan {
-    /// To be proposed as one independent command (split at `WRITES_PER_COMMAND_MAX`).
+    /// Writes to propose as independent commands of at most `WRITES_PER_COMMAND_MAX` writes.
     pub writes: Vec<Write>,
-    /// Plan again then, even if nothing changes (restart delays, update windows). It
-    /// speaks for what this call looked at: the caller keeps the earliest of all calls
-    /// until it has passed, and then plans with an empty dirty set.
+    /// When to plan again even if nothing changes (restart delays, update windows). Covers only the objects this call
+    /// looked at, so the caller must keep the earliest time of all calls, and then plan with an empty dirty set.
     pub wake_at: Option<Timestamp>,
     /// Actions taken and conditions awaited, a line each, for logs and `service why`.
     pub report: Vec<String>,
 }
 
-/// Runs every planner in its fixed order over one snapshot plus the writes so far:
-/// node liveness is the dispatcher's fact; roles, networks, enforce, restart, replicated, global,
-/// update, allocate, schedule, reap.
+/// Runs all planners in a fixed order, each seeing the snapshot plus the writes so far: roles, networks, enforce,
+/// restart, replicated, global, update, allocate, schedule, reap. Node liveness is tracked by the dispatcher, not here.
 ///
-/// `dirty` limits the work to what depends on those keys; an empty set means all (a new
-/// leader's first round, and whenever `wake_at` has come).
+/// `dirty` limits the work to what depends on those keys. An empty set plans everything, as in a new leader's first
+/// round and when `wake_at` is reached.
 pub fn plan(store: &Store, dirty: &BTreeSet<Key>, now: Timestamp, ids: &mut dyn IdSource) -> Plan {
     if store.cluster().is_none() {
         return Plan::default();
@@ -106,7 +102,7 @@ fn round(draft: &mut Draft<'_>, scope: &mut Scope) {
         }
     }
     homes::tend_moves(draft);
-    // Whoever waits for addresses, ports or a node may be served by what became free.
+    // Tasks waiting for addresses, ports or a node may be able to use what was just freed.
     let (mut waiters, owners) = waiting::collect(&draft.store);
     scope.services.extend(owners);
     allocate::services(draft, &scope.services);
@@ -147,7 +143,7 @@ fn orchestrate(draft: &mut Draft<'_>, scope: &mut Scope, service: &Arc<Service>)
         ServiceMode::Replicated { replicas } => {
             let is_new = draft.store.task_count_of_service(service.id.as_str()) == 0;
             replicated::run(draft, &service, replicas);
-            // Tasks just made are neither to be updated nor let go nor reaped.
+            // Newly created tasks need no update, release or reaping.
             if is_new && !update::is_under_way(&service) {
                 scope.calm.insert(service.id.0.clone());
                 return;
@@ -164,14 +160,14 @@ fn orchestrate(draft: &mut Draft<'_>, scope: &mut Scope, service: &Arc<Service>)
     }
     let after = draft.store.service(service.id.as_str());
     if after.is_some_and(|after| after.spec != service.spec) {
-        // Only the store knows the new spec's version: the next plan goes on.
+        // The new spec's version is assigned by the store, so continue in the next plan.
         scope.postponed.insert(service.id.0.clone());
         return;
     }
     restart::release(draft, &service);
 }
 
-/// Whether one look over a replicated service's tasks shows that nothing is to be done.
+/// Whether a single pass over a replicated service's tasks shows that it is converged.
 fn is_calm(draft: &Draft<'_>, service: &Service) -> bool {
     let ServiceMode::Replicated { replicas } = service.spec.mode else { return false };
     !update::is_under_way(service) && slots::is_calm(&draft.store, service, replicas)

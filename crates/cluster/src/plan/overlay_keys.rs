@@ -1,7 +1,7 @@
-//! Keys of encrypted overlays: made with the first such network, replaced from time to time.
+//! Key rotation for encrypted overlays. The first key is created with the first encrypted network.
 //!
-//! Nodes get keys derived from these ([`crate::assign`]), send by the last but one and accept all, so
-//! that a new one has a whole period to reach everybody before it is used, and an old one a period to go.
+//! Nodes get keys derived from these ([`crate::assign`]). They send with the second-newest key and accept all, so that
+//! a new key has a full period to reach every node before it is used, and an old key a period to be phased out.
 
 use super::draft::Draft;
 use crate::assign::is_encrypted;
@@ -10,13 +10,13 @@ use skep_model::node::{ENCRYPTION_PLUGIN, Node};
 use skep_model::stored::Unknown;
 use std::time::Duration;
 
-/// The kernel sends at most 2^32 packets by one key and then none: at full size 6 Gbit/s, all
-/// the time, between two nodes.
+/// Key rotation period. The kernel stops sending after 2^32 packets per key, which in this period is a sustained 6
+/// Gbit/s of full-size packets between two nodes.
 const PERIOD: Duration = Duration::from_secs(2 * 3600);
-/// A node that hears of no manager is understood by the others for all but two of these periods.
+/// Number of keys kept. A node cut off from the managers can still reach its peers for this many periods minus two.
 const KEYS_MAX: usize = 6;
 
-/// Whether a node says that its kernel can encrypt overlays.
+/// Whether a node reports that its kernel can encrypt overlays.
 pub(crate) fn encrypts(node: &Node) -> bool {
     node.description.plugins.iter().any(|(kind, name)| (kind.as_str(), name.as_str()) == ENCRYPTION_PLUGIN)
 }

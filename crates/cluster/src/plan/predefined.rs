@@ -1,15 +1,15 @@
-//! Networks that every node has of its own. The swarm knows them by name, so that services can ask
-//! for them; there is nothing to allocate.
+//! The predefined node-local networks. They exist in the swarm by name so that services can refer to them, and need no
+//! allocation.
 
 use super::draft::Draft;
 use skep_model::network::NetworkSpec;
 use skep_model::service::ClusterNetwork;
 
 pub(crate) const PREDEFINED: [&str; 2] = ["bridge", "host"];
-/// Tells clients what these are, as in the reference.
+/// Label that marks predefined networks for clients, as in Docker Swarm.
 const LABEL: &str = "com.docker.swarm.predefined";
 
-/// Swarms of an older version began without them.
+/// Creates missing predefined networks, which swarms from older versions lack.
 pub(super) fn run(draft: &mut Draft<'_>) {
     for name in PREDEFINED {
         if draft.store.network_by_name(name).is_none() {
@@ -22,7 +22,7 @@ pub(super) fn run(draft: &mut Draft<'_>) {
 pub(crate) fn predefined_network(name: &str, id: String) -> ClusterNetwork {
     let spec = NetworkSpec {
         name: name.into(),
-        // Both are called like their driver.
+        // Both networks are named after their driver.
         driver: name.into(),
         ipam_driver: "default".into(),
         labels: [(LABEL.to_owned(), "true".to_owned())].into(),

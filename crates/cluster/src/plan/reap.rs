@@ -1,4 +1,4 @@
-//! Forgets what is over: removed tasks, old history, services and networks on their way out.
+//! The reaper, which deletes removed tasks, old task history, and services and networks marked for removal.
 
 use super::draft::Draft;
 use super::slots::{Slot, is_result, may_still_run, slots, wanted};
@@ -8,16 +8,16 @@ use skep_model::service::{Service, UpdateState};
 use skep_model::task::{Task, TaskState};
 use std::sync::Arc;
 
-/// While an update runs its failures are counted from history, so a slot keeps at least so many tasks.
+/// Minimum task history per slot during an update, whose failures are counted from that history.
 const HISTORY_DURING_UPDATE_MIN: usize = 5;
 
-/// Tells all tasks of a service that is being removed, or gone already, to go.
+/// Marks all tasks of a removed service for removal.
 pub(super) fn withdraw(draft: &mut Draft<'_>, service: &str) {
     let tasks: Vec<Arc<Task>> = draft.store.tasks_of_service(service).cloned().collect();
     tasks.iter().for_each(|task| draft.desire(task.id.as_str(), TaskState::Remove));
 }
 
-/// Removes a service's tasks that nobody needs, and the service when it was the wish.
+/// Deletes a service's obsolete tasks, and the service itself if it is marked for removal and its tasks have stopped.
 pub(super) fn service(draft: &mut Draft<'_>, id: &str) {
     let service = draft.store.service(id).cloned();
     tasks(draft, service.as_deref(), id);
@@ -42,9 +42,9 @@ fn tasks(draft: &mut Draft<'_>, service: Option<&Service>, id: &str) {
         let (gone, history): (Slot, Slot) =
             slot.iter().filter(|task| is_over(task) && !is_kept(service, task)).cloned().partition(|t| is_worthless(t));
         gone.iter().for_each(|task| draft.remove_task(task));
-        // As in the reference, what is there now counts too.
+        // As in Docker Swarm, current tasks count towards the limit too.
         let present = slot.len() - gone.len() - history.len();
-        // The last task of a slot that nothing fills is the fact that says why.
+        // Keep the last task of an unfilled slot, since it records why the slot is not filled.
         let is_filled = wanted(slot).next().is_some();
         let kept = limit.map(|limit| limit.saturating_sub(present).max(usize::from(!is_filled)));
         let excess = kept.map_or(0, |kept| history.len().saturating_sub(kept));
@@ -52,7 +52,7 @@ fn tasks(draft: &mut Draft<'_>, service: Option<&Service>, id: &str) {
     }
 }
 
-/// Told to stop, and nothing of it can run.
+/// Whether the task is meant to stop and cannot be running.
 fn is_over(task: &Task) -> bool {
     let state = task.status.state;
     task.desired_state > TaskState::Complete && (state < TaskState::Assigned || state.is_terminal())
@@ -63,12 +63,12 @@ fn is_kept(service: Option<&Service>, task: &Task) -> bool {
     task.desired_state != TaskState::Remove && service.is_some_and(|service| is_result(service, task))
 }
 
-/// Not even worth a line in the history.
+/// Whether a stopped task is deleted immediately instead of being kept as history.
 fn is_worthless(task: &Task) -> bool {
     task.desired_state == TaskState::Remove || task.status.state < TaskState::Assigned
 }
 
-/// `None` keeps all.
+/// Returns how many tasks to keep per slot; `None` keeps all.
 fn history_limit(draft: &Draft<'_>, service: &Service) -> Option<usize> {
     let limit = draft.store.cluster().map_or(0, |cluster| cluster.spec.task_history_retention_limit);
     let limit = usize::try_from(limit).ok()?;
@@ -91,7 +91,7 @@ pub(super) fn networks(draft: &mut Draft<'_>) {
     }
 }
 
-/// Removes earlier content of secrets and configs that no service can be rolled back to.
+/// Removes previous versions of secrets and configs that no service can be rolled back to.
 pub(super) fn contents(draft: &mut Draft<'_>) {
     forgotten(&draft.store).into_iter().for_each(|key| draft.remove(key));
 }

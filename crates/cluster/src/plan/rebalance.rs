@@ -1,6 +1,5 @@
-//! Evens out where replicas run, after a node came back or joined: as few tasks as needed
-//! are moved, each started on its new node before the old one stops, and only to nodes
-//! that may have it.
+//! Rebalances replicas after a node has joined or returned. Moves as few tasks as needed, only to eligible nodes, and
+//! starts each on its new node before stopping the old one.
 
 use super::draft::Draft;
 use super::fit::{Filters, Loads, NodeLoad};
@@ -16,12 +15,12 @@ use skep_model::task::{Task, TaskState};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Moves of one request at most: all are one command, and each is two writes.
+/// Maximum number of moves per request. They form one command, with two writes each.
 const MOVES_MAX: usize = WRITES_PER_COMMAND_MAX / 2;
-/// Nodes with a load that differs by less are even.
+/// Minimum load difference between two nodes that counts as imbalance.
 const DIFFERENCE_MIN: u32 = 2;
 
-/// One task that is to run elsewhere.
+/// A planned move of one task to another node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Move {
     pub service: ServiceId,
@@ -36,14 +35,13 @@ pub struct Move {
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Rebalance {
     pub moves: Vec<Move>,
-    /// The moves' new tasks.
+    /// The writes that create the new tasks.
     pub writes: Vec<Write>,
     /// Services that are left as they are, and why.
     pub skipped: Vec<String>,
 }
 
-/// Plans the moves of one service, or of all (`None`), which also evens out the nodes'
-/// whole load.
+/// Plans moves for one service, or for all if `only` is `None`, in which case the nodes' total load is evened out too.
 pub fn rebalance(store: &Store, only: Option<&ServiceId>, now: Timestamp, ids: &mut dyn IdSource) -> Rebalance {
     let mut found = Rebalance::default();
     let mut loads = Loads::of(store);
@@ -79,8 +77,7 @@ pub fn rebalance(store: &Store, only: Option<&ServiceId>, now: Timestamp, ids: &
             to,
         });
     }
-    // A task must not be moved twice, nor when it has ended meanwhile: each is written as
-    // it is, at the version that was looked at.
+    // Write each old task unchanged as a version guard, so that it is not moved twice or after it has exited.
     let old = found.moves.iter().filter_map(|one| store.task(one.task.as_str()));
     let guards = old.map(|task| Write::put(Object::Task(Arc::clone(task))));
     found.writes = guards.chain(draft.finish().writes).collect();
@@ -94,27 +91,27 @@ fn start_there(draft: &mut Draft<'_>, service: &Service, old: &Task, to: &NodeId
     draft.put_task(task);
 }
 
-/// The nodes of each branch of one parent; a node without further labels is its own branch.
+/// The nodes in each child branch of one spread tree node. Below the last label, each node is its own branch.
 type Siblings<'a> = BTreeMap<(&'a [String], usize), Vec<usize>>;
 
-/// How a replicated service is spread at the moment.
+/// The current distribution of a replicated service's tasks across nodes.
 struct Share {
     service: Arc<Service>,
     filters: Filters,
-    /// Per node, as in [`Loads`].
+    /// Task count per node, indexed like [`Loads`].
     counts: Vec<u32>,
     suits: Vec<bool>,
     /// Each node's values of the spread labels.
     paths: Vec<Vec<String>>,
-    /// Node to its tasks that may be moved, the newest last.
+    /// Movable tasks by node index, newest last.
     movable: BTreeMap<usize, Vec<Arc<Task>>>,
 }
 
 impl Share {
-    /// `None` when there is nothing that could be moved.
+    /// Computes a service's distribution, or returns `None` if it has no movable tasks.
     ///
     /// # Errors
-    /// Why the service must not be touched now.
+    /// The reason why the service must not be rebalanced now.
     fn of(store: &Store, service: &Arc<Service>, loads: &Loads) -> Result<Option<Self>, String> {
         if !matches!(service.spec.mode, ServiceMode::Replicated { .. }) {
             return Ok(None);
@@ -124,7 +121,7 @@ impl Share {
         }
         let tasks: Vec<&Arc<Task>> =
             store.tasks_of_service(service.id.as_str()).filter(|task| task.is_wanted()).collect();
-        // Until the old one has its order to stop, the new one is not alone.
+        // A move is in progress until the old task has been told to stop.
         let is_wanted = |id: &TaskId| tasks.iter().any(|task| task.id == *id);
         let moves = |task: &&Arc<Task>| {
             task.beside.as_ref().is_some_and(|old| task.status.state < TaskState::Running || is_wanted(old))
@@ -155,12 +152,12 @@ impl Share {
         }))
     }
 
-    /// From which node to which one a task should go, looking at whole branches of the
-    /// spread labels first, at single nodes last.
+    /// Returns the source and target node of the next move, balancing spread label branches first and single nodes
+    /// last.
     fn uneven_pair(&self, loads: &Loads) -> Option<(usize, usize)> {
         let levels = self.service.spec.task.placement.spread.len();
         (0..=levels).find_map(|level| {
-            // Siblings are what has all labels before this level in common.
+            // Siblings share all labels above this level.
             let mut families: BTreeMap<&[String], Siblings<'_>> = BTreeMap::new();
             for (at, path) in self.paths.iter().enumerate() {
                 let own = if level < levels { (&path[..=level], 0) } else { (&path[..], at) };
@@ -204,7 +201,7 @@ impl Share {
         branches && self.counts[from] > self.counts[to]
     }
 
-    /// Takes a task from one node's account to the other's.
+    /// Removes a movable task from `from`, and updates the counts as if it ran on `to`.
     fn shift(&mut self, loads: &mut Loads, from: usize, to: usize) -> Option<Arc<Task>> {
         let tasks = self.movable.get_mut(&from)?;
         let task = tasks.pop();
@@ -219,14 +216,14 @@ impl Share {
     }
 }
 
-/// It runs as it should and nothing is about to change it.
+/// Whether the task is running with the current spec and is meant to keep running.
 fn is_movable(service: &Service, task: &Task) -> bool {
     task.status.state == TaskState::Running
         && task.desired_state == TaskState::Running
         && task.spec_version == service.spec_version
 }
 
-/// Moves single tasks from nodes that carry much to nodes that carry little.
+/// Moves single tasks from heavily loaded nodes to lightly loaded ones.
 fn even_out_nodes(shares: &mut [Share], loads: &mut Loads, chosen: &mut Vec<(usize, Arc<Task>, usize)>) {
     while chosen.len() < MOVES_MAX {
         let Some((number, from, to)) = next_of_all(shares, loads) else { return };

@@ -1,4 +1,4 @@
-//! Moves that even things out, and the words for what a service waits for.
+//! Tests of rebalancing, and of the explanations of what a service waits for.
 
 use super::{Rebalance, rebalance, why};
 use crate::testing::{World, spec};
@@ -24,7 +24,7 @@ fn even_out(world: &mut World, only: Option<&ServiceId>) -> Rebalance {
     found
 }
 
-/// All on the first node, since the other was away when they were made.
+/// Creates a service with all tasks on the first node, by draining the other meanwhile.
 fn lopsided(spec: ServiceSpec) -> (World, ServiceId) {
     let mut world = World::with_nodes(2);
     world.availability("n2", Availability::Drain);

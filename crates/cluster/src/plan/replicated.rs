@@ -1,4 +1,4 @@
-//! As many occupied slots as replicas are wanted.
+//! The orchestrator for replicated services, which keeps one occupied slot per replica.
 
 use super::draft::Draft;
 use super::homes;
@@ -22,7 +22,7 @@ pub(super) fn run(draft: &mut Draft<'_>, service: &Arc<Service>, replicas: u64) 
     forget_empty_slots(draft, &slots, &occupied, replicas);
 }
 
-/// A slot counts when a task is wanted in it, or when its work is finished.
+/// Returns the slot's number if it is occupied: it has an active task, is waiting for a retry, or has finished.
 fn occupied_number(draft: &mut Draft<'_>, service: &Service, key: &SlotKey, slot: &Slot) -> Option<u64> {
     let SlotKey::Number(number) = *key else { return None };
     if wanted(slot).next().is_some() {
@@ -65,15 +65,15 @@ fn scale_up(
     }
 }
 
-/// The task whose end a slot's next one has to respect: one still stopping, else the last.
+/// Returns the task that a slot's next task succeeds: one that is still stopping, or else the last.
 fn predecessor(slot: &Slot) -> Option<Arc<Task>> {
     let leaving = slot.iter().rev().find(|task| is_leaving(task));
     let last = slot.iter().rev().find(|task| task.desired_state != TaskState::Remove);
     leaving.or(last).cloned()
 }
 
-/// Empties slots that do not run first, then those on the nodes with most copies. Replicas with volumes are not
-/// interchangeable, so there the highest numbers go, whatever their state.
+/// Removes slots without a running task first, then those on the nodes with the most replicas. Replicas with volumes
+/// are not interchangeable, so for them the highest slot numbers are removed, whatever their state.
 fn scale_down(
     draft: &mut Draft<'_>,
     service: &Service,
@@ -94,7 +94,7 @@ fn scale_down(
         *copies.entry(node.clone()).or_default() += 1;
     }
     for _ in 0..surplus {
-        // Not running sorts highest; among equals the highest number goes.
+        // Slots that are not running sort highest; ties go to the highest number.
         let weight =
             |node: &Option<String>| node.as_ref().map_or(usize::MAX, |node| copies.get(node).copied().unwrap_or(0));
         let Some(number) = candidates.iter().max_by_key(|(number, node)| (weight(node), **number)).map(|(n, _)| *n)
@@ -113,7 +113,7 @@ fn scale_down(
     }
 }
 
-/// History of a number beyond the wanted ones, where nothing is or will be, is of no use.
+/// Removes the task history of unoccupied slots beyond the replica count.
 fn forget_empty_slots(draft: &mut Draft<'_>, slots: &BTreeMap<SlotKey, Slot>, occupied: &BTreeSet<u64>, replicas: u64) {
     let empty = |key: &SlotKey| matches!(key, SlotKey::Number(n) if *n > replicas && !occupied.contains(n));
     for (_, slot) in slots.iter().filter(|(key, _)| empty(key)) {

@@ -1,4 +1,4 @@
-//! Tasks that ended by themselves get a successor, and held tasks are let go.
+//! Replaces tasks that exited, according to the restart policy, and releases held tasks.
 
 use super::draft::Draft;
 use super::slots::{
@@ -14,7 +14,7 @@ use std::time::Duration;
 /// How long a new task waits for the one it replaces to stop.
 const OLD_TASK_WAIT: Duration = Duration::from_secs(60);
 
-/// Turns every ended task into history and fills its slot again if the policy says so.
+/// Turns every terminated task into history, and refills its slot if the restart policy allows.
 pub(super) fn run(draft: &mut Draft<'_>, service: &Arc<Service>) {
     let unhandled = |task: &Task| ended_unhandled(task) && !is_result(service, task);
     if !draft.store.tasks_of_service(service.id.as_str()).any(|task| unhandled(task)) {
@@ -23,7 +23,7 @@ pub(super) fn run(draft: &mut Draft<'_>, service: &Arc<Service>) {
     for (key, slot) in slots(&draft.store, service.id.as_str()) {
         let mut occupied = wanted(&slot).next().is_some() || slot.iter().any(|task| is_result(service, task));
         for task in slot.iter().filter(|task| unhandled(task)) {
-            // What belongs to an earlier run of a job is not repeated.
+            // Tasks from an earlier run of a job are not restarted.
             let repeats = !occupied && task.job_iteration == iteration(service);
             if repeats && is_held(draft, service, &key, task) {
                 continue;
@@ -38,7 +38,7 @@ fn ended_unhandled(task: &Task) -> bool {
     task.status.state.is_terminal() && task.desired_state <= TaskState::Complete
 }
 
-/// Whether a task that ended stays as it is until its slot may be tried again.
+/// Whether a terminated task is left as it is because its slot may not be retried yet.
 fn is_held(draft: &mut Draft<'_>, service: &Service, key: &SlotKey, ended: &Task) -> bool {
     let Vacancy::Held { until } = after(service, key, ended, draft.now) else { return false };
     draft.wake(until);
@@ -53,7 +53,7 @@ fn is_held(draft: &mut Draft<'_>, service: &Service, key: &SlotKey, ended: &Task
     true
 }
 
-/// Whether the slot has a new task now.
+/// Restarts a slot if the policy allows, and returns whether a new task was created.
 fn restart(draft: &mut Draft<'_>, service: &Arc<Service>, key: &SlotKey, ended: &Task) -> bool {
     let node = draft.store.node(ended.node_id.as_str());
     if service.spec.mode.is_per_node() && !node.is_some_and(|node| node_is_eligible(service, node)) {
@@ -74,14 +74,14 @@ fn restart(draft: &mut Draft<'_>, service: &Arc<Service>, key: &SlotKey, ended: 
     }
 }
 
-/// Lets held tasks run once their delay has passed and what they replace has stopped.
+/// Releases held tasks once their restart delay has passed and the tasks they replace have stopped.
 pub(super) fn release(draft: &mut Draft<'_>, service: &Service) {
     let held = |task: &&Arc<Task>| task.desired_state < TaskState::Running && task.is_wanted();
     if !draft.store.tasks_of_service(service.id.as_str()).any(|task| held(&task)) {
         return;
     }
     for (_, slot) in slots(&draft.store, service.id.as_str()) {
-        // The newest is the one to run; an older one still held is on its way out.
+        // Release only the newest; an older held task is being removed.
         let Some(task) = wanted(&slot).rev().find(held) else { continue };
         if task.replaces.is_some() && !is_alone(draft, &slot, task) {
             draft.waiting(|| format!("task {} waits until the one it replaces is told to stop", task.id));
@@ -104,8 +104,8 @@ pub(super) fn release(draft: &mut Draft<'_>, service: &Service) {
     }
 }
 
-/// Whether it is stored that nothing else is to run in the slot. What this plan decides
-/// may be dropped when a node writes at the same time, so the next one looks again.
+/// Whether the committed store has no other active task in the slot. Decisions of this plan do not count, since a
+/// concurrent write by a node may cause them to be dropped.
 fn is_alone(draft: &Draft<'_>, slot: &Slot, task: &Task) -> bool {
     task.created_index != 0
         && slot.iter().filter(|other| other.id != task.id).all(|other| {
@@ -114,7 +114,7 @@ fn is_alone(draft: &Draft<'_>, slot: &Slot, task: &Task) -> bool {
         })
 }
 
-/// `None` when a task need not wait any longer.
+/// Returns until when a task must be held, or `None` if it may start.
 fn held_until(draft: &Draft<'_>, slot: &Slot, task: &Task) -> Option<skep_model::Timestamp> {
     let now = draft.now;
     let delay = Some(task.start_not_before).filter(|at| *at > now);

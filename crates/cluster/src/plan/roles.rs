@@ -1,11 +1,11 @@
-//! Lets the role a node's certificate may say follow the role its spec asks for.
+//! Updates the role in each node's certificate to follow the role in its spec.
 
 use super::draft::Draft;
 use skep_model::node::Role;
 use std::collections::BTreeSet;
 
-/// A promotion holds at once: the node asks for a new certificate and joins Raft with it.
-/// A demotion holds once the node is out of Raft, for until then its vote is needed.
+/// Applies role changes. A promotion takes effect immediately: the node gets a new certificate and joins Raft with it.
+/// A demotion waits until the node has left Raft, since its vote is needed until then.
 pub(super) fn run(draft: &mut Draft<'_>, nodes: &BTreeSet<String>) {
     for id in nodes {
         if draft.store.node(id).is_none_or(|node| node.role == node.spec.role) {

@@ -1,4 +1,4 @@
-//! Where tasks go, and what they say when they cannot go anywhere.
+//! Tests of task placement and of the messages of unschedulable tasks.
 
 use crate::testing::{World, spec};
 use skep_model::container::{Mount, MountKind};

@@ -14,13 +14,13 @@ use std::collections::BTreeSet;
 #[derive(Debug, Default)]
 pub(super) struct Scope {
     pub(super) services: BTreeSet<String>,
-    /// Nodes that changed: may their tasks stay?
+    /// Nodes that changed, and whose tasks may have to be evicted.
     pub(super) nodes: BTreeSet<String>,
-    /// Nodes whose tasks changed: which networks do they use?
+    /// Nodes whose tasks changed, and whose load balancer addresses may have to be updated.
     pub(super) balancers: BTreeSet<String>,
-    /// Services that need nothing in this round.
+    /// Services that are converged and need no work in this round.
     pub(super) calm: BTreeSet<String>,
-    /// Services whose spec this plan has put back, or whose run it has begun; they wait for the next plan.
+    /// Services that this plan has rolled back or started a run of. They wait for the next plan.
     pub(super) postponed: BTreeSet<String>,
 }
 
@@ -36,7 +36,7 @@ impl Scope {
         scope
     }
 
-    /// Services and nodes, and the owners of tasks whose service or node is gone.
+    /// Includes all services and nodes, even removed ones that tasks still refer to.
     fn include_all(&mut self, store: &Store) {
         self.services.extend(store.services().map(|service| service.id.0.clone()));
         self.nodes.extend(store.nodes().map(|node| node.id.0.clone()));
@@ -63,17 +63,17 @@ impl Scope {
                     return;
                 }
                 self.balancers.insert(task.node_id.0.clone());
-                // Tasks of other services may be held until it has let go of a volume.
+                // Tasks of other services may be held until this task releases a volume.
                 if task.status.state.is_terminal() && has_named_volume(&task.spec) {
                     let others = store.tasks_of_node(task.node_id.as_str());
                     let held = others.filter(|other| other.desired_state < TaskState::Running);
                     self.services.extend(held.map(|other| other.service_id.0.clone()));
                 }
-                // Whom it is to relieve may need another successor.
+                // The task that this one should replace may need another successor.
                 if let Some(old) = task.beside.as_ref().and_then(|id| store.task(id.as_str())) {
                     self.nodes.insert(old.node_id.0.clone());
                 }
-                // Its order to leave may have been lost to a race with its own report.
+                // The write that evicts the task may have lost a race with its status report.
                 if !may_stay(store, task) {
                     self.nodes.insert(task.node_id.0.clone());
                 }
@@ -94,7 +94,7 @@ impl Scope {
                     service.spec.task.networks.iter().any(|network| network.target == key.id)
                 };
                 self.services.extend(store.services().filter(uses).map(|service| service.id.0.clone()));
-                // It changes with every address it gives; nodes that have theirs are not concerned.
+                // The network changes with every allocation; nodes that already have an address are unaffected.
                 if let Some(mesh) = store.ingress_network().filter(|network| network.id.as_str() == key.id) {
                     let without = store.nodes().filter(|node| !node.attachments.contains_key(&mesh.id));
                     self.nodes.extend(without.map(|node| node.id.0.clone()));
@@ -115,8 +115,8 @@ impl Scope {
     }
 }
 
-/// Whether a task is plainly in its place. With reservations it takes a look at all of
-/// its node's tasks to tell.
+/// Whether a task can obviously stay on its node. False if it has reservations, since those must be checked against all
+/// tasks of the node.
 fn may_stay(store: &Store, task: &Task) -> bool {
     let reserves = reserves(&task.spec.resources);
     let Some(node) = store.node(task.node_id.as_str()) else { return false };

@@ -1,4 +1,4 @@
-//! A service's tasks grouped by slot, and the one way in which a slot gets a new task.
+//! Groups a service's tasks by slot, and creates a slot's next task.
 
 use super::constraint;
 use super::draft::Draft;
@@ -19,7 +19,7 @@ pub(crate) enum SlotKey {
 }
 
 impl SlotKey {
-    /// Key of the service's restart facts.
+    /// Returns the slot's key in [`Service::restarts`].
     pub(crate) fn fact(&self) -> String {
         match self {
             Self::Number(number) => number.to_string(),
@@ -41,8 +41,8 @@ pub(crate) fn slots(store: &Store, service: &str) -> BTreeMap<SlotKey, Slot> {
     slots
 }
 
-/// Every task of a replicated service is as it is to be, one in each of `replicas` slots:
-/// at one look over the tasks there is nothing to restart, scale, update or let go.
+/// Whether a replicated service is converged: each of `replicas` slots has exactly one current task, so there is
+/// nothing to restart, scale, update or release.
 pub(crate) fn is_calm(store: &Store, service: &Service, replicas: u64) -> bool {
     let mut numbers: Vec<u64> = Vec::new();
     for task in store.tasks_of_service(service.id.as_str()) {
@@ -58,7 +58,7 @@ pub(crate) fn is_calm(store: &Store, service: &Service, replicas: u64) -> bool {
     numbers.len() == tasks && tasks as u64 == replicas
 }
 
-/// Sorts older tasks first; those of the plan being made are the newest.
+/// Returns a key that sorts tasks oldest first. Tasks created by the current plan sort last.
 pub(crate) fn age(task: &Task) -> (u64, &str) {
     (if task.created_index == 0 { u64::MAX } else { task.created_index }, task.id.as_str())
 }
@@ -67,44 +67,43 @@ pub(crate) fn slot_key(task: &Task) -> SlotKey {
     if task.slot == 0 { SlotKey::Node(task.node_id.0.clone()) } else { SlotKey::Number(task.slot) }
 }
 
-/// Neither ended nor meant to end.
+/// Iterates over the slot's active tasks, which have not terminated and are not meant to stop.
 pub(crate) fn wanted(slot: &[Arc<Task>]) -> impl DoubleEndedIterator<Item = &Arc<Task>> {
     slot.iter().filter(|task| task.is_wanted())
 }
 
-/// Told to stop, not stopped yet, and able to run at this moment.
+/// Whether the task is meant to stop but may still be running.
 pub(crate) fn is_leaving(task: &Task) -> bool {
     task.desired_state > TaskState::Complete && has_run(task)
 }
 
-/// Ended, but nobody told it to.
+/// Whether the task terminated on its own: COMPLETE, FAILED or REJECTED.
 pub(crate) fn ended_by_itself(task: &Task) -> bool {
     matches!(task.status.state, TaskState::Complete | TaskState::Failed | TaskState::Rejected)
 }
 
-/// Whether a slot without a wanted task is to be filled.
+/// Whether a slot without an active task should be filled.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Vacancy {
     Fill,
-    /// The last task failed while its own restart delay still ran: the next attempt is made
-    /// when that is over.
+    /// The last task failed during its own restart delay. The next attempt is made when that delay is over.
     Held {
         until: Timestamp,
     },
-    /// Its work is done or has failed often enough. With a window, attempts age and it
-    /// may be filled again then.
+    /// The slot has completed or used up its attempts. With a restart window, attempts expire and it may be filled
+    /// again at `until`.
     Finished {
         until: Option<Timestamp>,
     },
 }
 
-/// Judges a slot by the task that was there last.
+/// Decides from a slot's last task whether the slot should be filled.
 pub(crate) fn vacancy(service: &Service, key: &SlotKey, slot: &[Arc<Task>], now: Timestamp) -> Vacancy {
     let last = slot.iter().rev().find(|task| task.desired_state != TaskState::Remove);
     last.map_or(Vacancy::Fill, |last| after(service, key, last, now))
 }
 
-/// Whether a task that ended or was displaced gets a successor.
+/// Applies the restart policy to decide whether a terminated or evicted task gets a successor.
 pub(crate) fn after(service: &Service, key: &SlotKey, last: &Task, now: Timestamp) -> Vacancy {
     let done = Vacancy::Finished { until: None };
     let policy = &service.spec.task.restart;
@@ -112,8 +111,7 @@ pub(crate) fn after(service: &Service, key: &SlotKey, last: &Task, now: Timestam
         return Vacancy::Fill;
     }
     if !ended_by_itself(last) {
-        // A replica told to leave its node runs again elsewhere unless it must run once
-        // at most; a global one comes back with its node.
+        // An evicted replica runs again elsewhere unless it may run at most once. A global task returns with its node.
         let once = policy.condition == RestartCondition::None && matches!(key, SlotKey::Number(_));
         return if once { done } else { Vacancy::Fill };
     }
@@ -128,10 +126,11 @@ pub(crate) fn after(service: &Service, key: &SlotKey, last: &Task, now: Timestam
     }
 }
 
-/// When the slot of a task that failed may be tried again, if not now. A task is made, and
-/// prepared, while the restart delay before it runs. One that fails during that delay must not
-/// be replaced at once, or what cannot be prepared is tried as fast as the swarm can plan. What
-/// another spec failed at says nothing of the present one.
+/// Returns when the slot of a failed task may be retried, or `None` if it may be now.
+///
+/// A task is created and prepared during the restart delay that precedes it. If it fails during that delay it must not
+/// be replaced immediately, or a task that cannot be prepared would be retried in a tight loop. Failures of another
+/// spec version are ignored.
 pub(crate) fn retry_at(service: &Service, failed: &Task, now: Timestamp) -> Option<Timestamp> {
     let same_spec = failed.spec_version == service.spec_version;
     Some(failed.start_not_before).filter(|until| same_spec && *until > now)
@@ -158,11 +157,10 @@ fn in_window(at: Timestamp, service: &Service, now: Timestamp) -> bool {
     window.is_zero() || at.plus(window) > now
 }
 
-/// Restarts remembered per slot; more attempts than this are not counted, so a larger
-/// limit means none.
+/// Maximum number of restarts recorded per slot. A larger `max_attempts` is effectively unlimited.
 const RESTARTS_REMEMBERED_MAX: usize = 1024;
 
-/// Stores the fact that a slot's task was restarted.
+/// Records that a slot's task was restarted.
 pub(crate) fn record_restart(draft: &mut Draft<'_>, service: &Service, key: &SlotKey) {
     if service.spec.task.restart.max_attempts == 0 {
         return;
@@ -178,15 +176,15 @@ pub(crate) fn record_restart(draft: &mut Draft<'_>, service: &Service, key: &Slo
     });
 }
 
-/// Makes the next task of a slot. It is held at READY while the restart delay of a
-/// predecessor that ended by itself runs, or until one that still stops has stopped.
+/// Creates the next task of a slot. It is held at READY during the restart delay if its predecessor exited on its own,
+/// or until a stopping predecessor has stopped.
 pub(crate) fn fill(draft: &mut Draft<'_>, service: &Service, key: &SlotKey, predecessor: Option<&Task>) {
     let mut task = new_task(draft, service, key);
     match predecessor {
-        // What another spec failed at does not hold this one back.
+        // The failure of another spec version does not delay this one.
         Some(old) if ended_by_itself(old) && old.spec_version != service.spec_version => {}
         Some(old) if ended_by_itself(old) => hold_back(draft, service, &mut task, old),
-        // Even when its node is down: that the old one is to stop may fail to be stored.
+        // Wait even if the old task's node is down, since the write that stops the old task may be dropped.
         Some(old) if has_run(old) => {
             task.replaces = Some(old.id.clone());
             task.desired_state = TaskState::Ready;
@@ -197,8 +195,8 @@ pub(crate) fn fill(draft: &mut Draft<'_>, service: &Service, key: &SlotKey, pred
     draft.put_task(task);
 }
 
-/// Makes a task that runs in the slot of `old` and relieves it once it runs. After a
-/// failure the next attempt is held back like a restart.
+/// Creates a start-first replacement for `old`, which is stopped once the new task runs. After a failure, the next
+/// attempt is delayed like a restart.
 pub(crate) fn relieve(draft: &mut Draft<'_>, service: &Service, key: &SlotKey, old: &Task, slot: &[Arc<Task>]) {
     let before = |task: &&Arc<Task>| task.beside.as_ref() == Some(&old.id) && ended_by_itself(task);
     let failed = slot.iter().filter(before).max_by(|a, b| age(a).cmp(&age(b)));
@@ -216,8 +214,8 @@ pub(crate) fn relieve(draft: &mut Draft<'_>, service: &Service, key: &SlotKey, o
     draft.put_task(task);
 }
 
-/// Lets a task wait at READY until the restart delay after a failure has passed. It begins
-/// when that of the failed task is over.
+/// Holds a task at READY for the restart delay after a failure. The delay starts no earlier than the end of the failed
+/// task's own delay.
 pub(crate) fn hold_back(draft: &Draft<'_>, service: &Service, task: &mut Task, failed: &Task) {
     let begin = failed.ended_at.max(failed.meta.created_at).max(failed.start_not_before);
     task.start_not_before = begin.plus(service.spec.task.restart.delay);
@@ -226,12 +224,12 @@ pub(crate) fn hold_back(draft: &Draft<'_>, service: &Service, task: &mut Task, f
     }
 }
 
-/// Its node was told of it and has not said that it is over.
+/// Whether the task has been assigned to a node and has not terminated.
 fn has_run(task: &Task) -> bool {
     task.status.state >= TaskState::Assigned && !task.status.state.is_terminal()
 }
 
-/// A task whose container cannot be ruled out, on a node that will tell when it is gone.
+/// Whether the task may still have a container on a node that is not down, and so will report its exit.
 pub(crate) fn may_still_run(store: &Store, task: &Task) -> bool {
     has_run(task) && store.node(task.node_id.as_str()).is_some_and(|node| node.status.state != NodeState::Down)
 }
@@ -259,19 +257,19 @@ pub(crate) fn new_task(draft: &mut Draft<'_>, service: &Service, key: &SlotKey) 
     task
 }
 
-/// Whether a node is one that a task was made for, or that its service asks for by now: a
-/// constraint that was taken away binds nobody, and a new one takes effect at the update's pace.
+/// Whether a node satisfies the constraints of either the task or its service's current spec. A removed constraint thus
+/// stops applying immediately, and a new one takes effect as the update proceeds.
 pub(crate) fn placement_allows(store: &Store, task: &Task, node: &Node) -> bool {
     let present = || store.service(task.service_id.as_str()).map(|service| &service.spec.task.placement);
     constraint::matches(&task.spec.placement, node) || present().is_some_and(|now| constraint::matches(now, node))
 }
 
-/// Whether tasks may stay on a node at all.
+/// Whether existing tasks may stay on a node: it is neither down nor drained.
 pub(crate) fn node_keeps_tasks(node: &Node) -> bool {
     node.status.state != NodeState::Down && node.spec.availability != Availability::Drain
 }
 
-/// Whether a global service wants a task on a node.
+/// Whether a global service should have a task on a node.
 pub(crate) fn node_is_eligible(service: &Service, node: &Node) -> bool {
     let placement = &service.spec.task.placement;
     node_keeps_tasks(node)
@@ -280,8 +278,8 @@ pub(crate) fn node_is_eligible(service: &Service, node: &Node) -> bool {
         && constraint::platform_matches(&placement.platforms, node)
 }
 
-/// Whether a task is what its service now asks for. A change of placement alone leaves
-/// tasks in place on nodes that still match.
+/// Whether a task matches its service's current spec. If only the placement changed, tasks on nodes that still match
+/// count as current.
 pub fn is_current(store: &Store, service: &Service, task: &Task) -> bool {
     if task.spec_version == service.spec_version {
         return true;
@@ -306,24 +304,24 @@ pub fn is_current(store: &Store, service: &Service, task: &Task) -> bool {
     moved == service.spec.task
 }
 
-/// Whether a node may be given tasks now. One not heard of yet gets them when it reports.
+/// Whether new tasks may be assigned to a node. A node in unknown state gets none until it reports.
 pub(crate) fn takes_new_tasks(node: &Node) -> bool {
     node.spec.availability == Availability::Active
         && node.status.state == NodeState::Ready
         && !node.description.shutting_down
 }
 
-/// The state that a service's tasks are wanted in for good.
+/// Returns the final desired state of a service's tasks: COMPLETE for jobs, otherwise RUNNING.
 pub(crate) fn goal(service: &Service) -> TaskState {
     if service.spec.mode.is_job() { TaskState::Complete } else { TaskState::Running }
 }
 
-/// The present iteration of a job; `None` for other services.
+/// Returns a job's current iteration, or `None` for other services.
 pub(crate) fn iteration(service: &Service) -> Option<u64> {
     service.job_status.as_ref().map(|status| status.iteration)
 }
 
-/// A job's task that ended well: it says that its slot is done, and stays.
+/// Whether the task completed in the job's current iteration. Such a task is kept to mark its slot as done.
 pub(crate) fn is_result(service: &Service, task: &Task) -> bool {
     let present = service.spec.mode.is_job() && task.job_iteration == iteration(service);
     present && task.status.state == TaskState::Complete

@@ -1,4 +1,4 @@
-//! The planners together, through the eyes of a user and a node.
+//! Tests of all planners together, as seen by users and nodes.
 
 use crate::command::Write;
 use crate::testing::{World, spec};

@@ -1,6 +1,5 @@
-//! Rolling updates: tasks that are not what their service asks for are replaced, a few
-//! slots at a time. All progress is read off the tasks, so a new leader goes on where the
-//! last one stopped.
+//! Rolling updates, which replace outdated tasks a few slots at a time. All progress is derived from the tasks, so a
+//! new leader continues where the previous one stopped.
 
 use super::draft::Draft;
 use super::homes::{self, Relocation};
@@ -19,26 +18,26 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Where each slot of a service is in the update.
+/// The progress of an update across a service's slots.
 #[derive(Default)]
 struct Progress<'a> {
-    /// Still as before; to be replaced.
+    /// Slots whose tasks still have to be replaced.
     outdated: Vec<(&'a SlotKey, &'a Slot)>,
-    /// Being replaced, or replaced too short ago for the next one to begin.
+    /// Number of slots that are being replaced or are still within the update delay.
     busy: usize,
-    /// When a busy slot may become free by time alone.
+    /// When the update delay of a busy slot ends first.
     free_at: Option<Timestamp>,
-    /// A new task has run or ended in these.
+    /// Number of slots whose new task has started running or has exited.
     done: usize,
-    /// When the last of those did.
+    /// When the most recent slot became done.
     last_done: Timestamp,
     /// The first failed task of every slot with one.
     failed: Vec<&'a Task>,
-    /// New tasks that have not got far enough to tell.
+    /// Number of slots whose new task has neither started running nor failed yet.
     unsettled: usize,
 }
 
-/// An update or rollback is not over, or paused.
+/// Whether an update or rollback is in progress or paused.
 pub(super) fn is_under_way(service: &Service) -> bool {
     let state = service.update_status.as_ref().map(|status| status.state);
     !matches!(state, None | Some(UpdateState::Completed | UpdateState::RollbackCompleted))
@@ -70,22 +69,22 @@ fn config(service: &Service, state: Option<UpdateState>) -> UpdateConfig {
     config.clone().unwrap_or_default()
 }
 
-/// Start-first: once the new task of a slot runs, the old ones go.
+/// Completes start-first replacements: stops a slot's old tasks once its new task is running.
 fn finish_pairs(draft: &mut Draft<'_>, service: &Service, slots: &BTreeMap<SlotKey, Slot>) {
     for slot in slots.values() {
         stop_replaced(draft, slot);
         let (new, old): (Vec<_>, Vec<_>) = wanted(slot).partition(|task| is_current(&draft.store, service, task));
-        // Two current tasks are left over when a leader's write was lost: the newest stays.
+        // A lost write can leave two current tasks in a slot; keep the newest.
         let runs = |task: &&&Arc<Task>| task.status.state == TaskState::Running;
         let Some(keeper) = new.iter().rev().find(runs).or_else(|| new.last()).copied() else {
-            // A change came in the midst of the one before: of two outdated ones that run the newer stays.
+            // The spec changed again mid-update. Of two running outdated tasks, keep the newer.
             old.iter().rev().filter(runs).skip(1).for_each(|task| draft.desire(task.id.as_str(), TaskState::Shutdown));
             continue;
         };
         if keeper.status.state == TaskState::Running {
             old.iter().for_each(|task| draft.desire(task.id.as_str(), TaskState::Shutdown));
         }
-        // One that is to take over from the keeper may still get there.
+        // Spare a task that is meant to replace the one being kept.
         let heir = |task: &&&Arc<Task>| task.beside.as_ref() == Some(&keeper.id);
         for task in new.iter().filter(|task| task.id != keeper.id && !heir(task)) {
             draft.desire(task.id.as_str(), TaskState::Shutdown);
@@ -93,10 +92,10 @@ fn finish_pairs(draft: &mut Draft<'_>, service: &Service, slots: &BTreeMap<SlotK
     }
 }
 
-/// Stops the tasks that are being replaced, even if the write that said so was lost.
+/// Stops the tasks that are being replaced, in case the original write was lost.
 fn stop_replaced(draft: &mut Draft<'_>, slot: &Slot) {
     let replaced = wanted(slot).filter_map(|task| task.replaces.clone());
-    // Who was to be relieved may go, whatever both were made from.
+    // Stop a task once its replacement runs, regardless of their specs.
     let running = wanted(slot).filter(|task| task.status.state == TaskState::Running);
     let relieved = running.filter_map(|task| task.beside.clone());
     for old in replaced.chain(relieved).collect::<Vec<_>>() {
@@ -111,7 +110,7 @@ fn progress<'a>(
     config: &UpdateConfig,
 ) -> Progress<'a> {
     let mut progress = Progress::default();
-    // One that was paused and is begun again tries anew what had failed before.
+    // An update that is resumed after a pause retries what failed before.
     let began_at = service.update_status.as_ref().map_or(Timestamp::NEVER, |status| status.started_at);
     let is_past = |task: &Task| ended_by_itself(task) && task.ended_at < began_at;
     let is_old = |task: &Arc<Task>| task.spec_version != service.spec_version;
@@ -122,7 +121,7 @@ fn progress<'a>(
         }
         let outdated = takes_part(draft, service, key) && is_outdated(draft, service, key, slot);
         let replacing = current.iter().any(|task| task.is_wanted());
-        // Beside an old task, and in its place, every attempt counts as not settled until it runs.
+        // An attempt to replace an old task, start-first or stop-first, is unsettled until it runs.
         let was_old = |id: &TaskId| slot.iter().any(|other| other.id == *id && is_old(other));
         let takes_over = |task: &&Arc<Task>| {
             task.is_wanted() && !task.running_at.is_set() && task.replaces.as_ref().is_some_and(was_old)
@@ -139,8 +138,8 @@ fn progress<'a>(
                     progress.free_at = Some(progress.free_at.map_or(free_at, |other| other.min(free_at)));
                 }
             }
-            // Where nothing was replaced nothing is missing: no slot need wait for this one, nor the
-            // update for a node that it may never get.
+            // A task that replaces nothing does not block other slots, nor does the update wait for a node that it may
+            // never get.
             None if replacing => {
                 let replaced = slot.iter().any(|task| is_old(task) && task.desired_state != TaskState::Remove);
                 let has_node = current.iter().any(|task| task.status.state >= TaskState::Assigned);
@@ -156,15 +155,15 @@ fn progress<'a>(
     progress
 }
 
-/// A global service's task stays as it is on a node that gets nothing new, until it does again, and
-/// nothing comes back to one that the service must not use.
+/// Whether a slot takes part in the update. A global service's slot is skipped while its node is not active or not
+/// eligible.
 fn takes_part(draft: &Draft<'_>, service: &Service, key: &SlotKey) -> bool {
     let SlotKey::Node(id) = key else { return true };
     let node = draft.store.node(id);
     node.is_some_and(|node| node.spec.availability == Availability::Active && node_is_eligible(service, node))
 }
 
-/// Nothing current is wanted in the slot, and something else is, or was last.
+/// Whether a slot has an active task with an old spec, or has finished with an old spec.
 fn is_outdated(draft: &Draft<'_>, service: &Service, key: &SlotKey, slot: &Slot) -> bool {
     let mut present = wanted(slot).peekable();
     if present.peek().is_some() {
@@ -175,7 +174,7 @@ fn is_outdated(draft: &Draft<'_>, service: &Service, key: &SlotKey, slot: &Slot)
     finished && last.is_some_and(|last| last.spec_version != service.spec_version && *last.spec != service.spec.task)
 }
 
-/// When it was known whether the task works.
+/// Returns when the task started running or exited, or `None` if it has done neither.
 fn settled_at(task: &Task) -> Option<Timestamp> {
     if task.running_at.is_set() {
         return Some(task.running_at);
@@ -234,7 +233,7 @@ fn advance(draft: &mut Draft<'_>, service: &Arc<Service>, config: &UpdateConfig,
     }
 }
 
-/// Shows in the status of an update what it waits for, since no task does.
+/// Puts the reason why an update is waiting into its status, since no task shows it.
 fn note_obstacle(draft: &mut Draft<'_>, service: &Service, obstacle: Option<String>) {
     const WAITS: &str = "update waits: ";
     let Some(status) = &service.update_status else { return };
@@ -259,13 +258,13 @@ fn too_many_failed<'a>(config: &UpdateConfig, progress: &Progress<'a>) -> Option
         .filter(|_| ratio > config.max_failure_ratio)
 }
 
-/// Whether the update stops here.
+/// Applies the update's failure action, and returns whether the update stops.
 fn react(draft: &mut Draft<'_>, service: &Service, config: &UpdateConfig, failed: &Task) -> bool {
     let rolling_back = service.update_status.as_ref().is_some_and(|s| s.state == UpdateState::RollbackStarted);
     let cause = format!("due to failure or early termination of task {}", failed.id);
     match config.failure_action {
         FailureAction::Continue => false,
-        // A rollback never rolls back.
+        // A rollback is never rolled back.
         FailureAction::Rollback if !rolling_back && service.previous_spec.is_some() => {
             draft.done(|| format!("service {}: update rolled back {cause}", service.spec.name));
             draft.edit_service(service.id.as_str(), |service| {
@@ -297,7 +296,7 @@ fn replace(draft: &mut Draft<'_>, service: &Service, config: &UpdateConfig, key:
     if let (UpdateOrder::StartFirst, Some(running)) = (config.order, running) {
         let surplus = old.iter().filter(|task| task.id != running.id);
         surplus.for_each(|task| draft.desire(task.id.as_str(), TaskState::Shutdown));
-        // Two may run in a slot, never three: once it is stored that the others go.
+        // At most two tasks may run in a slot, so wait until the stop of the others is committed.
         let stored = slot.iter().filter_map(|task| draft.stored_task(task.id.as_str()));
         if stored.filter(|task| task.is_wanted()).count() == 1 {
             draft.rely_on(&running.id);
@@ -309,8 +308,7 @@ fn replace(draft: &mut Draft<'_>, service: &Service, config: &UpdateConfig, key:
     fill(draft, service, key, old.last().map(|task| &***task));
 }
 
-/// The old task stays until the new one runs. After a failure the next attempt is held
-/// back like a restart.
+/// Starts a new task while the old one keeps running. After a failure, the next attempt is delayed like a restart.
 fn start_beside(draft: &mut Draft<'_>, service: &Service, key: &SlotKey, slot: &Slot) {
     let mut task = new_task(draft, service, key);
     if let Some(failed) = failed_beside(service, slot) {
@@ -320,13 +318,13 @@ fn start_beside(draft: &mut Draft<'_>, service: &Service, key: &SlotKey, slot: &
     draft.put_task(task);
 }
 
-/// The last new task of a slot that failed while the old one stayed.
+/// Returns the slot's last new task that failed while the old one kept running.
 fn failed_beside<'a>(service: &Service, slot: &'a Slot) -> Option<&'a Task> {
     let failed = |task: &&Arc<Task>| task.spec_version == service.spec_version && ended_by_itself(task);
     slot.iter().rev().find(failed).map(Arc::as_ref)
 }
 
-/// All slots are new; the update is over when they stayed well for a while.
+/// Completes an update whose slots are all replaced, once the monitoring period has passed.
 fn complete(draft: &mut Draft<'_>, service: &Service, config: &UpdateConfig, last_done: Timestamp) {
     let over_at = if last_done.is_set() { last_done.plus(config.monitor.max(config.delay)) } else { draft.now };
     if over_at > draft.now {

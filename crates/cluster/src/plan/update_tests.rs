@@ -1,4 +1,4 @@
-//! Rolling updates that meet trouble.
+//! Tests of rolling updates that run into failures.
 
 use crate::testing::{World, spec};
 use skep_model::id::ServiceId;
@@ -14,12 +14,12 @@ fn state(world: &World, id: &ServiceId) -> UpdateState {
     world.store.service(id.as_str()).unwrap().update_status.as_ref().unwrap().state
 }
 
-/// How many tasks run from an image.
+/// Counts the running tasks with a given image.
 fn running(world: &World, id: &ServiceId, image: &str) -> usize {
     world.running(id).iter().filter(|task| task.spec.container.image == image).count()
 }
 
-/// Enough time for every delay.
+/// Lets enough time pass for every delay.
 fn wait(world: &mut World) {
     for _ in 0..8 {
         world.pass(6);

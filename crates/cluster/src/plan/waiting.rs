@@ -1,24 +1,24 @@
-//! Tasks that wait for addresses or a node, looked at once a round for all who serve them.
+//! Collects the tasks that wait for addresses or a node, once per round, for the allocator and the scheduler.
 
 use crate::store::Store;
 use skep_model::task::TaskState;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A task that is wanted and has no node yet.
+/// An active task that has not been assigned to a node yet.
 pub(super) struct Waiter {
     pub(super) spec_version: u64,
     pub(super) slot: u64,
     pub(super) id: String,
-    /// Only one node can take it.
+    /// Whether the task has a preassigned node.
     pub(super) has_node: bool,
-    /// It has its addresses.
+    /// Whether the task is PENDING, i.e. already has its addresses.
     pub(super) is_pending: bool,
 }
 
-/// By service.
+/// Waiting tasks by service id.
 pub(super) type Waiters = BTreeMap<String, Vec<Waiter>>;
 
-/// All waiters, and every service that owns a task without a node, wanted or not.
+/// Returns all waiting tasks, and the ids of all services with an unassigned task, active or not.
 pub(super) fn collect(store: &Store) -> (Waiters, BTreeSet<String>) {
     // Keys are borrowed while grouping: many tasks belong to few services.
     let mut found: BTreeMap<&str, Vec<Waiter>> = BTreeMap::new();

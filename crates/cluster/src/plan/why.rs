@@ -13,25 +13,25 @@ use skep_model::task::{Task, TaskState};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// The state of one task that is not where it should be.
+/// Why one task is not in its desired state.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TaskReason {
     pub task: Arc<str>,
-    /// `web.2`
+    /// The slot name, such as `web.2`.
     pub name: String,
     pub state: TaskState,
     pub desired_state: TaskState,
-    /// Its node's host name, else id; empty when it has none.
+    /// Host name or id of the task's node; empty if it has none.
     pub node: String,
-    /// The condition that it waits for, or why it ended.
+    /// What the task is waiting for, or why it exited.
     pub reason: String,
 }
 
-/// Everything that keeps a service from being as it should be.
+/// The reasons why a service has not converged, as shown by `service why`.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Why {
     pub service: String,
-    /// One line: how much runs.
+    /// One line stating how many tasks are running.
     pub summary: String,
     /// Likely causes: how the last attempts ended, what nodes lack.
     pub causes: Vec<String>,
@@ -40,7 +40,7 @@ pub struct Why {
     pub tasks: Vec<TaskReason>,
 }
 
-/// Ids for a plan that nobody will carry out.
+/// An id source for dry-run plans.
 struct Throwaway(u128);
 
 impl IdSource for Throwaway {
@@ -50,8 +50,7 @@ impl IdSource for Throwaway {
     }
 }
 
-/// Explains a service. Any manager can: it plans once more on its own copy and keeps only
-/// what the planners say.
+/// Explains why a service has not converged. Works on any manager, by doing a dry-run plan and keeping only its report.
 pub fn why(store: &Store, service: &Service, now: Timestamp) -> Why {
     let dirty = BTreeSet::from([Key::new(Kind::Service, service.id.as_str())]);
     let Plan { report, .. } = plan(store, &dirty, now, &mut Throwaway(0));
@@ -102,7 +101,7 @@ fn summary(service: &Service, tasks: &[&Arc<Task>]) -> String {
     text
 }
 
-/// A line for every slot that nothing will fill any more.
+/// Returns one line for every slot that is not being restarted.
 fn given_up(store: &Store, service: &Service, now: Timestamp) -> Vec<String> {
     let mut lines = Vec::new();
     for (key, slot) in slots(store, service.id.as_str()) {

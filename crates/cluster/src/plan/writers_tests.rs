@@ -1,4 +1,4 @@
-//! No task starts on a volume while a task that is on its way out still writes to it.
+//! Tests that no task starts on a volume while a stopping task still writes to it.
 
 use crate::command::{Object, Write};
 use crate::testing::World;

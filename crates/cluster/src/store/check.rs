@@ -1,5 +1,4 @@
-//! Invariants of every write, in release builds too: a planner's mistake is refused here instead of becoming replicated
-//! state.
+//! Invariant checks on every write, in release builds too, so that a planner bug is rejected instead of replicated.
 
 use super::index::{network_in_use_name, node_addresses, service_addresses, service_ports, task_addresses};
 use super::{Holder, Store};
@@ -63,7 +62,7 @@ impl Store {
         }
     }
 
-    /// A task goes only when nothing of it can still run, and nothing goes that a service uses.
+    /// Rejects removing a task that may still be running, or an object that a service uses.
     pub(super) fn check_remove(&self, old: &Object) -> Check {
         match old {
             Object::Task(task) => self.check_task_over(task),
@@ -87,8 +86,8 @@ impl Store {
         }
     }
 
-    /// A manager whose store is behind may sign with a root that is not to be trusted any more.
-    /// Such a certificate is refused here, before it leaves that manager.
+    /// Rejects a certificate issued by a root that no longer signs. A manager with a lagging store could issue one, and
+    /// this stops it before it is handed out.
     fn check_certificate(&self, old: Option<&Object>, new: &Node) -> Check {
         let before = if let Some(Object::Node(old)) = old { old.certificate.issuer.as_str() } else { "" };
         let issuer = new.certificate.issuer.as_str();
@@ -97,8 +96,8 @@ impl Store {
         unless(stale, || "the certificate is of a root that does not sign any more".into())
     }
 
-    /// Users check this before they ask, but two may ask at the same time. A rollback goes
-    /// back to what was, even if parts of it are gone by now: its tasks wait and say so.
+    /// Checks that the networks, secrets and configs of a service exist. Edits check this too, but can race. Rollbacks
+    /// are exempt: if something is gone, their tasks wait and report it.
     fn check_references(&self, old: Option<&Service>, new: &Service) -> Check {
         let status = new.update_status.as_ref().map(|status| status.state);
         let same = old.is_some_and(|old| old.spec.task == new.spec.task);
@@ -152,7 +151,7 @@ impl Store {
     }
 }
 
-/// A task never changes what it is, and only ever moves on.
+/// Checks that a task's node, spec and addresses never change, and that its states only advance.
 fn check_task_change(old: &Task, new: &Task) -> Check {
     let id = &old.id;
     let moved = !old.node_id.is_empty() && old.node_id != new.node_id;

@@ -1,20 +1,19 @@
-//! Ids as keys of ordered maps.
+//! An inline id type for use as a key in ordered maps.
 
-/// Ids of swarm objects have 25 characters.
+/// Number of bytes stored inline, enough for the 25 characters of a swarm id.
 const HEAD_BYTES: usize = START_BYTES + MIDDLE_BYTES;
 const START_BYTES: usize = 8;
 const MIDDLE_BYTES: usize = 19;
 
-/// An id that is compared where it lies: following a pointer for every comparison is what
-/// look-ups among a million tasks would spend their time on. Ordered as the text is.
+/// An id stored inline, because pointer chasing would dominate lookups among a million tasks. Sorts like the id's text.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Id {
-    /// The first bytes as a big-endian number, which nearly always decides. Zero padded.
+    /// The first bytes as a zero-padded big-endian number, which decides nearly all comparisons.
     start: u64,
     middle: [u8; MIDDLE_BYTES],
     /// The rest of an id that is longer than the head.
     tail: Option<Box<[u8]>>,
-    /// Bytes in the head, since an id may end in zeros.
+    /// Number of bytes in the head, needed because an id may end in zero bytes.
     len: u8,
 }
 
@@ -29,7 +28,7 @@ impl Id {
         Self { start: u64::from_be_bytes(start), middle, tail: (!tail.is_empty()).then(|| tail.into()), len }
     }
 
-    /// The first two bytes, by which tables are split.
+    /// Returns the first two bytes, which select a table's bucket.
     pub(super) fn prefix(&self) -> [u8; 2] {
         let [first, second, ..] = self.start.to_be_bytes();
         [first, second]

@@ -16,11 +16,11 @@ use std::sync::Arc;
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Holder {
     Task(Arc<str>),
-    /// As virtual address.
+    /// A service, which uses the address as its VIP.
     Service(Arc<str>),
-    /// As its balancer's address.
+    /// A node, which uses the address for its load balancer.
     Node(Arc<str>),
-    /// A container that belongs to no task.
+    /// A standalone container.
     Container {
         node: Arc<str>,
         attachment: Arc<str>,
@@ -44,23 +44,23 @@ type Addresses = Arc<BTreeMap<Arc<str>, Arc<BTreeMap<IpAddr, Holder>>>>;
 /// All indices. Every part is shared between clones and copied on write.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(super) struct Indices {
-    /// Service id to its tasks.
+    /// Task ids by service id.
     pub(super) tasks_of_service: Group,
-    /// Node id to the tasks assigned to it; the empty id has those not assigned yet.
+    /// Task ids by node id. Unassigned tasks are under the empty id.
     pub(super) tasks_of_node: Group,
-    /// Name to the records of volumes that have it.
+    /// Volume record ids by volume name.
     pub(super) volumes_named: Group,
-    /// Node id to the records whose current copy is there.
+    /// Volume record ids by the node that has the current copy.
     pub(super) volumes_of_node: Group,
-    /// Nodes that take part in Raft.
+    /// Ids of the nodes that are Raft members.
     pub(super) managers: Arc<BTreeSet<Arc<str>>>,
-    /// Digest of a node's public key to its id.
+    /// Node ids by public key digest.
     pub(super) node_keys: Names,
     pub(super) service_names: Names,
     pub(super) network_names: Names,
     pub(super) secret_names: Names,
     pub(super) config_names: Names,
-    /// Network id to the addresses in use on it.
+    /// The addresses in use and their holders, by network id.
     pub(super) addresses: Addresses,
     pub(super) vnis: Arc<BTreeMap<u32, Arc<str>>>,
     /// Published ingress ports.
@@ -68,7 +68,7 @@ pub(super) struct Indices {
 }
 
 impl Indices {
-    /// Replaces what is derived from `old` by what is derived from `new`.
+    /// Replaces the index entries of `old` with those of `new`.
     pub(super) fn change(&mut self, old: Option<&Object>, new: Option<&Object>) {
         match (old, new) {
             (Some(Object::Task(old)), Some(Object::Task(new))) => self.change_task(Some(old), Some(new)),
@@ -81,7 +81,8 @@ impl Indices {
         }
     }
 
-    /// Tasks change most often and rarely in what is indexed, so only differences are touched.
+    /// Updates the indices for a task. Only differences are touched, since tasks change often but rarely in indexed
+    /// fields.
     pub(super) fn change_task(&mut self, old: Option<&Task>, new: Option<&Task>) {
         let Some(any) = old.or(new) else { return };
         let id = Id::of(any.id.as_str());
@@ -97,13 +98,13 @@ impl Indices {
         }
     }
 
-    /// A task was given its node.
+    /// Updates the indices after a task was assigned to a node.
     pub(super) fn assign_task(&mut self, task: &Task) {
         let (id, node) = (Id::of(task.id.as_str()), Id::of(node_key(task)));
         change_group(&mut self.tasks_of_node, &id, Some(Id::of("")), Some(node));
     }
 
-    /// A task that held `before` has other addresses now.
+    /// Updates the indices after a task's addresses changed from `before`.
     pub(super) fn readdress_task(&mut self, task: &Task, before: &[(String, IpAddr)]) {
         self.release(before);
         self.hold(&task_addresses(task), &Holder::Task(task.id.as_str().into()));
@@ -197,7 +198,7 @@ impl Indices {
     }
 }
 
-/// An ended task holds no address: its process, and so its leg, is known to be gone.
+/// Returns the addresses that a task holds. A terminated task holds none, since its endpoints are known to be gone.
 pub(super) fn task_addresses(task: &Task) -> Vec<(String, IpAddr)> {
     if task.status.state.is_terminal() {
         return Vec::new();
@@ -210,7 +211,7 @@ pub(super) fn service_addresses(service: &Service) -> Vec<(String, IpAddr)> {
     service.endpoint.virtual_ips.iter().map(|vip| (vip.network.0.clone(), vip.address.addr())).collect()
 }
 
-/// The addresses of a node's balancers, and those of each container that belongs to no task.
+/// Returns a node's load balancer addresses, and the addresses of each of its standalone containers.
 pub(super) fn node_addresses(node: &Node) -> impl Iterator<Item = (Holder, Vec<(String, IpAddr)>)> {
     let id: Arc<str> = node.id.as_str().into();
     let attachments = node.attachments.iter().chain(&node.attachments_ipv6);
@@ -231,7 +232,8 @@ pub(super) fn service_ports(service: &Service) -> Vec<(Protocol, u16)> {
         .collect()
 }
 
-/// A global service's task has its node from the start, but is that node's only once assigned.
+/// Returns the node id under which a task is indexed. Empty until the task is assigned, even if its node is
+/// preassigned.
 pub(super) fn node_key(task: &Task) -> &str {
     if task.status.state < TaskState::Assigned { "" } else { task.node_id.as_str() }
 }
@@ -267,7 +269,7 @@ pub(super) fn network_claims(network: &ClusterNetwork) -> Option<u32> {
     (network.vni != 0).then_some(network.vni)
 }
 
-/// Whether `network` is what `name` refers to while it is not being removed.
+/// Returns the name that a network occupies, or `None` if it is being removed.
 pub(super) fn network_in_use_name(network: &ClusterNetwork) -> Option<&str> {
     (!network.pending_delete).then_some(network.spec.name.as_str())
 }

@@ -32,7 +32,7 @@ use std::sync::Arc;
 use tables::Tables;
 use wishes::Wishes;
 
-/// The reason that a command changed nothing. Snapshots hold it, so a new reason is an `Invariant`.
+/// Why a command was rejected. This is stored in snapshots, so new reasons must use `Invariant`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum Rejection {
     #[error("update out of sequence")]
@@ -49,9 +49,9 @@ pub enum Rejection {
 pub struct Applied {
     /// Keys that changed, in order; removed ones included.
     pub changed: Vec<Key>,
-    /// Writes of an independent command that were dropped. Plan them again.
+    /// Keys of an independent command's dropped writes, which must be planned again.
     pub dropped: Vec<Key>,
-    /// The id was seen before: nothing was done now.
+    /// Whether the command had already been applied, so that nothing was done.
     pub duplicate: bool,
 }
 
@@ -66,10 +66,11 @@ pub struct Store {
 }
 
 impl Store {
-    /// The only mutation. `index` is the Raft index, which becomes the version of what is put.
+    /// Applies a committed command; the only way the replicated state changes. The Raft `index` becomes the version of
+    /// the written objects.
     ///
     /// # Errors
-    /// The first write of a dependent command that cannot be done; nothing is changed then.
+    /// A write of a non-independent command is invalid. Nothing is changed then.
     pub fn apply(&mut self, index: u64, command: &Command) -> Result<Applied, Rejection> {
         if index <= self.index {
             return Ok(Applied { duplicate: true, ..Applied::default() });
@@ -87,8 +88,8 @@ impl Store {
 
     fn apply_each(&mut self, command: &Command) -> Applied {
         let mut applied = Applied::default();
-        // Tasks are made because others of their service were told to end: if one of those words
-        // was overtaken, nothing new comes beside it before the service is planned again.
+        // New tasks are created because others of their service were stopped. If such a write is dropped, also drop
+        // that service's new tasks until it is planned again.
         let mut overtaken = BTreeSet::new();
         for write in &command.writes {
             let task = match write {
@@ -108,7 +109,7 @@ impl Store {
     }
 
     fn apply_together(&mut self, command: &Command) -> Result<Applied, Rejection> {
-        // One that fails leaves everything as it was; of several the first may be done by then.
+        // A single failed write changes nothing. Several writes need a copy to stay atomic.
         if let [only] = command.writes.as_slice() {
             self.apply_write(only, command.at)?;
         } else {
@@ -122,7 +123,7 @@ impl Store {
         Ok(Applied { changed, ..Applied::default() })
     }
 
-    /// Checks, then changes; a failed check leaves everything as it was.
+    /// Validates and applies one write. A rejected write changes nothing.
     fn apply_write(&mut self, write: &Write, at: Timestamp) -> Result<(), Rejection> {
         let key = write.key();
         let old = self.get(&key);
@@ -149,7 +150,7 @@ impl Store {
         Ok(())
     }
 
-    /// Whether a write is acceptable; it is done then. For a planner's trial.
+    /// Tries to apply a write to a planner's copy, and returns whether it was accepted.
     pub(crate) fn takes(&mut self, write: &Write, at: Timestamp) -> bool {
         self.apply_write(write, at).is_ok()
     }
@@ -175,7 +176,7 @@ impl Store {
         self.tables.insert(new);
     }
 
-    /// Shares a decoded task's spec and labels with its former version or a sibling, where they are equal.
+    /// Shares a decoded task's spec and labels with its previous version or a sibling task, if they are equal.
     fn share_parts(&self, task: &mut Task) {
         let before = self.task(task.id.as_str());
         let Some(known) = before.or_else(|| self.tasks_of_service(task.service_id.as_str()).next()) else { return };
@@ -198,13 +199,13 @@ impl Store {
         self.index
     }
 
-    /// Goes on at a later index, as if nothing had happened until then.
+    /// Advances the store's index without changing any object.
     pub fn skip_to(&mut self, index: u64) {
         self.index = self.index.max(index);
     }
 
-    /// Whether no user has changed a node or a service since it had the version `seen`. What managers
-    /// wrote into it meanwhile does not count. `false` when that is not known any more.
+    /// Whether no user has changed a node or service since version `seen`. Status writes by managers do not count.
+    /// Returns `false` if this is no longer known.
     pub(crate) fn is_wanted_since(&self, id: &str, seen: u64) -> bool {
         self.wishes.unchanged_since(id, seen)
     }
@@ -228,17 +229,17 @@ impl Store {
         self.tables.nodes.get(id)
     }
 
-    /// In the order of ids, as all lists here.
+    /// Iterates over all nodes in id order, like all of the store's iterators.
     pub fn nodes(&self) -> impl Iterator<Item = &Arc<Node>> {
         self.tables.nodes.values()
     }
 
-    /// A node that was certified for the public key with this digest.
+    /// Finds the node whose certificate has the public key with this digest.
     pub fn node_by_key(&self, digest: &str) -> Option<&Arc<Node>> {
         self.node(self.indices.node_keys.get(digest)?)
     }
 
-    /// Nodes that take part in Raft.
+    /// Iterates over the nodes that are Raft members.
     pub fn managers(&self) -> impl Iterator<Item = &Arc<Node>> {
         self.indices.managers.iter().filter_map(|id| self.node(id))
     }
@@ -247,7 +248,7 @@ impl Store {
         self.tables.services.get(id)
     }
 
-    /// Includes those being removed (`pending_delete`), which users should not be shown.
+    /// Iterates over all services, including those being removed (`pending_delete`), which users should not see.
     pub fn services(&self) -> impl Iterator<Item = &Arc<Service>> {
         self.tables.services.values()
     }
@@ -274,12 +275,12 @@ impl Store {
         ids.into_iter().flat_map(|ids| ids.iter()).filter_map(|id| self.tables.tasks.find(id))
     }
 
-    /// How many tasks a service has, ended ones included.
+    /// Counts a service's tasks, including terminated ones.
     pub(crate) fn task_count_of_service(&self, service: &str) -> usize {
         self.indices.tasks_of_service.get(service).map_or(0, |ids| ids.len())
     }
 
-    /// Tasks that were assigned to the node, ended ones included.
+    /// Iterates over the tasks assigned to a node, including terminated ones.
     pub fn tasks_of_node(&self, node: &str) -> impl Iterator<Item = &Arc<Task>> {
         let ids = self.indices.tasks_of_node.get(node);
         ids.into_iter().flat_map(|ids| ids.iter()).filter_map(|id| self.tables.tasks.find(id))
@@ -294,7 +295,7 @@ impl Store {
         self.tables.networks.get(id)
     }
 
-    /// Includes those being removed (`pending_delete`), which users should not be shown.
+    /// Iterates over all networks, including those being removed (`pending_delete`), which users should not see.
     pub fn networks(&self) -> impl Iterator<Item = &Arc<ClusterNetwork>> {
         self.tables.networks.values()
     }
@@ -350,7 +351,8 @@ impl Store {
         self.volumes_in(self.indices.volumes_of_node.get(node))
     }
 
-    /// Lists the records of one name on one node. Either a name or a node can have thousands.
+    /// Lists the volume records with a given name on a given node. Intersects the indices, since either can have
+    /// thousands of entries.
     pub(crate) fn volumes_at(&self, node: &str, name: &str) -> impl Iterator<Item = &Arc<Volume>> + use<'_> {
         let groups = self.indices.volumes_of_node.get(node).zip(self.indices.volumes_named.get(name));
         let ids = groups.into_iter().flat_map(|(of_node, named)| of_node.intersection(named));
@@ -361,12 +363,12 @@ impl Store {
         ids.into_iter().flat_map(|ids| ids.iter()).filter_map(|id| self.tables.volumes.find(id))
     }
 
-    /// Addresses in use on a network and by whom; `None` when there is none.
+    /// Returns the addresses in use on a network with their holders, or `None` if there are none.
     pub fn addresses(&self, network: &str) -> Option<&BTreeMap<IpAddr, Holder>> {
         self.indices.addresses.get(network).map(|used| &**used)
     }
 
-    /// A container of no task that has an address on a network, in words.
+    /// Describes a standalone container that has an address on the network, if there is one.
     pub(crate) fn container_on(&self, network: &str) -> Option<String> {
         let mut holders = self.addresses(network)?.values();
         holders.find(|holder| matches!(holder, Holder::Container { .. })).map(ToString::to_string)
@@ -377,7 +379,7 @@ impl Store {
         self.indices.ports.get(&(protocol, port)).map(|id| &**id)
     }
 
-    /// Services with a port of the mesh, those being removed included.
+    /// Returns the services that publish an ingress port, including those being removed.
     pub(crate) fn publishing_services(&self) -> Vec<&Arc<Service>> {
         let ids: BTreeSet<&Arc<str>> = self.indices.ports.values().collect();
         ids.into_iter().filter_map(|id| self.service(id)).collect()
@@ -388,7 +390,7 @@ impl Store {
         self.indices.vnis.get(&vni).map(|id| &**id)
     }
 
-    /// Names of services whose present or previous tasks may need `uses`, sorted.
+    /// Returns the sorted names of the services for which `uses` holds, except those being removed.
     pub(crate) fn services_where(&self, uses: impl Fn(&Service) -> bool) -> Vec<String> {
         let users = self.services().filter(|service| !service.pending_delete && uses(service));
         let names: BTreeSet<String> = users.map(|service| service.spec.name.clone()).collect();
@@ -396,13 +398,13 @@ impl Store {
     }
 }
 
-/// Overrules a check that has judged a default in the place of a newer version's variant: the managers that know
-/// the variant take the write.
+/// Converts a check's result. A failure is ignored if the object has a variant from a newer version: the check saw only
+/// a default, and managers that know the variant accept the write.
 fn verdict(check: Result<(), String>, object: &Object) -> Result<(), Rejection> {
     check.or_else(|reason| object.unknown_variant().map(drop).ok_or(Rejection::Invariant(reason)))
 }
 
-/// Sets what only the store knows: versions and the times at which it saw things happen.
+/// Sets the fields that the store owns: versions and timestamps.
 fn stamped(mut object: Object, old: Option<&Object>, index: u64, at: Timestamp) -> Object {
     let created_at = old.map_or(at, |old| old.meta().created_at);
     let meta = object.meta_mut();

@@ -1,22 +1,21 @@
-//! Names and the ids that have them. Names are often alike in their beginnings, so they are
-//! spread over the buckets of a table by a digest.
+//! An index from names to ids. Names often share a prefix, so they are spread across the table's buckets by a hash.
 
 use super::id::Id;
 use super::table::Table;
 use skep_model::hash::fnv1a;
 use std::sync::Arc;
 
-/// Cheap to clone and cheap to change after a clone, like the tables.
+/// A name-to-id map that, like the tables, is cheap to clone and to modify after cloning.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(super) struct Names(Table<str>);
 
 impl Names {
-    /// Id of who has a name.
+    /// Returns the id that has `name`.
     pub(super) fn get(&self, name: &str) -> Option<&str> {
         self.0.get(&key(name)).map(|id| &**id)
     }
 
-    /// Gives a name to `id`, or takes it away if it has it.
+    /// Maps `name` to `id` if `add` is set; otherwise removes the mapping if it points to `id`.
     pub(super) fn set(&mut self, name: &str, id: &Arc<str>, add: bool) {
         let key = key(name);
         if add {
@@ -27,7 +26,7 @@ impl Names {
     }
 }
 
-/// Two characters of a digest (FNV-1a), by which the table is split, and the name.
+/// Returns the table key: two hex digits of the name's FNV-1a hash, which select the bucket, followed by the name.
 fn key(name: &str) -> String {
     let digest = fnv1a(name);
     // Each character changes the lowest bits; those in the middle hardly differ for short names.

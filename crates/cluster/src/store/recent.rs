@@ -1,20 +1,20 @@
-//! Ids of the last commands and what came of them, so that a command whose answer was
-//! lost can be proposed again without being done twice.
+//! Ids and outcomes of recent commands, so that a command whose response was lost can be proposed again without being
+//! applied twice.
 
 use super::Rejection;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-/// A proposer gives up long before this many other commands pass.
+/// Number of commands remembered. A proposer gives up long before this many others are applied.
 const RECENT_COMMANDS_MAX: usize = 1024;
 
-/// Shared between clones.
+/// The outcomes of recent commands, shared between clones of the store.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(super) struct Recent(Arc<List>);
 
 #[derive(Debug, Clone, Default, PartialEq)]
 struct List {
-    /// Oldest first.
+    /// Command ids, oldest first.
     ids: VecDeque<Arc<str>>,
     outcomes: BTreeMap<Arc<str>, Option<Rejection>>,
 }
@@ -25,7 +25,7 @@ impl Recent {
         self.0.outcomes.get(id)
     }
 
-    /// Commands without an id are not remembered.
+    /// Records a command's outcome. Commands without an id are not recorded.
     pub(super) fn remember(&mut self, id: &str, outcome: Option<Rejection>) {
         if id.is_empty() {
             return;
@@ -41,7 +41,7 @@ impl Recent {
         }
     }
 
-    /// Oldest first, for the snapshot.
+    /// Iterates over the ids and outcomes, oldest first, for the snapshot.
     pub(super) fn entries(&self) -> impl Iterator<Item = (&str, &Option<Rejection>)> {
         self.0.ids.iter().filter_map(|id| Some((&**id, self.0.outcomes.get(id)?)))
     }

@@ -1,4 +1,4 @@
-//! The store as bytes. Indices are derived again on reading.
+//! Serialization of the store to snapshots. Indices are rebuilt on reading.
 
 use super::tables::Tables;
 use super::{Rejection, Store};
@@ -13,13 +13,13 @@ use std::sync::Arc;
 
 // Inline, so that the caller compiles the encoding: it has that code already, and this crate is built for speed.
 impl Store {
-    /// Equal on every manager at equal index.
+    /// Returns the SHA-256 of the snapshot, which is the same on every manager at the same index.
     #[inline]
     pub fn hash(&self) -> [u8; 32] {
         Sha256::digest(self.to_bytes()).into()
     }
 
-    /// Snapshot bytes. They hold the CA key and secrets: encrypt them at rest.
+    /// Serializes the store. The bytes contain the CA key and secrets, and must be encrypted at rest.
     #[inline]
     pub fn to_bytes(&self) -> Vec<u8> {
         rmp_serde::to_vec_named(self).expect("plain data always serialises to memory")
@@ -34,8 +34,8 @@ impl Store {
         from_bytes(bytes)
     }
 
-    /// Takes in an entry of a newer version's snapshot. One that lists no objects is a cache, like `recent`,
-    /// which this version could not keep up to date.
+    /// Restores an entry of a newer version's snapshot. An entry that is not a list of objects is a cache like
+    /// `recent`, and is dropped because this version could not keep it up to date.
     fn restore_unknown(&mut self, name: &str, value: &Raw) {
         let Some((kind, objects)) = name.strip_suffix('s').zip(value.parse::<Vec<UnknownObject>>()) else { return };
         for object in objects.into_iter().filter(|object| object.meta.version > 0) {

@@ -90,7 +90,7 @@ impl<T: ?Sized> Table<T> {
         object
     }
 
-    /// To be changed in place.
+    /// Returns an object for modification in place.
     pub(super) fn get_mut(&mut self, id: &str) -> Option<&mut Arc<T>> {
         self.find_mut(&Id::of(id))
     }
@@ -99,8 +99,8 @@ impl<T: ?Sized> Table<T> {
         self.bucket_with(id)?.get_mut(id)
     }
 
-    /// The bucket of an object, copied if a clone of the table has it too. A bucket that
-    /// does not have the object is not copied for it.
+    /// Returns an object's bucket for writing, copying it if it is shared with a clone. A bucket that does not contain
+    /// the object is never copied.
     fn bucket_with(&mut self, id: &Id) -> Option<&mut Bucket<T>> {
         let shared = Arc::strong_count(&self.buckets) > 1
             || self.buckets.get(&id.prefix()).is_some_and(|bucket| Arc::strong_count(bucket) > 1);

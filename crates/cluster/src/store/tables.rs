@@ -21,7 +21,8 @@ macro_rules! tables {
                 [$(Kind::$kind),*].into_iter().filter(|kind| self.is_written(*kind)).count()
             }
 
-            /// A swarm without records of volumes has the snapshot that earlier versions would write.
+            /// Whether a kind appears in snapshots. An empty volume table is omitted, so that the snapshot matches that
+            /// of earlier versions.
             fn is_written(&self, kind: Kind) -> bool {
                 kind != Kind::Volume || self.volumes.len() > 0
             }
@@ -56,7 +57,7 @@ macro_rules! tables {
                 all
             }
 
-            /// Writes a snapshot's entry for each known kind: a list, but the one cluster object by itself.
+            /// Writes one snapshot entry per known kind: a list of objects, or the single cluster object.
             pub(super) fn write<M: SerializeMap>(&self, map: &mut M) -> Result<(), M::Error> {
                 $(if const { matches!(Kind::$kind, Kind::Cluster) } {
                     map.serialize_entry(stringify!($name), &self.$table.values().next())?;

@@ -1,7 +1,7 @@
-//! Since when nodes and services are as their users want them.
+//! Tracks when users last changed each node and service.
 //!
-//! Managers write to these objects too: what a node reports, how an update goes on. A user who
-//! read an object before such a write and changes it after has missed nothing.
+//! Managers also write to these objects, such as node reports and update progress. Such writes must not cause a version
+//! conflict for a user's update.
 
 use super::id::Id;
 use super::table::Table;
@@ -9,8 +9,8 @@ use crate::command::Object;
 use skep_model::service::Service;
 use std::sync::Arc;
 
-/// Versions of the last changes by users, by node and service. Known as far back as this manager
-/// remembers: no part of the replicated state, and not compared with it.
+/// The version of the last user change, by node or service id. Local to this manager: not part of the replicated state,
+/// and ignored in comparisons.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Wishes(Table<u64>);
 
@@ -21,7 +21,7 @@ impl PartialEq for Wishes {
 }
 
 impl Wishes {
-    /// Notes what `new` changes in `old`.
+    /// Records the change from `old` to `new`.
     pub(super) fn note(&mut self, old: Option<&Object>, new: &Object) {
         let Some(id) = id_of(new) else { return };
         let unchanged_since = match old.filter(|old| same_wish(old, new)) {
@@ -39,7 +39,7 @@ impl Wishes {
         }
     }
 
-    /// Whether no user has changed the object since the version `seen`, for certain.
+    /// Whether it is certain that no user has changed the object since version `seen`.
     pub(super) fn unchanged_since(&self, id: &str, seen: u64) -> bool {
         self.0.get(id).is_some_and(|since| **since <= seen)
     }
@@ -57,7 +57,7 @@ fn id_of(object: &Object) -> Option<Id> {
 fn same_wish(old: &Object, new: &Object) -> bool {
     match (old, new) {
         (Object::Node(old), Object::Node(new)) => old.spec == new.spec,
-        // An update that changes nothing is one too: it runs a job again, and can be rolled back.
+        // An update that changes nothing still counts: it reruns a job, and can be rolled back.
         (Object::Service(old), Object::Service(new)) => {
             let by_user = |service: &Service| service.schedule.is_none();
             let runs =

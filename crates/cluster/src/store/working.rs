@@ -1,4 +1,4 @@
-//! A planner's working copy: changes without checks, versions or times.
+//! Unchecked mutations for a planner's working copy, which set no versions or timestamps.
 
 use super::id::Id;
 use super::index::{network_claims, node_addresses, node_key, service_addresses, service_ports, task_addresses};
@@ -15,14 +15,13 @@ impl Store {
         self.tables.tasks.insert(Id::of(task.id.as_str()), Arc::new(task));
     }
 
-    /// Changes a task where it is, copying it only when a snapshot shares it. What it is
-    /// (service and id) must stay.
+    /// Changes a task in place, copying it only if a snapshot shares it. Its id and service must not change.
     pub(crate) fn change_task_unchecked(&mut self, id: &str, change: impl FnOnce(&mut Task)) -> Option<&Task> {
         let task = Arc::make_mut(self.tables.tasks.get_mut(id)?);
         let unassigned = node_key(task).is_empty();
         let addresses = task_addresses(task);
         change(task);
-        // It never moves on from a node.
+        // A task never changes its node once assigned.
         if unassigned && !node_key(task).is_empty() {
             self.indices.assign_task(task);
         }
@@ -32,13 +31,12 @@ impl Store {
         Some(task)
     }
 
-    /// Takes a task out of the table, leaving the indices behind: the copy is used up.
+    /// Removes a task from the table without updating the indices. The working copy is unusable afterwards.
     pub(crate) fn take_task_unchecked(&mut self, id: &str) -> Option<Arc<Task>> {
         self.tables.tasks.take(id)
     }
 
-    /// Whether one of the writes wants an address, port or identifier that something else
-    /// holds, so that the order of writes matters.
+    /// Whether any write claims an address, port or VNI that another object holds, so that the order of writes matters.
     pub(crate) fn any_is_held(&self, writes: &[Write]) -> bool {
         writes.iter().any(|write| match write {
             Write::Put { object, .. } => self.is_held(object),

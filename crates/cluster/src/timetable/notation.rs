@@ -1,4 +1,4 @@
-//! The spellings of robfig/cron, which swarm-cronjob uses, and patterns that do not mean what they seem to.
+//! Support for the syntax of robfig/cron, which swarm-cronjob uses, and detection of misleading patterns.
 
 use skep_units::duration::parse_ns_with_days;
 
@@ -6,15 +6,15 @@ const SECOND_NS: i64 = 1_000_000_000;
 
 struct Field {
     name: &'static str,
-    /// Where a step from a single value ends.
+    /// The field's largest value, at which a step from a single value ends.
     last: u32,
-    /// Values in one cycle; a longer step never happens.
+    /// Number of values in one cycle. A larger step never takes effect.
     count: u32,
-    /// Its unit in `@every`, if it has a fixed length.
+    /// The field's unit in `@every`, if it has a fixed length.
     unit: Option<char>,
 }
 
-/// In the order of a pattern with seconds.
+/// The cron fields, in the order of a pattern with seconds.
 const FIELDS: [Field; 6] = [
     Field { name: "second", last: 59, count: 60, unit: Some('s') },
     Field { name: "minute", last: 59, count: 60, unit: Some('m') },
@@ -24,7 +24,7 @@ const FIELDS: [Field; 6] = [
     Field { name: "weekday", last: 6, count: 7, unit: Some('d') },
 ];
 
-/// Returns a pattern without quotes, `?`, steps from a single value, and days or weeks in `@every`.
+/// Rewrites robfig/cron syntax into plain cron: quotes, `?`, steps from a single value, and days or weeks in `@every`.
 pub(super) fn rewrite(pattern: &str) -> String {
     let (prefix, mut words) = split(pattern);
     if let Some(span) = span(&words) {
@@ -39,10 +39,10 @@ pub(super) fn rewrite(pattern: &str) -> String {
     prefix.into_iter().chain(words).collect::<Vec<_>>().join(" ")
 }
 
-/// Checks that a readable pattern does what it says.
+/// Checks that a parseable pattern does what it appears to do.
 ///
 /// # Errors
-/// The reason and the next step, for the user.
+/// The pattern is misleading. The message tells the user why and what to write instead.
 pub(super) fn check_meaning(pattern: &str) -> Result<(), String> {
     let (_, words) = split(pattern);
     if span(&words).and_then(|span| parse_ns_with_days(&span)).is_some_and(|ns| ns % SECOND_NS != 0) {
@@ -63,8 +63,8 @@ pub(super) fn check_meaning(pattern: &str) -> Result<(), String> {
     Ok(())
 }
 
-/// Splits a pattern into the prefix that names its zone and its other words. Quotes, which a list of labels in a
-/// compose file leaves in the value, mean nothing.
+/// Splits a pattern into its time zone prefix and its other words. Removes quotes, which a label list in a compose file
+/// leaves in the value.
 fn split(pattern: &str) -> (Option<String>, Vec<String>) {
     let unquoted = pattern.replace(['"', '\'', '\\'], "");
     let mut words = unquoted.split_whitespace().map(str::to_owned).peekable();

@@ -1,4 +1,4 @@
-//! Views of the volumes for the API and for the leader's upkeep.
+//! Volume listings for the API and for the leader's maintenance jobs.
 
 use super::{Presence, binds, holds, is_arriving, is_current, is_stale, live_users, move_of, presence, record_on};
 use crate::store::Store;
@@ -10,7 +10,7 @@ use skep_model::volume::{Volume, VolumeMove};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// The role of a copy of a volume.
+/// The status of one copy of a volume.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CopyStatus {
     /// Services use this copy.
@@ -21,11 +21,11 @@ pub enum CopyStatus {
     Unknown,
     /// No service has used a volume of that name.
     Unused,
-    /// A move is creating it.
+    /// A move is creating this copy.
     Arriving,
-    /// The current copy is gone from its node, or that node from the swarm.
+    /// The current copy is gone from its node, or that node has left the swarm.
     Missing,
-    /// The next task creates it.
+    /// The next task will create this copy.
     New,
 }
 
@@ -43,24 +43,24 @@ impl CopyStatus {
     }
 }
 
-/// A copy that a node has, or that a record expects in vain.
+/// A copy of a volume that exists on a node, or that a record expects but is absent.
 #[derive(Debug, Clone)]
 pub struct ListedCopy {
     pub name: String,
     pub status: CopyStatus,
     pub node_id: NodeId,
     pub hostname: String,
-    /// `None` if the node is not in the swarm.
+    /// The node's state, or `None` if it is not in the swarm.
     pub node_state: Option<NodeState>,
-    /// The record that names this copy.
+    /// The record that refers to this copy.
     pub record: Option<Arc<Volume>>,
-    /// Names of the existing services that use it.
+    /// Names of the existing services that use this copy.
     pub services: BTreeSet<String>,
     pub size_bytes: Option<u64>,
     pub moving: Option<VolumeMove>,
 }
 
-/// Lists the copies on all nodes, also those that are down, and the records whose copy is not there.
+/// Lists the copies on all nodes, including nodes that are down, and the records whose copy is absent.
 pub fn list(store: &Store) -> Vec<ListedCopy> {
     let mut listed = Vec::new();
     for node in store.nodes() {
@@ -126,7 +126,7 @@ fn service_names(store: &Store, record: &Volume) -> BTreeSet<String> {
     users.map(|(service, _)| service.spec.name.clone()).collect()
 }
 
-/// Whether a service has a slot, or had it when it was stopped, as opposed to one that was scaled away.
+/// Whether a service has a slot, or had it when it was stopped. False for slots removed by scaling down.
 fn is_in_service(store: &Store, service: &Service, slot: u64) -> bool {
     !binds(service)
         || service.homes.is_empty()
@@ -134,7 +134,7 @@ fn is_in_service(store: &Store, service: &Service, slot: u64) -> bool {
         || store.tasks_of_service(service.id.as_str()).any(|task| task.slot == slot && task.is_wanted())
 }
 
-/// The volumes of one slot, which are backed up at one instant.
+/// The volumes of one slot, which are backed up together at the same point in time.
 #[derive(Debug, Clone)]
 pub struct BackupUnit {
     /// `db.1`, or `agent.<node id>` for a slot that has no number.
@@ -182,14 +182,14 @@ fn backup_unit(store: &Store, service: &Service, slot: u64, mut volumes: Vec<Arc
     Some(BackupUnit { slot_name, node, volumes, problem })
 }
 
-/// A mark that a node must set on one of its copies.
+/// A stale mark that a node must set on or remove from one of its copies.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct StaleMark {
     pub node: NodeId,
     pub volume: String,
-    /// Identifies the copy.
+    /// Creation time, which identifies the copy.
     pub created: Timestamp,
-    /// Unset removes the mark.
+    /// The new value of the mark. An unset timestamp removes it.
     pub stale_since: Timestamp,
 }
 

@@ -1,8 +1,8 @@
-//! Relates services to the named volumes on nodes' own disks. Volumes of other drivers, or with options such as
-//! NFS, are in no node's report, and bind no task.
+//! Relates services to the named volumes on nodes' local disks. Volumes of other drivers, or with options such as NFS,
+//! are not reported by nodes and cause no volume affinity.
 //!
-//! Nodes report their copies of volumes. The swarm keeps a record ([`Volume`]) of each volume that a service has
-//! used, which says which copy is current. The planners in `plan::homes` place tasks by these records.
+//! Nodes report their copies of volumes. The swarm keeps a record ([`Volume`]) of each volume that a service has used,
+//! which says which copy is current. The planners in `plan::homes` place tasks by these records.
 
 mod listing;
 mod records;
@@ -36,13 +36,13 @@ pub fn of_task_on(task: &Task, node: &Node) -> BTreeSet<String> {
     names
 }
 
-/// Whether a node has a volume, and not only the copy that a move has left behind.
+/// Whether a node has a volume. A copy left behind by a move does not count.
 pub fn holds(node: &Node, volume: &str) -> bool {
     let has_left = |moving: &VolumeMove| moving.phase == MovePhase::Removing && moving.volumes.contains(volume);
     node.volumes.contains(volume) && !node.moves.iter().any(has_left)
 }
 
-/// Whether a service's tasks go where their volumes are.
+/// Whether a service has volume affinity, i.e. its tasks run on the node of their volumes.
 pub(crate) fn binds(service: &Service) -> bool {
     spec_binds(&service.spec)
 }
@@ -65,7 +65,7 @@ pub(crate) fn move_of<'a>(node: &'a Node, volumes: &BTreeSet<String>) -> Option<
     moves.min_by_key(|moving| moving.phase == MovePhase::Failed)
 }
 
-/// Whether a task must not run on `node`, because the rest of its volumes is being copied away from there.
+/// Whether a task must not run on `node` because its volumes are in the final phase of a move away from there.
 pub fn is_leaving(task: &Task, node: &Node) -> bool {
     !node.moves.is_empty()
         && move_of(node, &of_task_on(task, node)).is_some_and(|moving| moving.phase == MovePhase::Stopping)

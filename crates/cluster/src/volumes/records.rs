@@ -1,4 +1,4 @@
-//! Questions about the swarm's records of volumes, and the changes that edits and planners share.
+//! Queries on the swarm's volume records, and updates shared by edits and planners.
 
 use super::{binds, holds, of_task_on};
 use crate::store::Store;
@@ -10,23 +10,24 @@ use skep_model::volume_mounts::SlotMounts;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// Earlier copies that a record remembers. A copy is marked on its own node as soon as that node is up.
+/// Maximum number of superseded copies that a record remembers. A copy is also marked on its own node as soon as that
+/// node is up.
 const SUPERSEDED_MAX: usize = 16;
 
 /// The state of a volume's current copy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Presence {
-    /// The next task creates it empty.
+    /// The copy does not exist yet; the next task creates it empty.
     NotCreated,
     Present,
-    /// The node last reported it, and is down.
+    /// The node had the copy at its last report, and is down.
     NodeDown,
     NodeRemoved,
-    /// Its node does not have it any more, or has another volume of that name.
+    /// The node no longer has the copy, or has a different volume of that name.
     Missing,
-    /// It was stale and has been chosen again, but its node has not removed the mark yet.
+    /// The copy was stale and has been made current again, but its node has not removed the stale mark yet.
     Unmarking,
-    /// Its node says that another copy was chosen later than the record knows: the swarm was restored from a backup.
+    /// The node marked the copy stale later than the record chose it, which means the swarm was restored from a backup.
     Superseded,
 }
 
@@ -46,7 +47,7 @@ pub(crate) fn presence(store: &Store, record: &Volume) -> Presence {
     }
 }
 
-/// Whether `node` has the copy that a record names. A node before level 0.4 is believed by the name alone.
+/// Whether `node` has a record's current copy. For nodes before level 0.4, only the name is compared.
 pub(crate) fn is_current(record: &Volume, node: &Node) -> bool {
     let reported = node.copies.get(&record.name);
     record.node == node.id
@@ -84,8 +85,8 @@ pub(crate) fn live_users<'a>(store: &'a Store, record: &'a Volume) -> impl Itera
     slots.filter(|(service, slot)| SlotMounts::of_service(service, *slot).names().contains(&record.name))
 }
 
-/// Adds the volumes on `node` that form one unit with these, because a slot uses them together. The records say so
-/// also while the service is stopped, between the runs of a job, and after it was removed.
+/// Extends `volumes` with all volumes on `node` that must move with them because a slot uses them together. Based on
+/// the records, so it also covers stopped and removed services and jobs between runs.
 pub(crate) fn unit(store: &Store, node: &Node, mut volumes: BTreeSet<String>) -> BTreeSet<String> {
     let mut uses = uses_on(store, node);
     while let Some(at) = uses.iter().position(|used| !used.is_disjoint(&volumes)) {
@@ -131,7 +132,7 @@ pub(crate) fn choose_copy(record: &mut Volume, node: &Node, now: Timestamp) {
     note_report(record, node);
 }
 
-/// Takes over what the record's node has reported of the current copy.
+/// Updates a record from its node's report of the current copy.
 pub(crate) fn note_report(record: &mut Volume, node: &Node) {
     record.hostname.clone_from(&node.description.hostname);
     if !is_current(record, node) {

@@ -40,8 +40,8 @@ fn is_exclusive(spec: &ServiceSpec, has_single_writer: bool) -> bool {
     is_shared.map_or(has_single_writer, |is_shared| !is_shared)
 }
 
-/// Returns [`Service::has_single_writer`] for `spec` in the place of `before`. Only a service from before level 0.4
-/// that already lets its tasks overlap goes without it.
+/// Computes [`Service::has_single_writer`] for an update from `before` to `spec`. Of the services that write to a
+/// volume, only those from before level 0.4 whose tasks already overlap go without it.
 pub(crate) fn has_single_writer(store: &Store, spec: &ServiceSpec, before: Option<&Service>) -> bool {
     match before {
         Some(before) if before.has_single_writer => true,
@@ -63,7 +63,7 @@ fn overlapped_volume(spec: &ServiceSpec) -> Option<String> {
     written_volume(spec).filter(|_| starts_first)
 }
 
-/// Tells the user where two tasks of `spec` would write to one volume, and what is done about it.
+/// Returns warnings if two tasks of `spec` would write to the same volume, stating what is done about it.
 pub fn writer_warnings(store: &Store, spec: &ServiceSpec, before: Option<&Service>) -> Vec<String> {
     let mut warnings = order_warnings(store, spec, before);
     if before.is_none_or(|before| volume_of_replicas(&before.spec).is_none()) {

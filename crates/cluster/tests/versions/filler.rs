@@ -1,4 +1,4 @@
-//! Makes values with every field set, by posing as a deserializer.
+//! Creates values with every field set, by acting as a deserializer.
 
 use serde::de::value::{Error, MapDeserializer, SeqDeserializer};
 use serde::de::{
@@ -16,7 +16,7 @@ pub(crate) struct Filler {
 }
 
 impl Filler {
-    /// Returns as many values as it takes to have shown every variant.
+    /// Returns enough values to cover every variant.
     pub(crate) fn values<T: DeserializeOwned>(&self) -> Vec<T> {
         let mut values = Vec::new();
         while values.is_empty() || self.enums.borrow().values().any(|(uses, variants)| uses < variants) {

@@ -1,4 +1,5 @@
-//! Bytes of older and newer versions. `golden/LEVEL.msgpack` holds the samples as that level's own code wrote them.
+//! Tests compatibility with the encodings of older and newer versions. `golden/LEVEL.msgpack` holds the samples as that
+//! level's own code wrote them.
 #![allow(clippy::unwrap_used, reason = "a test's unwrap is its assertion")]
 
 mod filler;

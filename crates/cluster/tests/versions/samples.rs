@@ -26,7 +26,7 @@ macro_rules! with_types {
 }
 pub(crate) use with_types;
 
-/// Sends a value by way of MessagePack.
+/// Round-trips a value through MessagePack.
 pub(crate) fn sent<T: DeserializeOwned>(value: &impl Serialize) -> T {
     skep_model::stored::from_bytes(&rmp_serde::to_vec_named(value).unwrap()).unwrap()
 }

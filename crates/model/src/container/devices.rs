@@ -1,4 +1,4 @@
-//! Devices of the machine that a container may use, and how much.
+//! Host devices that a container may use, and block IO limits.
 
 use crate::stored::{Stored, Unknown};
 use serde::{Deserialize, Serialize};
@@ -15,7 +15,7 @@ pub enum RateKind {
     WriteOperations,
 }
 
-/// The most a container may do with one disk, a second.
+/// A per-second IO limit on one block device.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
 pub struct DeviceRate {
     pub kind: RateKind,
@@ -29,20 +29,20 @@ pub struct DeviceRate {
 pub struct DeviceMapping {
     pub path_on_host: String,
     pub path_in_container: String,
-    /// Any of `rwm`.
+    /// Device permissions: any combination of `r`, `w` and `m`.
     pub cgroup_permissions: String,
     pub unknown: Unknown,
 }
 
-/// Devices that a vendor's description, not a path, makes usable.
+/// A request for devices that are defined by a vendor's specification rather than by path.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
 pub struct DeviceRequest {
-    /// `cdi` for devices by their full names; else a vendor, or empty.
+    /// `cdi` for fully qualified device names; otherwise a vendor name or empty.
     pub driver: String,
-    /// -1 is all.
+    /// Number of devices; -1 means all.
     pub count: i64,
     pub device_ids: Vec<String>,
-    /// Any of these sets, `gpu` among them.
+    /// Alternative sets of required capabilities, such as `gpu`.
     pub capabilities: Vec<Vec<String>>,
     pub options: BTreeMap<String, String>,
     pub unknown: Unknown,

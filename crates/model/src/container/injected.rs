@@ -1,6 +1,6 @@
-//! Files that a container gets by value.
+//! Files injected into a container from memory.
 
-/// A file given to a container by value.
+/// A file injected into a container from memory.
 #[derive(Clone, PartialEq, Eq, Default)]
 pub struct InjectedFile {
     /// Absolute path inside the container.
@@ -9,7 +9,7 @@ pub struct InjectedFile {
     pub gid: u32,
     pub mode: u32,
     pub data: Vec<u8>,
-    /// Instead of the file there is an environment variable of this name.
+    /// If set, the data is passed in this environment variable instead of a file.
     pub variable: Option<String>,
 }
 

@@ -1,4 +1,4 @@
-//! Mounts of containers and services: as wished, and as they are.
+//! Mount specifications of containers and services, and the resulting mount points.
 
 use crate::stored::{Stored, Unknown};
 use serde::{Deserialize, Serialize};
@@ -17,7 +17,7 @@ pub enum MountKind {
 }
 
 impl MountKind {
-    /// Whether the source is a path of the machine.
+    /// Whether the mount source is a path on the host.
     #[must_use]
     pub fn has_path(self) -> bool {
         matches!(self, Self::Bind | Self::Volume)
@@ -38,13 +38,13 @@ pub struct Mount {
     pub volume_labels: BTreeMap<String, String>,
     pub volume_driver: String,
     pub volume_options: BTreeMap<String, String>,
-    /// A part of a volume or an image.
+    /// Subpath of the volume or image to mount.
     pub volume_subpath: String,
-    /// 0 is half of memory.
+    /// Size of the tmpfs; 0 means half of the host's memory.
     pub tmpfs_size_bytes: u64,
-    /// 0 is 1777.
+    /// File mode of the tmpfs; 0 means 1777.
     pub tmpfs_mode: u32,
-    /// More options of a tmpfs, as mount(8) takes them.
+    /// Additional tmpfs options in mount(8) syntax.
     #[stored(sparse)]
     pub tmpfs_options: Vec<String>,
     #[stored(sparse)]
@@ -52,37 +52,37 @@ pub struct Mount {
     pub unknown: Unknown,
 }
 
-/// Treatment of the mounts below a bind mount's source.
+/// How a bind mount treats submounts of its source.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, Stored)]
 #[serde(rename_all = "snake_case")]
 pub enum BindReach {
-    /// They come along, and are read-only if it is.
+    /// Submounts are included, and are read-only if the bind mount is.
     #[default]
     Whole,
-    /// They come along and stay writable.
+    /// Submounts are included and stay writable.
     WritableBelow,
-    /// They stay away.
+    /// Submounts are not included.
     Alone,
 }
 
-/// Stacked directories, shown as one; the steps of builds have them. Only for kernels that
-/// take layers one by one, and paths of at most 255 bytes.
+/// An overlayfs mount, used by build steps. Requires a kernel that accepts lower layers one at a time, and paths of at
+/// most 255 bytes.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
 pub struct OverlayPoint {
     /// Absolute path inside the container.
     pub target: String,
-    /// Topmost first; at least two unless it is writable.
+    /// Lower directories, topmost first. A read-only overlay needs at least two.
     pub lower: Vec<PathBuf>,
-    /// Where changes go, and an empty directory beside; `None` is read-only.
+    /// The upper directory and an empty work directory. `None` makes the overlay read-only.
     pub writable: Option<(PathBuf, PathBuf)>,
     pub unknown: Unknown,
 }
 
-/// A mount as it is, for `inspect`.
+/// A container's actual mount, as shown by `inspect`.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
 pub struct MountPoint {
     pub kind: MountKind,
-    /// Volume name, else empty.
+    /// Volume name; empty for other mount kinds.
     pub name: String,
     pub source: String,
     pub destination: String,
@@ -99,11 +99,11 @@ pub struct MountPoint {
     pub unknown: Unknown,
 }
 
-/// Files of an image that a container mounts.
+/// The image, or subpath of an image, that a container mounts.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
 pub struct ImagePart {
     pub id: String,
-    /// Below the image's root, with no links on the way; empty for all of it.
+    /// Symlink-free path relative to the image's root; empty for the whole image.
     pub path: PathBuf,
     pub unknown: Unknown,
 }

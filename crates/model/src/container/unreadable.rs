@@ -1,10 +1,10 @@
-//! Containers of which little is known.
+//! Containers whose stored record cannot be read.
 
-/// The fault of a container whose record cannot be read.
+/// Describes why a container's record cannot be read.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Unreadable {
-    /// The file, and what is wrong with it.
+    /// The file name and the error.
     pub reason: String,
-    /// Its mounts could be found out all the same; if not, it may use any volume.
+    /// Whether the container's mounts could still be recovered. If not, it may be using any volume.
     pub knows_mounts: bool,
 }

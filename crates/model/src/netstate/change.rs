@@ -1,7 +1,7 @@
-//! Differences between two network states of one node, so that telling a node of a new task
-//! costs what the task is, however much the node knows already.
+//! Deltas between two network states of one node, so that the cost of announcing a new task does not grow with the size
+//! of the state.
 //!
-//! Both states are in order ([`ClusterNetState::sort`]).
+//! Both states must be sorted ([`ClusterNetState::sort`]).
 
 use super::{Backend, ClusterNetState, DesiredIngress, DesiredService, IngressBackend, RemoteEndpoint};
 use crate::error::{Error, Result};
@@ -17,10 +17,10 @@ use std::net::IpAddr;
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ClusterNetChange {
-    /// Generation of the state that it changes.
+    /// Generation of the state that this delta applies to.
     pub applies_to: u64,
     pub results_in: u64,
-    /// All that is not in the lists below, whole, where any of it changed.
+    /// All fields not covered by the lists below, sent in full if any of them changed.
     pub frame: Option<ClusterNetState>,
     pub node_addresses: ListChange<IpAddr>,
     pub remotes: BTreeMap<NetworkId, ListChange<RemoteEndpoint>>,
@@ -28,7 +28,7 @@ pub struct ClusterNetChange {
     pub ingress: BalancedChange<DesiredIngress, IngressBackend>,
 }
 
-/// Members that go and members that come.
+/// The items removed from and added to a list.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(bound(deserialize = "T: DeserializeOwned"))]
 pub struct ListChange<T> {
@@ -38,26 +38,26 @@ pub struct ListChange<T> {
     pub new: Vec<T>,
 }
 
-/// Services or ports that go, and those that come or change with their backends.
+/// Removed services or ports, and added or changed ones with their backend changes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(bound(deserialize = "T: DeserializeOwned, B: DeserializeOwned"))]
 pub struct BalancedChange<T, B> {
-    /// Without their backends.
+    /// The removed items, without their backends.
     #[serde(deserialize_with = "known_items")]
     pub gone: Vec<T>,
     #[serde(deserialize_with = "known_items")]
     pub changed: Vec<(T, ListChange<B>)>,
 }
 
-/// Something that connections are led from to backends.
+/// A service or published port whose connections are load-balanced across backends.
 pub trait Balanced: Clone + PartialEq {
     type Backend: Ord + Clone;
 
-    /// Equal for the same thing in two states; the order of the lists.
+    /// Compares by identity, so the same item in two states compares equal. Defines the sort order of the lists.
     fn order(&self, other: &Self) -> Ordering;
     fn backends(&self) -> &[Self::Backend];
     fn backends_mut(&mut self) -> &mut Vec<Self::Backend>;
-    /// All but the backends.
+    /// Returns a copy without the backends.
     #[must_use]
     fn head(&self) -> Self;
     fn has_same_head(&self, other: &Self) -> bool;
@@ -133,7 +133,7 @@ impl Balanced for DesiredIngress {
     }
 }
 
-/// The member that is the same thing as `one`, in a list that is in order.
+/// Finds the item with the same identity as `one` in a sorted list.
 pub fn find<'a, T: Balanced>(list: &'a [T], one: &T) -> Option<&'a T> {
     list.binary_search_by(|member| member.order(one)).ok().and_then(|at| list.get(at))
 }
@@ -209,7 +209,7 @@ impl<T: Balanced> BalancedChange<T, T::Backend> {
         self.gone.is_empty() && self.changed.is_empty()
     }
 
-    /// Everything that it is about.
+    /// Iterates over all removed, added and changed items.
     pub fn touched(&self) -> impl Iterator<Item = &T> {
         self.gone.iter().chain(self.changed.iter().map(|(head, _)| head))
     }
@@ -258,7 +258,7 @@ impl ClusterNetChange {
 }
 
 impl ClusterNetState {
-    /// Brings its lists into the order that differences need. The order has no meaning.
+    /// Sorts the lists, as required for computing deltas. The order has no other meaning.
     pub fn sort(&mut self) {
         self.remotes.retain(|_, remotes| !remotes.is_empty());
         self.remotes.values_mut().for_each(|remotes| remotes.sort_unstable());
@@ -273,10 +273,10 @@ impl ClusterNetState {
         self.remotes.get(network).map(Vec::as_slice).unwrap_or_default()
     }
 
-    /// Applies a difference to the state that it was made for.
+    /// Applies a delta to the state that it was computed from.
     ///
     /// # Errors
-    /// When this is another state; it is as it was then.
+    /// The delta is for another generation. The state is left unchanged.
     pub fn change(&mut self, change: &ClusterNetChange) -> Result<()> {
         if change.applies_to != self.generation || change.results_in < self.generation {
             let (present, meant) = (self.generation, change.applies_to);
@@ -308,7 +308,7 @@ impl ClusterNetState {
         Ok(())
     }
 
-    /// The rest, without the lists that differences are made of.
+    /// Returns a copy without the lists that deltas are computed for.
     fn frame(&self) -> Self {
         Self {
             generation: self.generation,

@@ -7,14 +7,14 @@ use serde::{Deserializer, Serialize, Serializer};
 use std::fmt;
 use std::marker::PhantomData;
 
-/// A struct being written.
+/// Serializes the fields of a stored struct.
 pub struct Writer<'a, M> {
     map: M,
     unknown: &'a Unknown,
 }
 
 impl<'a, M: SerializeMap> Writer<'a, M> {
-    /// Begins a map with the fields that are `written`, and the unknown ones.
+    /// Starts a map sized for the fields marked in `written` plus the unknown fields.
     pub fn new<S>(serializer: S, written: &[bool], unknown: &'a Unknown) -> Result<Self, S::Error>
     where
         S: Serializer<SerializeMap = M>,
@@ -50,7 +50,7 @@ pub trait Fields: Default {
     fn read<'de, A: MapAccess<'de>>(&mut self, reader: &mut Reader<A>) -> Result<(), A::Error>;
 }
 
-/// Reads a struct over its default.
+/// Deserializes a struct, using its default value for missing fields.
 pub fn deserialize<'de, T: Fields, D: Deserializer<'de>>(name: &'static str, from: D) -> Result<T, D::Error> {
     let visitor = StructVisitor { name, keeps_variants: !from.is_human_readable(), value: PhantomData };
     from.deserialize_struct(name, T::NAMES, visitor)
@@ -80,7 +80,7 @@ impl<'de, T: Fields> Visitor<'de> for StructVisitor<T> {
     }
 }
 
-/// A struct being read.
+/// Deserializes the fields of a stored struct.
 pub struct Reader<A> {
     map: A,
     lookup: Lookup,
@@ -88,7 +88,7 @@ pub struct Reader<A> {
 }
 
 impl<'de, A: MapAccess<'de>> Reader<A> {
-    /// Returns the index of the next known field, and keeps the unknown ones before it.
+    /// Returns the index of the next known field, saving any unknown fields before it in `unknown`.
     #[inline(never)]
     pub fn next_known(&mut self, unknown: &mut Unknown) -> Result<Option<usize>, A::Error> {
         loop {
@@ -103,7 +103,7 @@ impl<'de, A: MapAccess<'de>> Reader<A> {
         }
     }
 
-    /// Reads the value of that field.
+    /// Reads the value of the field last returned by `next_known`.
     #[inline(never)]
     pub fn value<T>(&mut self, field: &mut T, unknown: &mut Unknown) -> Result<(), A::Error>
     where
@@ -122,7 +122,7 @@ impl<'de, A: MapAccess<'de>> Reader<A> {
     }
 }
 
-/// Finds a name's index, trying the one after the last first, as fields come in order.
+/// Looks up a field name's index. Fields usually arrive in order, so the next index is tried first.
 #[derive(Clone, Copy)]
 struct Lookup {
     names: &'static [&'static str],

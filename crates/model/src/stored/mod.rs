@@ -1,20 +1,22 @@
-//! Types that older and newer versions of skep read and write in turns.
+//! Types that older and newer versions of skep can both read and write without losing data.
 //!
-//! A struct with `#[derive(Stored)]` has a `Default` and a field `unknown`, and is a map with field names:
+//! A struct with `#[derive(Stored)]` has a `Default` and a field `unknown`, and is serialized as a map with field
+//! names:
 //!
-//! | the bytes have | the value has | written again |
+//! | the input | is read as | is written back as |
 //! |---|---|---|
-//! | no such field | the struct's default for it | the default |
-//! | a field that this version lacks | it in [`Unknown`] | as it came |
-//! | a variant that this version lacks | the default, and [`Stored::unknown_variant`] says so | as it came, until the field is set |
+//! | lacks a field | the struct's default for it | the default |
+//! | has an unknown field | an entry in [`Unknown`] | the original |
+//! | has an unknown variant | the default; see [`Stored::unknown_variant`] | the original, until the field is set |
 //!
-//! In JSON an unknown variant is an error: the engine leaves a record alone that it cannot read.
+//! In JSON an unknown variant is an error: the engine does not touch a record that it cannot read.
 //!
-//! `#[stored(sparse)]` leaves a field out while it has its type's default. Every new field needs that, or an older
-//! manager takes two equal specs for different ones. `#[stored(skip)]` is never written. An enum derives `Stored`
-//! beside serde's traits.
+//! `#[stored(sparse)]` omits a field while it has its type's default. Every new field needs this, or an older manager
+//! would see two equal specs as different. `#[stored(skip)]` fields are never written. An enum derives `Stored` in
+//! addition to serde's traits.
 //!
-//! serde's own `flatten` keeps no variants, and makes MessagePack buffer each struct to learn its length.
+//! serde's `flatten` is not used because it does not preserve variants, and makes MessagePack buffer each struct to
+//! learn its length.
 
 pub mod derived;
 mod raw;
@@ -33,12 +35,13 @@ pub trait Stored {
     /// Whether this is an enum, or a collection of them.
     const HAS_VARIANTS: bool = false;
 
-    /// Names a field, at any depth, that shows its default in the place of a newer version's variant.
+    /// Returns the name of a field, at any depth, that holds its default because its stored variant is from a newer
+    /// version.
     fn unknown_variant(&self) -> Option<&'static str> {
         None
     }
 
-    /// Drops the fields and variants that this version lacks, at every depth.
+    /// Recursively drops the fields and variants that this version does not know.
     fn forget_unknown(&mut self) {}
 }
 

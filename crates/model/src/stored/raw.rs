@@ -1,16 +1,16 @@
-//! Values that are carried without being understood.
+//! Opaque values that are passed through without being interpreted.
 
 use super::reader::{Reader, from_bytes};
 use serde::de::{DeserializeOwned, Error};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_transcode::transcode;
 
-/// Any value, as MessagePack.
+/// An arbitrary value, kept as MessagePack bytes.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Raw(Vec<u8>);
 
 impl Raw {
-    /// Reads it as a `T`, if it is one.
+    /// Decodes the value as a `T`, or returns `None` if it is not one.
     pub fn parse<T: DeserializeOwned>(&self) -> Option<T> {
         from_bytes(&self.0).ok()
     }
@@ -37,11 +37,11 @@ impl<'de> Deserialize<'de> for Raw {
     }
 }
 
-/// Reads a list without the items that this version cannot read; for `deserialize_with`, on lists that their
-/// receiver acts on and does not pass on.
+/// Deserializes a list, skipping items that this version cannot read. Use with `deserialize_with` on lists that the
+/// receiver acts on but does not forward.
 ///
 /// # Errors
-/// The value is no list.
+/// The value is not a list.
 pub fn known_items<'de, D: Deserializer<'de>, T: DeserializeOwned>(deserializer: D) -> Result<Vec<T>, D::Error> {
     if deserializer.is_human_readable() {
         return Vec::deserialize(deserializer);

@@ -1,14 +1,14 @@
 //! Reads the MessagePack that `rmp_serde::to_vec_named` writes.
 //!
-//! rmp-serde's own reader offers every type every marker, in code that is compiled anew for each type: 2 MB of the
-//! program. This one parses markers in one place, and calls only the method of a visitor that the type asked for.
+//! rmp-serde's own reader handles every marker for every type in monomorphized code, which adds 2 MB to the binary.
+//! This reader parses markers in one place and calls only the visitor method that the type asked for.
 
 use rmp::Marker;
 use serde::de::{self, DeserializeOwned, DeserializeSeed, Expected, Unexpected, Visitor};
 use serde::{Deserializer, forward_to_deserialize_any};
 use std::fmt;
 
-/// Levels of nesting: several times the model's, and few enough for a thread's stack.
+/// Maximum nesting depth: several times what the model needs, yet safe for a thread's stack.
 const DEPTH_MAX: u8 = 64;
 
 /// Reads one value from the beginning of `bytes`.
@@ -19,7 +19,7 @@ pub fn from_bytes<T: DeserializeOwned>(bytes: &[u8]) -> Result<T> {
     T::deserialize(&mut Reader::new(bytes))
 }
 
-/// The reason why bytes cannot be read.
+/// An error from decoding MessagePack.
 #[derive(Debug)]
 pub struct ReadError(Box<str>);
 
@@ -57,7 +57,7 @@ enum Token<'de> {
 }
 
 impl Token<'_> {
-    /// Names the kind and never the value, which may be a secret.
+    /// Builds a type mismatch error. It names the kind of token but never the value, which may be a secret.
     #[cold]
     fn refuse(self, expected: &dyn Expected) -> ReadError {
         let found = match self {
@@ -277,7 +277,7 @@ struct Items<'a, 'de> {
 }
 
 impl<'de> Items<'_, 'de> {
-    /// Has `visit` read them, and refuses what it leaves.
+    /// Lets `visit` read the items, and fails if any are left unread.
     fn all<T>(mut self, visit: impl FnOnce(&mut Self) -> Result<T>) -> Result<T> {
         let value = visit(&mut self)?;
         self.leave().map(|()| value)
@@ -298,7 +298,8 @@ impl<'de> Items<'_, 'de> {
         self.next().ok_or_else(|| de::Error::custom("a variant without its content"))
     }
 
-    /// An item takes a byte at least, so a false length reserves no more than the input is long.
+    /// Returns a size hint capped by the remaining input (an item takes at least one byte), so a bogus length cannot
+    /// cause a large allocation.
     fn length(&self) -> usize {
         self.reader.rest.len().min(self.left as usize)
     }
@@ -387,7 +388,7 @@ mod tests {
     }
 
     fn any_value() -> impl Strategy<Value = Any> {
-        // Shifted, so that every width of an integer comes up.
+        // Shifted so that every integer width is covered.
         let numbers = (any::<(u64, i64)>(), 0..64, -1e9..1e9_f32, -1e99..1e99)
             .prop_map(|((unsigned, signed), by, a, b)| Any::Numbers(unsigned >> by, signed >> by, a, b));
         let others = (".{0,120}", any::<(IpAddr, char, std::result::Result<(), bool>)>())
@@ -419,7 +420,7 @@ mod tests {
             prop_assert!(from_bytes::<Any>(&bytes[..at]).is_err());
             bytes[at] = byte;
             if let Ok(read) = from_bytes::<Any>(&bytes) {
-                // As bytes, since a damaged number may be NaN.
+                // Compared as bytes, since a corrupted number may be NaN.
                 prop_assert_eq!(written(&read), written(&rmp_serde::from_slice::<Any>(&bytes).unwrap()));
             }
         }

@@ -6,7 +6,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
-/// Sends a value by way of MessagePack.
+/// Round-trips a value through MessagePack.
 fn sent<T: DeserializeOwned>(value: &impl Serialize) -> T {
     super::from_bytes(&rmp_serde::to_vec_named(value).unwrap()).unwrap()
 }

@@ -3,19 +3,19 @@
 use super::{Raw, Stored};
 use std::collections::BTreeMap;
 
-/// Fields and variants that this version lacks. One word while there are none.
+/// Fields and variants that this version does not know. Takes one machine word while empty.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct Unknown(Option<Box<Kept>>);
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Default)]
 struct Kept {
     fields: BTreeMap<String, Raw>,
-    /// Values of known fields.
+    /// Unknown variants found in known fields, by field name.
     variants: BTreeMap<&'static str, Raw>,
 }
 
 impl Unknown {
-    /// The value of a struct that this version makes.
+    /// No unknown data: the value for structs created by this version.
     pub const NONE: Self = Self(None);
 
     /// Names a field that has an unknown variant.
@@ -28,7 +28,7 @@ impl Unknown {
         *value != T::default() || self.behind(name, value).is_some()
     }
 
-    /// Returns the unknown variant that `value` stands in for, unless the field was set since.
+    /// Returns the unknown variant that the default `value` is a placeholder for, unless the field has been set since.
     pub(super) fn behind<T: Stored + Default + PartialEq>(&self, name: &str, value: &T) -> Option<&Raw> {
         if T::HAS_VARIANTS { self.0.as_ref()?.variants.get(name).filter(|_| *value == T::default()) } else { None }
     }

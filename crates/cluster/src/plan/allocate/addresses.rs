@@ -1,5 +1,5 @@
-//! Addresses of a network, given out in turn: one just freed is not reused at once,
-//! because caches and connections out there may still mean its last holder.
+//! Round-robin allocation of a network's addresses. A freed address is not reused immediately, because caches and
+//! connections may still refer to its previous holder.
 
 use crate::overlay::{Family, families, is_overlay};
 use crate::store::{Holder, Store};
@@ -9,29 +9,29 @@ use skep_model::service::ClusterNetwork;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-/// A network's subnet that overlaps this one.
+/// Returns a subnet of the network that overlaps `subnet`.
 pub(crate) fn overlapping(spec: &NetworkSpec, subnet: &IpNet) -> Option<IpNet> {
     let mut own = spec.ipam.iter().filter_map(|config| config.subnet);
     own.find(|net| net.contains(subnet) || subnet.contains(net))
 }
 
-/// Whether a subnet overlaps one of a network's.
+/// Whether `subnet` overlaps any subnet of the network.
 pub(crate) fn overlaps(spec: &NetworkSpec, subnet: &IpNet) -> bool {
     overlapping(spec, subnet).is_some()
 }
 
-/// The first address a gateway may have.
+/// Returns the first host address of a subnet, used as the default gateway.
 pub(crate) fn first_host(subnet: &IpNet) -> IpAddr {
     address_of(number_of(subnet.network()).saturating_add(1), Family::of(subnet.addr()))
 }
 
-/// With so few addresses left somebody may be waiting for one.
+/// Number of free addresses at which a network counts as nearly full.
 const FEW_ADDRESSES: u128 = 8;
-/// Limit of addresses given out from one range, so that their last four bytes tell them apart on their network:
-/// balancers know virtual addresses by those.
+/// Maximum number of addresses allocated from one range. Keeps their last four bytes unique, which load balancers use
+/// to identify VIPs.
 const RANGE_MAX: u128 = u32::MAX as u128 - 1;
 
-/// Whether some network is so full that nodes may wait for an address on it.
+/// Whether any network is so full that nodes may be waiting for an address on it.
 pub(crate) fn any_is_nearly_full(store: &Store) -> bool {
     store.networks().filter(|network| is_overlay(network)).any(|network| {
         families(network).iter().any(|family| {
@@ -41,7 +41,7 @@ pub(crate) fn any_is_nearly_full(store: &Store) -> bool {
     })
 }
 
-/// Notes an address as the last one given out of its family.
+/// Records `address` as the last one allocated in its family.
 pub(crate) fn note_last(network: &mut ClusterNetwork, address: IpAddr) {
     match Family::of(address) {
         Family::V4 => network.last_address = Some(address),
@@ -49,16 +49,15 @@ pub(crate) fn note_last(network: &mut ClusterNetwork, address: IpAddr) {
     }
 }
 
-/// The next free address of a family after the last one given out, with its subnet's prefix
-/// length.
+/// Returns the next free address of a family after the last one allocated, with its subnet's prefix length.
 ///
 /// # Errors
-/// Why the caller has to wait.
+/// The network is full.
 pub(crate) fn next_free(store: &Store, network: &ClusterNetwork, family: Family) -> Result<IpNet, String> {
     let used = store.addresses(network.id.as_str());
     let is_free = |number: &u128| {
         let address = address_of(*number, family);
-        // Balancers take a mark of zero for none.
+        // The last four bytes are the load balancer's mark, and zero means no mark.
         let has_mark = family == Family::V4 || !number.is_multiple_of(1 << 32);
         has_mark
             && !used.is_some_and(|used| used.contains_key(&address) || has_same_mark(used, address))
@@ -77,7 +76,7 @@ pub(crate) fn next_free(store: &Store, network: &ClusterNetwork, family: Family)
         Family::V6 => network.last_address_ipv6,
     };
     let last = last.filter(|last| Family::of(*last) == family).map_or(0, number_of);
-    // First what lies behind the last address, then from the start again.
+    // Search after the last allocated address first, then wrap around.
     let behind =
         ranges.iter().filter(|range| range.high > last).map(|range| Range { low: range.low.max(last + 1), ..*range });
     let found = behind.chain(ranges.iter().copied()).find_map(|range| {
@@ -87,10 +86,10 @@ pub(crate) fn next_free(store: &Store, network: &ClusterNetwork, family: Family)
     found.ok_or_else(full)
 }
 
-/// An address that somebody asks for, with its subnet's prefix length.
+/// Checks that a requested static address is free, and returns it with its subnet's prefix length.
 ///
 /// # Errors
-/// Why it cannot be had.
+/// The address is in use, reserved or outside the network's subnets.
 pub(crate) fn claim(store: &Store, network: &ClusterNetwork, address: IpAddr) -> Result<IpNet, String> {
     let spec = &network.spec;
     let mut subnets = spec.ipam.iter().filter_map(|config| config.subnet);
@@ -105,8 +104,8 @@ pub(crate) fn claim(store: &Store, network: &ClusterNetwork, address: IpAddr) ->
     free.then(|| IpNet::new(address, subnet.prefix_len()).ok()).flatten().ok_or_else(|| "Address already in use".into())
 }
 
-/// Whether an address of IPv6 ends with the same four bytes as one in use: balancers know virtual addresses by
-/// those, whichever subnet they are of.
+/// Whether an IPv6 address has the same last four bytes as one in use. Load balancers identify VIPs by those bytes,
+/// regardless of subnet.
 fn has_same_mark(used: &BTreeMap<IpAddr, Holder>, address: IpAddr) -> bool {
     let mark = |address: &IpAddr| match address {
         IpAddr::V4(_) => None,
@@ -115,7 +114,7 @@ fn has_same_mark(used: &BTreeMap<IpAddr, Holder>, address: IpAddr) -> bool {
     address.is_ipv6() && used.keys().any(|other| mark(other) == mark(&address))
 }
 
-/// IPv4 is what everybody means who says nothing.
+/// Builds the "no free address" message. The family is mentioned only for IPv6.
 fn full_text(spec: &NetworkSpec, family: Family, hosts: u128) -> String {
     match family {
         Family::V4 => format!("network {} has no free address ({hosts} of {hosts})", spec.name),
@@ -127,7 +126,7 @@ fn full_text(spec: &NetworkSpec, family: Family, hosts: u128) -> String {
     }
 }
 
-/// Whether at least so many addresses of a family are in use.
+/// Whether at least `room` addresses of a family are in use.
 fn is_used_up(store: &Store, network: &ClusterNetwork, family: Family, room: u128) -> bool {
     let Some(used) = store.addresses(network.id.as_str()) else { return room == 0 };
     if (used.len() as u128) < room {
@@ -137,7 +136,7 @@ fn is_used_up(store: &Store, network: &ClusterNetwork, family: Family, room: u12
     !network.spec.enable_ipv6 || count(used) as u128 >= room
 }
 
-/// Whether the gateway takes one of the addresses that could be given out.
+/// Whether the gateway's address lies in the allocatable range.
 fn gateway_is_host(config: &IpamConfig, family: Family) -> bool {
     let Some(gateway) = config.gateway.filter(|gateway| Family::of(*gateway) == family) else { return false };
     host_range(config, family).is_some_and(|range| (range.low..=range.high).contains(&number_of(gateway)))
@@ -149,12 +148,12 @@ fn is_reserved(spec: &NetworkSpec, address: &IpAddr) -> bool {
     })
 }
 
-/// The addresses of one subnet that may be given out, as numbers.
+/// The allocatable addresses of one subnet, as integers.
 #[derive(Debug, Clone, Copy)]
 struct Range {
     low: u128,
     high: u128,
-    /// The subnet's length.
+    /// The subnet's prefix length.
     prefix: u8,
 }
 
@@ -173,7 +172,7 @@ fn host_range(config: &IpamConfig, family: Family) -> Option<Range> {
     let last = number_of(subnet.broadcast());
     let (mut low, mut high) = match family {
         Family::V4 => (number_of(subnet.network()).checked_add(1)?, last.checked_sub(1)?),
-        // The first one is every router's, and there is no broadcast.
+        // The first address is the subnet-router anycast address, and IPv6 has no broadcast.
         Family::V6 => (number_of(subnet.network()).checked_add(1)?, last),
     };
     if let Some(range) = config.ip_range.filter(|range| Family::of(range.addr()) == family) {
@@ -193,7 +192,7 @@ fn number_of(address: IpAddr) -> u128 {
 
 fn address_of(number: u128, family: Family) -> IpAddr {
     match family {
-        // A number of a range of IPv4 fits.
+        // Numbers from an IPv4 range always fit.
         Family::V4 => Ipv4Addr::from(u32::try_from(number).unwrap_or(u32::MAX)).into(),
         Family::V6 => Ipv6Addr::from(number).into(),
     }

@@ -1,5 +1,5 @@
-//! Gives out what there is only one of: subnets, VXLAN identifiers, addresses, ports.
-//! What cannot be given yet leaves its waiter with the reason.
+//! Allocates subnets, VXLAN identifiers, addresses and ports. If an allocation is not possible yet, the reason is
+//! recorded for the waiting object.
 
 mod addresses;
 mod networks;

@@ -13,10 +13,10 @@ use std::collections::BTreeSet;
 use std::net::Ipv6Addr;
 use std::sync::Arc;
 
-/// Identifiers below are left to people, as in the reference.
+/// Lowest automatically allocated VNI. Lower ones are reserved for users, as in Docker Swarm.
 pub(crate) const VNI_MIN: u32 = 4096;
 const VNI_MAX: u32 = (1 << 24) - 1;
-/// A network option naming the identifier.
+/// The network option that sets the VNI.
 pub(crate) const VNI_OPTION: &str = "com.docker.network.driver.overlay.vxlanid_list";
 
 pub(crate) fn networks(draft: &mut Draft<'_>) {
@@ -78,7 +78,7 @@ fn free_vni(store: &Store, network: &ClusterNetwork) -> Result<u32, String> {
     (VNI_MIN..=VNI_MAX).find(|vni| store.vni_holder(*vni).is_none()).ok_or_else(|| "no free VXLAN identifier".into())
 }
 
-/// The identifier that the option names.
+/// Parses the VNI option and checks that the identifier is free.
 pub(crate) fn wanted_vni(store: &Store, wanted: &str) -> Result<u32, String> {
     let vni = wanted.split(',').next().and_then(|text| text.trim().parse::<u32>().ok());
     let vni = vni.filter(|vni| (1..=VNI_MAX).contains(vni));
@@ -89,8 +89,8 @@ pub(crate) fn wanted_vni(store: &Store, wanted: &str) -> Result<u32, String> {
     }
 }
 
-/// The first subnet of the pools that overlaps neither a network's nor one that a node has an address
-/// in: containers would not reach the machines there.
+/// Returns the first subnet of the pools that overlaps no other network. Avoids subnets in which a node has an address,
+/// since containers could not reach the hosts there.
 pub(crate) fn free_subnet(store: &Store) -> Result<Ipv4Net, String> {
     let Some(cluster) = store.cluster() else { return Err("there is no cluster object".into()) };
     let pools = cluster.default_address_pools.iter().filter_map(|pool| match pool {
@@ -104,7 +104,7 @@ pub(crate) fn free_subnet(store: &Store) -> Result<Ipv4Net, String> {
     let first = free.next().ok_or("could not find an available, non-overlapping IPv4 address pool")?;
     let sites: BTreeSet<IpNet> = store.nodes().flat_map(|node| node.description.subnets.iter().copied()).collect();
     let is_apart = |subnet: &Ipv4Net| !sites.iter().any(|site| meet(site, &IpNet::V4(*subnet)));
-    // A site that has all of the pools gets a subnet all the same.
+    // If the nodes' subnets cover all pools, use an overlapping subnet anyway.
     Ok(if is_apart(&first) { first } else { free.find(is_apart).unwrap_or(first) })
 }
 
@@ -112,12 +112,12 @@ fn meet(one: &IpNet, other: &IpNet) -> bool {
     one.contains(other) || other.contains(one)
 }
 
-/// Subnets of IPv6 are as long as everybody expects.
+/// The conventional prefix length of an IPv6 subnet.
 const SUBNET_LENGTH_IPV6: u8 = 64;
-/// Prefix of a unique local range (RFC 4193), of which 40 bits are the swarm's own.
+/// Prefix of unique local addresses (RFC 4193). The following 40 bits are specific to the swarm.
 const LOCAL_RANGE: u128 = 0xfd << 120;
 
-/// The first subnet of the swarm's own unique local range that overlaps no network's.
+/// Returns the first subnet of the swarm's unique local range that overlaps no network.
 pub(crate) fn free_subnet_ipv6(store: &Store) -> Result<Ipv6Net, String> {
     let Some(cluster) = store.cluster() else { return Err("there is no cluster object".into()) };
     let range = own_range(cluster.id.as_str());
@@ -130,7 +130,7 @@ pub(crate) fn free_subnet_ipv6(store: &Store) -> Result<Ipv6Net, String> {
     })
 }
 
-/// The same for everybody who knows the swarm's id, and another for other swarms.
+/// Derives the swarm's unique local /48 prefix from a hash of the cluster id.
 fn own_range(cluster: &str) -> u128 {
     LOCAL_RANGE | u128::from(fnv1a(cluster) >> 24) << 80
 }

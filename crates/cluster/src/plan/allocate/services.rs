@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-/// Where ports come from when the user names none.
+/// Range from which published ports are allocated if the user specifies none.
 const DYNAMIC_PORTS: RangeInclusive<u16> = 30_000..=32_767;
 
 pub(crate) fn services(draft: &mut Draft<'_>, ids: &BTreeSet<String>) {
@@ -35,7 +35,7 @@ pub(crate) fn services(draft: &mut Draft<'_>, ids: &BTreeSet<String>) {
     }
 }
 
-/// Why tasks of a service have to wait for it, if they have to.
+/// Returns why the service's VIPs or ports are not allocated yet, or `None` if they are. Its tasks wait until then.
 pub(super) fn unallocated(store: &Store, service: &Service) -> Option<String> {
     let endpoint = &service.endpoint;
     let have: BTreeSet<(&str, Family)> =
@@ -78,7 +78,8 @@ fn endpoint(store: &Store, service: &Service) -> Result<ServiceEndpoint, String>
     Ok(endpoint)
 }
 
-/// One address on each of its networks, and one on the mesh's if it publishes ports there.
+/// Returns the networks on which a service needs a VIP: its overlays, plus the ingress network if it publishes ports
+/// there.
 fn networks_with_vip(store: &Store, service: &Service) -> Vec<Arc<ClusterNetwork>> {
     if service.spec.endpoint.mode != EndpointMode::Vip {
         return Vec::new();
@@ -89,7 +90,7 @@ fn networks_with_vip(store: &Store, service: &Service) -> Vec<Arc<ClusterNetwork
     mesh.into_iter().chain(attached).filter(|network| is_overlay(network)).cloned().collect()
 }
 
-/// Whether a service binds the port on the nodes of its tasks.
+/// Whether any service publishes the port in host mode.
 fn is_host_port(store: &Store, protocol: Protocol, number: u16) -> bool {
     let binds = |port: &PortConfig| {
         port.publish_mode == PublishMode::Host && port.protocol == protocol && port.published_port == number
@@ -119,7 +120,7 @@ fn allocate_port(
         let taken = named.into_iter().any(|other| other.protocol == protocol && other.published_port == number);
         !taken && holder(number).is_none() && !is_host_port(store, protocol, number)
     };
-    // What it was given before stays, so that clients need not learn a new number.
+    // Keep a previously allocated port, so that clients need not learn a new number.
     let before = service.endpoint.ports.iter().find(|old| {
         old.protocol == protocol && old.target_port == port.target_port && DYNAMIC_PORTS.contains(&old.published_port)
     });

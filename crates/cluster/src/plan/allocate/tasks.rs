@@ -16,11 +16,11 @@ use skep_model::stored::Unknown;
 use skep_model::task::{Task, TaskAttachment, TaskState};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// NEW becomes PENDING once a task has all its addresses.
+/// Allocates addresses for NEW tasks, and moves each to PENDING once it has all of them.
 pub(crate) fn tasks(draft: &mut Draft<'_>, waiters: &mut Waiters) {
     for (id, tasks) in waiters.iter_mut().filter(|(_, tasks)| tasks.iter().any(|task| !task.is_pending)) {
         let Some(service) = draft.store.service(id).cloned() else { continue };
-        // Its tasks wait for the same reason.
+        // If the service is not allocated, its tasks wait for the same reason.
         let blocked = unallocated(&draft.store, &service);
         for task in tasks.iter_mut().filter(|task| !task.is_pending) {
             let legs = match &blocked {
@@ -84,11 +84,11 @@ fn admit(draft: &mut Draft<'_>, task: &str, legs: Vec<TaskAttachment>, endpoint:
     });
 }
 
-/// Every node has one address on each overlay its containers use, and on the mesh.
+/// Allocates each node's load balancer address on the ingress network and on every overlay that its containers use.
 pub(crate) fn nodes(draft: &mut Draft<'_>, ids: &BTreeSet<String>) {
     for id in ids {
         let Some(node) = draft.store.node(id).cloned() else { continue };
-        // What a node that is away believes is unknown: its addresses stay its own.
+        // A node that is down may still use its addresses, so keep them.
         if node.status.state == NodeState::Down {
             continue;
         }

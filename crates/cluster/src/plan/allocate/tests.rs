@@ -39,7 +39,7 @@ fn overlays_keep_out_of_ranges_that_a_node_has() {
     give_site(&mut world, "10.0.0.0/16");
     let id = create(&mut world, "beside", &[]);
     assert_eq!(subnet(&world, &id).to_string(), "10.1.0.0/24");
-    // Where the site has all of the pool there is no better choice.
+    // If the nodes' subnets cover the whole pool, there is no better choice.
     give_site(&mut world, "10.0.0.0/8");
     let id = create(&mut world, "within", &[]);
     assert!("10.0.0.0/16".parse::<IpNet>().unwrap().contains(&subnet(&world, &id)));

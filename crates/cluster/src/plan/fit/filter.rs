@@ -1,4 +1,4 @@
-//! Which nodes may take a task, and the words for why not.
+//! Scheduler filters: which nodes may run a task, and the messages that explain rejections.
 
 use super::load::{NodeLoad, Reservation};
 use crate::assign::is_encrypted;
@@ -10,7 +10,7 @@ use skep_model::node::{Availability, ENCRYPTION_PLUGIN, Node, NodeState};
 use skep_model::task::Task;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// In the order in which they are tried; the first that fails counts.
+/// The filter that rejected a node. Filters run in this order, and the first failure is reported.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Failed {
     Ready,
@@ -27,9 +27,9 @@ pub(crate) enum Failed {
 /// A task's requirements, parsed once for all nodes.
 pub(crate) struct Filters {
     pub(crate) reservation: Reservation,
-    /// (type, name)
+    /// Required plugins as (type, name) pairs.
     pub(crate) plugins: BTreeSet<(String, String)>,
-    /// `None` when malformed: no node matches.
+    /// Placement constraints. `None` if they are malformed, in which case no node matches.
     pub(crate) constraints: Option<Vec<Constraint>>,
     pub(crate) platforms: Vec<skep_model::node::Platform>,
     pub(crate) max_replicas: u32,
@@ -52,13 +52,13 @@ impl Filters {
         }
     }
 
-    /// The first filter that refuses the node; `of_service` of its tasks are there already.
+    /// Returns the first filter that rejects the node, which already runs `of_service` tasks of the service.
     pub(crate) fn failing(&self, load: &NodeLoad, of_service: u32) -> Option<Failed> {
         self.first_failing(load, of_service, takes_new_tasks(&load.node))
     }
 
-    /// The same for the node that has the task's data. A drain does not keep the task off it: the data may be unable
-    /// to leave.
+    /// Like [`Self::failing`], for the node that has the task's volumes. A drain does not exclude that node, since the
+    /// data may be unable to move.
     pub(crate) fn failing_at_home(&self, load: &NodeLoad, of_service: u32) -> Option<Failed> {
         let node = &load.node;
         let is_up = node.status.state == NodeState::Ready && !node.description.shutting_down;
@@ -91,12 +91,12 @@ impl Filters {
             && constraint::platform_matches(&self.platforms, node)
     }
 
-    /// Whether a node that suits has room.
+    /// Whether an otherwise eligible node has capacity for the task.
     pub(crate) fn fits(&self, load: &NodeLoad, of_service: u32) -> bool {
         self.has_resources(load) && self.ports_are_free(load) && self.may_have_another(of_service)
     }
 
-    /// A reservation of zero is none and fits on any node, even an overfull one.
+    /// Whether the node has the reserved resources free. A zero reservation fits even an overcommitted node.
     fn has_resources(&self, load: &NodeLoad) -> bool {
         let wanted = &self.reservation;
         (wanted.nano_cpus == 0 || wanted.nano_cpus <= load.nano_cpus_left)
@@ -104,7 +104,7 @@ impl Filters {
             && wanted.generic.iter().all(|(kind, count)| *count == 0 || *count <= load.generic_left(kind))
     }
 
-    /// A node that says nothing of a type of plugin is taken at its word for the others only.
+    /// Whether the node has the required plugins. Plugin types for which the node reports nothing are not checked.
     fn has_plugins(&self, node: &Node) -> bool {
         let known = &node.description.plugins;
         let told = |kind: &str| known.iter().any(|(told, _)| told == kind);
@@ -143,7 +143,7 @@ fn plugins(store: &Store, task: &Task) -> BTreeSet<(String, String)> {
     volumes.chain(logs).chain(networks).chain(encryption).collect()
 }
 
-/// `no suitable node (insufficient resources on 2 nodes; ...)`, most frequent first.
+/// Builds the message `no suitable node (insufficient resources on 2 nodes; ...)`, most frequent reason first.
 pub(crate) fn explain(failed: &[Failed]) -> String {
     let mut counts: BTreeMap<Failed, usize> = BTreeMap::new();
     for filter in failed {

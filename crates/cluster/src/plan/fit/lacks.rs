@@ -1,4 +1,4 @@
-//! Explains by node name why a task cannot be scheduled: `filter`'s texts, which stock clients show, only count
+//! Explains per node why a task cannot be scheduled. The messages in `filter`, which stock clients show, only count
 //! nodes.
 
 use super::filter::{Failed, Filters};
@@ -8,13 +8,13 @@ use crate::store::Store;
 use skep_model::node::{Availability, Node, NodeState};
 use skep_model::task::Task;
 
-/// Nodes that one line names; of a thousand the first few are enough to go and look.
+/// Maximum number of nodes listed in one line.
 const NODES_NAMED_MAX: usize = 5;
 const GIB: f64 = (1_u64 << 30) as f64;
 const NANO_CPUS: f64 = 1e9;
 
-/// A line for each thing that keeps the task from a node. One that belongs to a node is
-/// held against that one alone.
+/// Returns one line per reason that keeps the task off a node. A task that already has a node is checked against that
+/// node only.
 pub(crate) fn lacks(store: &Store, task: &Task) -> Vec<String> {
     let filters = Filters::of(store, task);
     let mut loads = Loads::of(store);
@@ -64,7 +64,7 @@ fn of_service(store: &Store, task: &Task, loads: &Loads) -> Vec<u32> {
     loads.0.iter().map(|load| u32::try_from(own(&load.node)).unwrap_or(u32::MAX)).collect()
 }
 
-/// A line for each constraint that a node does not meet, with what it has instead.
+/// Returns one line per unmet constraint, with the nodes' actual values.
 fn constraints(filters: &Filters, failed: &[&NodeLoad], all: &Loads) -> Vec<String> {
     let line = |constraint: &Constraint| {
         let unmet: Vec<&Node> =
@@ -87,7 +87,7 @@ fn constraints(filters: &Filters, failed: &[&NodeLoad], all: &Loads) -> Vec<Stri
     filters.constraints.iter().flatten().filter_map(line).collect()
 }
 
-/// A line for each resource that no node has enough of.
+/// Returns one line per resource that no node has enough of.
 fn resources(filters: &Filters, failed: &[&NodeLoad]) -> Vec<String> {
     let mut lines = Vec::new();
     let memory = |bytes: i64| format!("{} GiB", rounded(bytes as f64 / GIB));
@@ -104,7 +104,7 @@ fn resources(filters: &Filters, failed: &[&NodeLoad]) -> Vec<String> {
     lines
 }
 
-/// How much is wanted and the most that is free, where that is less.
+/// Describes the requested amount of a resource and the most that is free on any node, if that is not enough.
 fn most(
     nodes: &[&NodeLoad],
     wanted: i64,
@@ -135,13 +135,13 @@ fn away(failed: &[&NodeLoad]) -> Option<String> {
     (!failed.is_empty()).then(|| listed(failed.iter().map(state).collect()))
 }
 
-/// One digit behind the point, unless that is a zero; small amounts keep two.
+/// Formats with one decimal place, or two for amounts below 1, dropping trailing zeros.
 fn rounded(amount: f64) -> String {
     let text = if amount < 1.0 { format!("{amount:.2}") } else { format!("{amount:.1}") };
     if text.contains('.') { text.trim_end_matches('0').trim_end_matches('.').to_owned() } else { text }
 }
 
-/// Its host name, else its id.
+/// Returns the node's host name, or its id if it has none.
 pub(crate) fn name(node: &Node) -> &str {
     if node.description.hostname.is_empty() { node.id.as_str() } else { &node.description.hostname }
 }

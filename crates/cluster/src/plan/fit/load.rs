@@ -10,20 +10,20 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A node where this many tasks of a service failed lately is avoided.
+/// Number of recent failures of a service's tasks on a node after which the node is avoided.
 const FAILURES_TO_AVOID: u32 = 5;
 pub(crate) const FAILURES_WINDOW: Duration = Duration::from_secs(300);
 
 pub(crate) struct NodeLoad {
     pub(crate) node: Arc<Node>,
-    /// Tasks that are to go on running.
+    /// Number of tasks that are meant to keep running.
     pub(crate) active: u32,
     pub(crate) nano_cpus_left: i64,
     pub(crate) memory_bytes_left: i64,
     counted_left: BTreeMap<String, i64>,
     named_left: BTreeMap<String, BTreeSet<String>>,
     pub(crate) host_ports: BTreeSet<(Protocol, u16)>,
-    /// It was given a task in this plan.
+    /// Whether the node was assigned a task in this plan.
     pub(crate) is_touched: bool,
 }
 
@@ -47,7 +47,7 @@ impl Reservation {
     }
 }
 
-/// Every node, in the order of ids.
+/// The load of every node, sorted by node id.
 pub(crate) struct Loads(pub(crate) Vec<NodeLoad>);
 
 impl Loads {
@@ -59,13 +59,13 @@ impl Loads {
         self.0.binary_search_by(|load| load.node.id.as_str().cmp(node)).ok()
     }
 
-    /// Tasks of a service that are to go on running, per node.
+    /// Counts a service's active tasks on each node.
     pub(crate) fn counts(&self, store: &Store, service: &str) -> Vec<u32> {
         self.history(store, service, None, Timestamp::NEVER).0
     }
 
-    /// The same, and failures per node of tasks made from one spec, where they were many
-    /// lately.
+    /// Returns a service's active task count per node, and its recent failures per node for `spec_version`. Failure
+    /// counts below the threshold are returned as zero.
     pub(crate) fn history(
         &self,
         store: &Store,
@@ -103,7 +103,7 @@ impl NodeLoad {
         load
     }
 
-    /// Counts a task. What it reserves is taken until it has ended, even when it is to stop.
+    /// Adds a task to the load. Its reservations count until it has terminated, even while it is stopping.
     fn add(&mut self, task: &Task) {
         self.active += u32::from(task.is_wanted());
         if task.status.state.is_terminal() {
@@ -124,7 +124,7 @@ impl NodeLoad {
         self.host_ports.extend(host_ports(task));
     }
 
-    /// Nodes say what they like of themselves: the numbers may be at either end of what there is.
+    /// Subtracts with saturation, since nodes may report arbitrary values.
     fn spend(&mut self, nano_cpus: i64, memory_bytes: i64) {
         self.nano_cpus_left = self.nano_cpus_left.saturating_sub(nano_cpus);
         self.memory_bytes_left = self.memory_bytes_left.saturating_sub(memory_bytes);
@@ -135,7 +135,7 @@ impl NodeLoad {
         *left = left.saturating_sub(count);
     }
 
-    /// How many of a kind of resource are free.
+    /// Returns the free amount of a generic resource.
     pub(crate) fn generic_left(&self, kind: &str) -> i64 {
         match self.named_left.get(kind) {
             Some(names) => i64::try_from(names.len()).unwrap_or(i64::MAX),
@@ -143,8 +143,8 @@ impl NodeLoad {
         }
     }
 
-    /// Takes a task that passed the filters, and says which resources it gets: of those
-    /// with names the first free ones.
+    /// Reserves resources for a task that passed the filters, and returns the generic resources it gets. Named
+    /// resources are assigned in order.
     pub(crate) fn take(&mut self, reservation: &Reservation) -> BTreeMap<String, AssignedResource> {
         self.active += 1;
         self.spend(reservation.nano_cpus, reservation.memory_bytes);
@@ -167,7 +167,7 @@ impl NodeLoad {
         reservation.generic.iter().map(take).collect()
     }
 
-    /// The value of a label to spread over; a missing label is an empty one.
+    /// Returns the value of a spread label. A missing label counts as empty.
     pub(crate) fn label(&self, key: &str) -> &str {
         let lower = key.to_ascii_lowercase();
         let (labels, prefix) = if lower.starts_with("engine.labels.") {

@@ -1,4 +1,4 @@
-//! Tells a user why a service's volumes cannot be used, and the command for each way out.
+//! Explains why a service's volumes cannot be used, and suggests a command for each remedy.
 
 use super::choose::records_of_slot;
 use super::takeover::second_writer;
@@ -11,7 +11,7 @@ use skep_model::volume::Volume;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Volumes that one explanation covers, and other copies that it offers for each.
+/// Maximum number of volumes explained, and of alternative copies offered for each.
 const LISTED_MAX: usize = 5;
 
 /// Returns the lines of `service why` about volumes.
@@ -69,7 +69,7 @@ fn ways_out(store: &Store, record: &Volume) -> Vec<String> {
     lines
 }
 
-/// Whether `node` has a copy that could take the place of the record's.
+/// Whether `node` has a copy that could replace the record's current copy.
 fn is_alternative(store: &Store, record: &Volume, node: &Node) -> bool {
     let is_of_another = |other: &Arc<Volume>| other.id != record.id && is_current(other, node);
     node.status.state != NodeState::Down

@@ -1,4 +1,4 @@
-//! Decides which volumes are a slot's, and so on which node its task may run.
+//! Decides which volumes belong to a slot, and thus on which node its task may run.
 
 use crate::plan::constraint;
 use crate::plan::fit::{name, names};
@@ -19,18 +19,18 @@ use std::sync::Arc;
 
 const STACK_LABEL: &str = "com.docker.stack.namespace";
 
-/// The place of a task, as far as its volumes decide it.
+/// Where a task's volumes allow it to run.
 #[derive(Debug)]
 pub(crate) enum Home {
-    /// Its volumes are new. It may run anywhere but on the nodes that have a copy which it must not use.
+    /// The task's volumes are new. It may run anywhere except on nodes that have a copy it must not use.
     Anywhere { except: BTreeSet<NodeId> },
-    /// It must run on this node, which has the volume `name` or is about to create it.
+    /// The task must run on this node, which has the volume `name` or is about to create it.
     At { node: Arc<Node>, name: String },
-    /// Its placement constraints exclude the node that has these volumes.
+    /// The task's placement constraints exclude the node that has these volumes.
     Excluded { node: Arc<Node>, volumes: BTreeSet<String> },
-    /// These volumes are on `from`, and the others on `to`.
+    /// The task's volumes are split: `volumes` are on `from`, and the others on `to`.
     Split { from: Arc<Node>, volumes: BTreeSet<String>, to: Arc<Node>, may_move: bool },
-    /// It must wait, for this reason.
+    /// The task must wait, for the given reason.
     Unavailable(String),
 }
 
@@ -75,8 +75,8 @@ pub(crate) fn home(store: &Store, service: &Service, task: &Task) -> Home {
     }
 }
 
-/// Whether a task that is to get a new volume `name` must stay off a node: it would find old data there, or take the
-/// place of a volume that others wait for.
+/// Whether a task that needs a new volume `name` must avoid `node`, because it would find stale data there or replace a
+/// volume that other tasks are waiting for.
 pub(crate) fn is_unusable(store: &Store, node: &Node, name: &str) -> bool {
     let is_lost = |record: &Arc<Volume>| {
         record.is_binding && matches!(presence(store, record), Presence::Missing | Presence::Superseded)
@@ -106,8 +106,8 @@ fn unavailable(store: &Store, record: &Volume) -> Option<String> {
     }
 }
 
-/// Chooses the node that the task's volumes are gathered on: one that its constraints allow, where volumes are that
-/// must not be moved, else where most of the data is. Returns it with one of its volumes.
+/// Chooses the node on which to gather a task's volumes, and returns it with one of its volumes. Prefers a node allowed
+/// by the constraints, then one with volumes that must not be moved, then the one with the most data.
 fn main_node(
     store: &Store,
     service: &Service,
@@ -129,8 +129,8 @@ fn main_node(
     Some((Arc::clone(node), first.name.clone()))
 }
 
-/// Lists the records of the volumes that a task must use: those that its slot has used, else those of the same names
-/// that it takes over or shares.
+/// Lists the records of the volumes that a task must use: those its slot has used before, or else same-named ones that
+/// it takes over or shares.
 pub(crate) fn records_of_slot(store: &Store, service: &Service, task: &Task) -> Vec<Arc<Volume>> {
     let mut records = Vec::new();
     let mut unclaimed = Vec::new();
@@ -149,20 +149,21 @@ pub(crate) fn records_of_slot(store: &Store, service: &Service, task: &Task) -> 
     records
 }
 
-/// Finds the record of the volume `name` that a slot has used. One that binds no task counts only while it is there.
+/// Finds the record of the volume `name` that a slot has used. A non-binding record counts only while its copy is
+/// present.
 pub(super) fn claimed<'a>(store: &'a Store, name: &str, service: &str, slot: u64) -> Option<&'a Arc<Volume>> {
     let counts = |record: &Volume| record.is_binding || presence(store, record) == Presence::Present;
     store.volumes_named(name).find(|record| is_used_by(record, service, slot) && counts(record))
 }
 
-/// Finds the volume of another service, present or removed, that a slot gets when it names it for the first time.
-/// A slot that `has_own` volumes already is not taken away from them to share another service's.
+/// Finds the volume of another service, existing or removed, that a slot adopts when it first uses that name. A slot
+/// that has its own volumes (`has_own`) is not moved away from them to share another service's.
 fn to_take<'a>(store: &'a Store, service: &Service, task: &Task, name: &str, has_own: bool) -> Option<&'a Arc<Volume>> {
     let is_allowed = |record: &Volume| {
         store.node(record.node.as_str()).is_some_and(|node| constraint::matches(&task.spec.placement, node))
     };
     let is_candidate = |record: &&Arc<Volume>| {
-        // Where all replicas name one volume, each of them has its own.
+        // If all replicas use the same volume name, each gets its own volume.
         if !record.is_binding
             || (record.users.contains_key(&service.spec.name) && !is_for_all_replicas(store, record, service))
         {
@@ -181,8 +182,8 @@ fn to_take<'a>(store: &'a Store, service: &Service, task: &Task, name: &str, has
     store.volumes_named(name).filter(is_candidate).max_by_key(rank)
 }
 
-/// Whether all replicas of `service` belong on a volume that it has in common with another service of its stack. They do
-/// if they only read it or may all write to it, and if they may run on one node.
+/// Whether all replicas of `service` should use the one volume that it shares with another service of its stack. True
+/// if they only read it or may all write to it, and may run on the same node.
 fn is_for_all_replicas(store: &Store, record: &Volume, service: &Service) -> bool {
     let is_safe =
         is_shared(&service.spec) || !SlotMounts::of_service(service, 1).written_names().contains(&record.name);
@@ -192,7 +193,7 @@ fn is_for_all_replicas(store: &Store, record: &Volume, service: &Service) -> boo
         && live_users(store, record).any(|(user, _)| user.id != service.id)
 }
 
-/// Orders records by their last use; those in use come last.
+/// Returns a sort key for a record's last use. Volumes in use sort last.
 pub(super) fn last_use(record: &Volume) -> Timestamp {
     if record.idle_since.is_set() { record.idle_since } else { Timestamp(i64::MAX) }
 }
@@ -205,17 +206,17 @@ fn can_follow(store: &Store, record: &Volume, service: &Service) -> bool {
     belongs_to_stack(store, record, service) && store.nodes().any(suits_all)
 }
 
-/// Whether no service outside the stack of `service` uses the volume, so that moving it surprises nobody else.
+/// Whether only `service` and other services of its stack use the volume, so that moving it affects no others.
 fn belongs_to_stack(store: &Store, record: &Volume, service: &Service) -> bool {
     let stack = service.spec.labels.get(STACK_LABEL);
     live_users(store, record)
         .all(|(user, _)| user.id == service.id || (stack.is_some() && user.spec.labels.get(STACK_LABEL) == stack))
 }
 
-/// Finds a node with volumes that a user made, or that were used before the swarm kept records.
+/// Finds a node with volumes that have no record, because a user created them or they predate volume records.
 ///
 /// # Errors
-/// Several nodes have data under that name, and nothing says which is current.
+/// Several nodes have data under that name, and it is unknown which is current.
 fn unrecorded_home(
     store: &Store,
     service: &Service,
@@ -258,7 +259,7 @@ fn unrecorded_home(
         let free = free_on(node);
         (free.iter().filter(|name| has_content(node, name)).count(), free.len(), is_up(node))
     };
-    // A further replica does not wait for a copy that it never used.
+    // An additional replica does not wait for a copy that it never used.
     let best = holders.into_iter().filter(|node| !is_further_replica || is_up(node)).max_by_key(rank);
     Ok(best.and_then(|node| Some((Arc::clone(node), (*free_on(node).first()?).clone()))))
 }

@@ -1,4 +1,4 @@
-//! Keeps each slot with its volumes.
+//! Volume affinity: keeps each slot on the node that has its volumes.
 //!
 //! [`record`] keeps the swarm's records of volumes up to date, [`choose`] finds the node on which a task may run by
 //! those records, and [`relocate`] moves volumes away from a node that their tasks must leave.

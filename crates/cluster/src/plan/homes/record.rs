@@ -22,8 +22,8 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// Returns the writes that give the volumes of all services their records. A swarm that is restored from the backup
-/// of a version without records needs them before the nodes that have the volumes are removed.
+/// Returns the writes that create records for the volumes of all services. A swarm restored from the backup of a
+/// version without records needs them before the volumes' nodes are removed.
 pub fn adopt_volumes(store: &Store, now: Timestamp, ids: &mut dyn IdSource) -> Vec<Write> {
     let mut draft = Draft::new(store, now, ids);
     store.services().for_each(|service| of_service(&mut draft, service));
@@ -68,7 +68,8 @@ fn record_running(draft: &mut Draft<'_>, service: &Service, task: &Task) {
                 && is_used_by(record, &task.service_name, task.slot)
                 && (record.is_binding || !binds(service))
         });
-        // A copy that the scheduler chose is the record's. If the node now reports another, the task has ended.
+        // A copy chosen by the scheduler is already the record's. If the node now reports another one, the task has
+        // exited.
         let was_chosen = task.volumes.get(&name).is_some_and(|copy| copy.is_set());
         if !is_recorded && !was_chosen {
             record_use(draft, service, task.slot, &node, &name);
@@ -76,7 +77,7 @@ fn record_running(draft: &mut Draft<'_>, service: &Service, task: &Task) {
     }
 }
 
-/// Records where a slot last ran, for the volumes that no record knows it to use.
+/// Records the node where a slot last ran, for volumes that have no record for that slot yet.
 fn record_earlier_use(draft: &mut Draft<'_>, service: &Service, slot: u64, node: &str, mounts: SlotMounts<'_>) {
     let Some(node) = draft.store.node(node).cloned() else { return };
     for name in mounts.names().iter().filter(|name| holds(&node, name)) {
@@ -84,7 +85,7 @@ fn record_earlier_use(draft: &mut Draft<'_>, service: &Service, slot: u64, node:
             0 => record_on(&draft.store, &node, name).is_some_and(|record| is_used_by(record, &service.spec.name, 0)),
             _ => draft.store.volumes_named(name).any(|record| is_used_by(record, &service.spec.name, slot)),
         };
-        // A record elsewhere is newer knowledge than a task's history.
+        // A record on another node is more recent information than a task's history.
         let is_contested = || {
             let is_own = record_on(&draft.store, &node, name).is_some_and(|record| is_current(record, &node));
             let is_foreign = |record: &Arc<Volume>| record.is_binding && record.users.is_empty();
@@ -96,14 +97,15 @@ fn record_earlier_use(draft: &mut Draft<'_>, service: &Service, slot: u64, node:
     }
 }
 
-/// Notes that a slot uses the copy of `name` on `node`, and no other. The node need not have created it yet.
+/// Records that a slot uses the copy of `name` on `node`, and no other. The node need not have created it yet.
 fn record_use(draft: &mut Draft<'_>, service: &Service, slot: u64, node: &Node, name: &str) {
     let (user, now) = (&service.spec.name, draft.now);
     let here = record_on(&draft.store, node, name).cloned();
     let has_other_users = |record: &Volume| {
         record.users.iter().any(|(other, slots)| other != user || slots.iter().any(|other| *other != slot))
     };
-    // Others wait for a volume that is gone from this node. A new one of its name must not end that wait.
+    // Other slots are waiting for a volume that is missing on this node. A new volume of that name must not end their
+    // wait.
     let is_lost = |record: &Volume| record.is_binding && presence(&draft.store, record) == Presence::Missing;
     if here.as_ref().is_some_and(|here| is_lost(here) && has_other_users(here)) {
         return;
@@ -112,7 +114,7 @@ fn record_use(draft: &mut Draft<'_>, service: &Service, slot: u64, node: &Node, 
         slot > 0 && is_used_by(record, user, slot) && here.as_ref().is_none_or(|here| here.id != record.id)
     };
     let mut previous: Vec<Arc<Volume>> = draft.store.volumes_named(name).filter(is_elsewhere).cloned().collect();
-    // The record goes along with its only user, and an abandoned one with the first of its users.
+    // A record follows its only user; an abandoned record follows the first of its users.
     let goes_along = |record: &Arc<Volume>| record.node.is_empty() || !has_other_users(record);
     let taken = here.or_else(|| previous.iter().position(goes_along).map(|at| previous.swap_remove(at)));
     let Some(mut record) =
@@ -143,7 +145,7 @@ fn forget_user(record: &mut Volume, service: &str, slot: u64) {
     record.users.retain(|_, slots| !slots.is_empty());
 }
 
-/// Makes a record, unless the swarm has a node of version 0.1, which cannot read one.
+/// Creates a record, unless the swarm has a node of version 0.1, which cannot read one.
 fn new_record(draft: &mut Draft<'_>, service: &Service, node: &Node, name: &str) -> Option<Volume> {
     if draft.store.cluster()?.level_in_use < Level::INVENTORIES {
         if levels::of_swarm(&draft.store) < Level::INVENTORIES {
@@ -158,7 +160,7 @@ fn new_record(draft: &mut Draft<'_>, service: &Service, node: &Node, name: &str)
     Some(Volume { id, name: name.to_owned(), state: VolumeState::Reserved, backups_since, ..Volume::default() })
 }
 
-/// Records the volumes of a task that was just assigned to its node, and tells the task which copies those are.
+/// Records the volumes of a newly assigned task, and stores the chosen copies in the task.
 pub(crate) fn claim(draft: &mut Draft<'_>, service: &Service, task: &str) {
     let Some(task) = draft.store.task(task).cloned() else { return };
     let Some(node) = draft.store.node(task.node_id.as_str()).cloned() else { return };
@@ -189,7 +191,7 @@ pub(crate) fn uses_superseded_copy(store: &Store, task: &Task) -> bool {
     })
 }
 
-/// Keeps [`Service::homes`] to the slots that the service has, or had when it was stopped.
+/// Updates [`Service::homes`] for the slots that the service has, or had when it was stopped.
 fn note_homes(draft: &mut Draft<'_>, service: &Service, tasks: &[Arc<Task>]) {
     let occupied = tasks.iter().filter(|task| task.desired_state != TaskState::Remove).map(|task| task.slot);
     let mut slots: BTreeSet<u64> = occupied.collect();
@@ -253,7 +255,7 @@ pub(crate) fn of_nodes(draft: &mut Draft<'_>, nodes: &BTreeSet<String>) {
     }
 }
 
-/// `tasks` are the tasks on the record's node that mount the volume and have not ended.
+/// Updates or removes one record. `tasks` are the non-terminated tasks on the record's node that mount the volume.
 fn update(draft: &mut Draft<'_>, before: &Volume, node: Option<&Node>, tasks: &[Arc<Task>]) {
     let mut record = before.clone();
     if let Some(node) = node {
@@ -264,8 +266,8 @@ fn update(draft: &mut Draft<'_>, before: &Volume, node: Option<&Node>, tasks: &[
         None if !record.idle_since.is_set() => record.idle_since = draft.now,
         None => {}
     }
-    // A node reports a new volume before it starts the task. Without that report it is not on the node's own disk.
-    // A task that was told to stop may not have heard so yet, and start.
+    // A node reports a new volume before it starts the task, so an unreported volume is not on the node's own disk. A
+    // task that should stop may still start if its node does not know yet.
     let is_awaited =
         tasks.iter().any(|task| task.status.state < TaskState::Running && may_still_run(&draft.store, task));
     let is_over = match presence(&draft.store, &record) {
@@ -287,8 +289,8 @@ fn update(draft: &mut Draft<'_>, before: &Volume, node: Option<&Node>, tasks: &[
     }
 }
 
-/// Finds volumes again whose machine has joined the swarm under a new node id, as after a restore of the swarm.
-/// `changed` are the nodes that have changed since the last plan.
+/// Reattaches volume records whose host has rejoined the swarm under a new node id, as after a restore. `changed` are
+/// the nodes that have changed since the last plan.
 pub(crate) fn reattach(draft: &mut Draft<'_>, changed: &BTreeSet<String>) {
     if changed.is_empty() {
         return;

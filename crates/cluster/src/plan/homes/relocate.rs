@@ -21,22 +21,22 @@ use std::time::Duration;
 /// Delay before a failed move to the same node is tried again. It doubles with each failure.
 const RETRY_DELAY: Duration = Duration::from_secs(30);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(3600);
-/// A failed move is listed at least so long, in which the leader removes what it had copied.
+/// Minimum time that a failed move stays listed, during which the leader removes the partial copy.
 const FAILURE_KEPT: Duration = Duration::from_secs(60);
-/// Nodes whose reasons one message gives.
+/// Maximum number of nodes whose rejection reasons are listed in one message.
 const REFUSALS_NAMED_MAX: usize = 3;
 
 /// The outcome of asking for volumes to be moved.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Relocation {
-    /// They are on their way to the node of this name.
+    /// The volumes are being moved to the node with this name.
     Moving(String),
-    /// They cannot move now, for this reason.
+    /// The volumes cannot move now, for the given reason.
     Blocked(String),
 }
 
-/// Moves the volumes of a running task if the service's constraints exclude its node. `None`: they do not, or the
-/// task has no volumes there.
+/// Moves a running task's volumes if the service's constraints exclude its node. Returns `None` if they do not, or if
+/// the task has no volumes there.
 pub(crate) fn follow_constraint(draft: &mut Draft<'_>, service: &Service, task: &Task) -> Option<Relocation> {
     let node = draft.store.node(task.node_id.as_str()).cloned()?;
     if constraint::matches(&service.spec.task.placement, &node) {
@@ -48,8 +48,8 @@ pub(crate) fn follow_constraint(draft: &mut Draft<'_>, service: &Service, task: 
     (!volumes.is_empty()).then(|| relocate(draft, &node, volumes, Some((service, task.slot)), None))
 }
 
-/// Begins to move `volumes` with the rest of their unit, unless they are moving already. `slot` is the slot that
-/// needs the move, and `None` for a drain. With `only`, no other target is considered.
+/// Starts moving `volumes`, along with the volumes used together with them, unless they are already moving. `slot` is
+/// the slot that needs the move, or `None` for a drain. `only` restricts the target to one node.
 pub(crate) fn relocate(
     draft: &mut Draft<'_>,
     from: &Node,
@@ -98,11 +98,11 @@ fn host_of(store: &Store, moving: &VolumeMove) -> String {
 /// The reason why no node can take some volumes now.
 struct Obstacle {
     reason: String,
-    /// When a node that has failed may be tried again.
+    /// When a move to a node that failed before may be retried.
     retry_at: Option<Timestamp>,
 }
 
-/// Chooses among the nodes that can take `volumes`: one that has not failed yet, with the fewest tasks.
+/// Chooses the target node for `volumes`, preferring the fewest failed attempts, then the fewest tasks.
 fn target(
     store: &Store,
     from: &Node,
@@ -144,9 +144,9 @@ fn next_try(failed: &VolumeMove, now: Timestamp) -> Timestamp {
     if failed.failed_at.is_set() { failed.failed_at.plus(delay) } else { now.plus(delay) }
 }
 
-/// Says why a user cannot move volumes between two nodes now. Free space is left to the move itself, which measures
-/// it anew: the user may just have freed some. A service that has no task may get other constraints before its next
-/// start; if not, that start moves the volumes back.
+/// Returns why a user cannot move volumes between two nodes now, if there is a reason. Free space is not checked,
+/// because the move measures it again and the user may just have freed some. Services without tasks are ignored: their
+/// constraints may change before the next start, which otherwise moves the volumes back.
 pub(crate) fn refusal(store: &Store, from: &Node, to: &Node, volumes: &BTreeSet<String>) -> Option<String> {
     let mut needs = Needs { size_bytes: 0, ..Needs::of(store, from, volumes, None) };
     needs.users.retain(|(_, is_active)| *is_active);
@@ -158,9 +158,9 @@ struct Needs<'a> {
     from: &'a Node,
     volumes: &'a BTreeSet<String>,
     size_bytes: u64,
-    /// The next task of each slot that uses them, with whether that slot has a task now.
+    /// The next task of each slot that uses the volumes, and whether that slot currently has a task.
     users: Vec<(Task, bool)>,
-    /// A task that uses them and does not follow its volumes.
+    /// A task that uses the volumes but has no volume affinity, and so would not follow them.
     stranded: Option<String>,
 }
 
@@ -227,7 +227,8 @@ impl<'a> Needs<'a> {
     }
 }
 
-/// The name of a job's first slot has the id of its node, which a task that is yet to be made lacks.
+/// Names a volume's user for messages. A job's first slot is named after its node, which a future task does not have
+/// yet.
 fn user_name(task: &Task) -> String {
     match task.public_slot() {
         0 => format!("job {}", task.service_name),
@@ -247,7 +248,7 @@ fn next_task(service: &Service, slot: u64) -> Task {
     }
 }
 
-/// A slot that has no task now needs no room on the node yet.
+/// Whether `task` could run on `node`. Capacity is checked only if `needs_room`, i.e. if the slot currently has a task.
 fn can_run(store: &Store, loads: &Loads, task: &Task, node: &Node, needs_room: bool) -> bool {
     let filters = Filters::of(store, task);
     let is_sibling = |other: &&Arc<Task>| other.service_id == task.service_id && other.is_wanted();
@@ -259,7 +260,7 @@ fn can_run(store: &Store, loads: &Loads, task: &Task, node: &Node, needs_room: b
     filters.suits(node) && (!needs_room || has_room())
 }
 
-/// Adds up the volumes that other moves are bringing to a node.
+/// Returns the total size of the volumes that other moves are bringing to a node.
 fn arriving_bytes(store: &Store, to: &Node) -> u64 {
     let mut total: u64 = 0;
     for source in store.nodes() {
@@ -271,7 +272,7 @@ fn arriving_bytes(store: &Store, to: &Node) -> u64 {
     total
 }
 
-/// Says why a volume that a service needs stays on its drained node.
+/// Explains why a volume that a service needs cannot leave its drained node.
 pub fn drain_obstacle(store: &Store, record: &Volume) -> Option<String> {
     let node = store.node(record.node.as_str()).filter(|node| must_leave(store, node, record))?;
     let volumes = unit(store, node, BTreeSet::from([record.name.clone()]));
@@ -288,8 +289,8 @@ fn must_leave(store: &Store, node: &Node, record: &Volume) -> bool {
         && live_users(store, record).any(|(user, _)| binds(user))
 }
 
-/// Begins the moves that drains need, and ends the planner's moves that are not needed any more. It looks at all
-/// nodes, because a change of any node can give a blocked drain its target.
+/// Starts the moves that drains require, and cancels planner-started moves that are no longer needed. Checks all nodes,
+/// because a change to any node can unblock a drain.
 pub(crate) fn tend_moves(draft: &mut Draft<'_>) {
     if draft.store.volumes().next().is_none() {
         return;
@@ -320,7 +321,7 @@ fn drain(draft: &mut Draft<'_>, node: &Node) {
     }
 }
 
-/// Takes back the moves that have not stopped a task yet and have lost their reason, and forgets old failures.
+/// Cancels moves that are no longer needed and have not stopped a task yet, and drops old failed moves.
 fn review_moves(draft: &mut Draft<'_>, node: &Node) {
     let now = draft.now;
     let mut moves = Vec::new();
@@ -328,7 +329,7 @@ fn review_moves(draft: &mut Draft<'_>, node: &Node) {
         let is_planned = moving.by_drain || moving.by_constraint;
         let is_needed = is_planned && is_needed(&draft.store, node, &moving);
         if is_planned && !is_needed && moving.phase == MovePhase::Copying {
-            // It ends as a failure, so that the leader removes what was copied.
+            // Mark it as failed, so that the leader removes the partial copy.
             moving.phase = MovePhase::Failed;
             moving.error =
                 if moving.by_drain { "the drain was taken back" } else { "it is not needed any more" }.into();

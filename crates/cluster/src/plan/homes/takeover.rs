@@ -1,4 +1,4 @@
-//! Tells a user what a new or changed service does with the volumes that exist already.
+//! Warnings about what a new or updated service will do with existing volumes.
 
 use super::choose::{Home, home, records_of_slot};
 use crate::plan::constraint;
@@ -12,13 +12,13 @@ use skep_model::volume_mounts::SlotMounts;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// Slots whose volumes are looked for when a service is created or updated.
+/// Maximum number of slots whose volumes are checked when a service is created or updated.
 const SLOTS_CHECKED_MAX: u64 = 100;
-/// Warnings about volumes in one response.
+/// Maximum number of volume warnings in one response.
 const WARNINGS_MAX: usize = 10;
 
-/// Warns of the existing volumes that the tasks of `spec` take over, share, move or wait for, where those of `before`
-/// did not.
+/// Warns about existing volumes that the tasks of `spec` would take over, share, move or wait for. Omits warnings that
+/// already applied to `before`.
 pub fn takeover_warnings(store: &Store, spec: &ServiceSpec, before: Option<&Service>) -> Vec<String> {
     let known = before.map(|before| warnings_of(store, before)).unwrap_or_default();
     let service = Service { spec: spec.clone(), ..before.cloned().unwrap_or_default() };
@@ -75,7 +75,7 @@ fn slot_warnings(store: &Store, service: &Service, task: &Task) -> Vec<String> {
                 "the service waits until skep volume move brings them together"
             }
         )),
-        // Any node can create a volume of any name. With one node there is no choice that a volume could make.
+        // Any node can create a volume of any name and so attract the task. With a single node that does not matter.
         Home::At { node, .. } if store.nodes().nth(1).is_some() => {
             let is_known = |name: &String| {
                 let has_users =

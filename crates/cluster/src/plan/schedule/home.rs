@@ -1,4 +1,4 @@
-//! Assigns the tasks that stay with their volumes.
+//! Schedules tasks that have volume affinity.
 
 use super::{assign, awaited_writer, place, refuse};
 use crate::plan::constraint;
@@ -52,7 +52,7 @@ fn claim_if_assigned(draft: &mut Draft<'_>, service: &Service, id: &str) {
     }
 }
 
-/// Returns the reason to wait, if there is one.
+/// Assigns a task to the node that has its volume, or returns the reason why it must wait.
 fn place_at(
     draft: &mut Draft<'_>,
     loads: &mut Loads,
@@ -62,7 +62,7 @@ fn place_at(
 ) -> Option<String> {
     let at = loads.position(node.id.as_str())?;
     let filters = Filters::of(&draft.store, task);
-    // The task that it replaces in an update counts against no limit: there is no other node to wait on.
+    // The task being replaced in an update does not count against the limits, since there is no other node to use.
     let is_sibling =
         |other: &&Arc<Task>| other.service_id == task.service_id && other.slot != task.slot && other.is_wanted();
     let siblings = draft.store.tasks_of_node(node.id.as_str()).filter(is_sibling).count();
@@ -83,7 +83,8 @@ fn place_at(
     Some(format!("volume {volume} is on node {}, {state}", name(node)))
 }
 
-/// A node that comes back still runs the task that it had. A task that is held may fetch its image meanwhile.
+/// Explains why a task must wait for an old task, which a returning node may still be running. A held task may be
+/// assigned anyway, to fetch its image.
 fn overlap(store: &Store, task: &Task, node: &Node) -> Option<String> {
     let is_held = task.replaces.is_some() && task.desired_state < TaskState::Running;
     let is_former = |old: &Arc<Task>| (&old.service_id, old.slot) == (&task.service_id, task.slot) && is_leaving(old);
@@ -122,7 +123,7 @@ fn leave_excluded(
     format!("volume {volume} is on node {}, which the constraints exclude, {outcome}", name(node))
 }
 
-/// Brings a task's volumes onto one node.
+/// Moves a task's volumes onto one node if allowed, and returns the reason why the task waits.
 fn gather(
     draft: &mut Draft<'_>,
     service: &Service,
@@ -139,7 +140,7 @@ fn gather(
              volume move {volume} {there}"
         );
     }
-    // If the constraints exclude both nodes, the volumes meet on a third.
+    // If the constraints exclude both nodes, the volumes move to a third.
     let only = constraint::matches(&task.spec.placement, to).then_some(to);
     match homes::relocate(draft, from, volumes, Some((service, task.slot)), only) {
         Relocation::Moving(to) => format!("volume {volume} is on node {here}, and moves to {to}"),

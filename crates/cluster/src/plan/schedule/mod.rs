@@ -1,4 +1,4 @@
-//! PENDING tasks get a node, or the reason why none suits.
+//! The scheduler, which assigns PENDING tasks to nodes or records why no node is suitable.
 
 mod home;
 mod tree;
@@ -25,7 +25,7 @@ pub(super) fn run(draft: &mut Draft<'_>, waiters: Waiters) {
         let (bound, mut free): (Vec<_>, Vec<_>) = pending.partition(|task| task.has_node);
         preassigned.extend(bound.iter().filter_map(|task| draft.store.task(&task.id).cloned()));
         free.sort_by(|a, b| (a.spec_version, a.slot, &a.id).cmp(&(b.spec_version, b.slot, &b.id)));
-        // Tasks of one service made from one spec are alike.
+        // Tasks of the same service and spec version are scheduled as a group.
         while let Some(first) = free.first() {
             let end = free.partition_point(|task| task.spec_version == first.spec_version);
             let rest = free.split_off(end);
@@ -48,8 +48,8 @@ pub(super) fn run(draft: &mut Draft<'_>, waiters: Waiters) {
     }
 }
 
-/// Says why a task that would start at once must not be assigned to a node yet. A held task may be assigned, and
-/// fetch its image: it is not let go before the writer has stopped.
+/// Explains why a task that would start immediately must not be assigned to `node` yet. A held task may be assigned and
+/// fetch its image, since it is not released until the previous writer has stopped.
 fn awaited_writer(store: &Store, task: &Task, node: &str) -> Option<String> {
     if task.desired_state < TaskState::Running {
         return None;
@@ -58,7 +58,7 @@ fn awaited_writer(store: &Store, task: &Task, node: &str) -> Option<String> {
     Some(format!("task {} has not stopped writing to volume {volume} yet", old.container_name()))
 }
 
-/// A global service's task, or one that is moved, runs on its node or nowhere.
+/// Confirms a task that has a preassigned node, because it is global or being moved. It cannot run anywhere else.
 fn confirm(draft: &mut Draft<'_>, loads: &mut Loads, task: &Task) {
     let filters = Filters::of(&draft.store, task);
     let Some(at) = loads.position(task.node_id.as_str()) else { return };
@@ -74,7 +74,7 @@ fn confirm(draft: &mut Draft<'_>, loads: &mut Loads, task: &Task) {
             let message = "scheduler confirmed task can run on preassigned node";
             assign(draft, task.id.as_str(), load, resources, message);
         }
-        // What it would have taken over from runs on: the move is given up.
+        // Abandon the move; the task it would have replaced keeps running.
         Some(failed) if task.beside.is_some() => {
             draft.done(|| format!("task {} is not moved to {}: {}", task.id, task.node_id, explain(&[failed])));
             draft.desire(task.id.as_str(), TaskState::Shutdown);
@@ -125,7 +125,7 @@ fn place(draft: &mut Draft<'_>, loads: &mut Loads, service: &str, tasks: &[&str]
     }
 }
 
-/// Says what keeps a task off the nodes that pass all filters.
+/// Explains which volume conflict keeps a task off the nodes that pass all filters.
 fn volume_obstacle(store: &Store, task: &str, suitable: &[&Node], stale: &BTreeSet<NodeId>) -> Option<String> {
     let task = store.task(task).filter(|_| !suitable.is_empty())?;
     let writer = suitable.iter().find_map(|node| awaited_writer(store, task, node.id.as_str()));

@@ -1,15 +1,14 @@
-//! Where the next task of a service goes: a tree with one level per spread label, its
-//! leaves filled with nodes. At each level the branch with the fewest tasks of the service
-//! is next, in a leaf the node with the fewest failures, then tasks of the service, then
-//! tasks at all. What is full is dropped and the rest goes on without it.
+//! The spread tree that picks the node for a service's next task. It has one level per spread label, with nodes in the
+//! leaves. At each level the branch with the fewest tasks of the service is chosen; in a leaf, the node with the fewest
+//! failures, then fewest tasks of the service, then fewest tasks overall. Full nodes and branches are dropped.
 
 use crate::plan::fit::Loads;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
 
-/// Smallest first: failures, tasks of the service, all tasks, position.
+/// Min-heap key of a node: failures, tasks of the service, total tasks, index.
 type RankedNode = Reverse<(u32, u32, u32, usize)>;
-/// Smallest first: tasks of the service, tasks per 1,024 nodes, position.
+/// Min-heap key of a branch: tasks of the service, tasks per 1,024 nodes, index.
 type RankedBranch = Reverse<(u32, u64, usize)>;
 
 #[derive(Default)]
@@ -22,13 +21,13 @@ struct Branch {
 }
 
 pub(super) struct Tree {
-    /// The root comes first.
+    /// All branches, with the root at index 0.
     branches: Vec<Branch>,
 }
 
 impl Tree {
-    /// `counts` and `failures` are per node; only nodes that `suit` are ever taken, but
-    /// tasks on the others count for their branch.
+    /// Builds the tree from per-node `counts` and `failures`. Only nodes for which `suit` holds can be picked, but
+    /// tasks on the others count towards their branch.
     pub(super) fn of(
         loads: &Loads,
         counts: &[u32],
@@ -61,7 +60,7 @@ impl Tree {
         tree
     }
 
-    /// The node for the next task; `fits` says whether one has room for it now.
+    /// Picks the node for the next task. `fits` returns whether a node currently has capacity.
     pub(super) fn take(&mut self, fits: &dyn Fn(usize) -> bool) -> Option<usize> {
         self.take_from(0, fits)
     }
