@@ -1,24 +1,24 @@
-//! Certificate requests: made by a node, read by the signer.
+//! Certificate signing requests (CSRs), created by nodes and parsed by the signer.
 
 use crate::error::{IdentityError, Result};
 use rcgen::{CertificateParams, CertificateSigningRequestParams, DnType, KeyPair};
 use std::fmt;
 use zeroize::Zeroizing;
 
-/// Longest request taken from a node.
+/// Maximum size of a request from a node.
 const REQUEST_BYTES_MAX: usize = 16 * 1024;
 
-/// A fresh key and the request to certify it. The key never leaves the node.
+/// A new private key and the signing request for it. The key never leaves the node.
 pub struct CertificateRequest {
     pem: String,
     key_pem: Zeroizing<String>,
 }
 
 impl CertificateRequest {
-    /// Makes an ECDSA P-256 key and a request with an empty identity: the signer fills it in.
+    /// Generates an ECDSA P-256 key and a request without an identity, which the signer fills in.
     ///
     /// # Errors
-    /// When the random source fails.
+    /// The random source fails.
     pub fn create() -> Result<Self> {
         let key = KeyPair::generate()?;
         let mut params = CertificateParams::default();
@@ -28,12 +28,12 @@ impl CertificateRequest {
         Ok(Self { pem, key_pem: Zeroizing::new(key.serialize_pem()) })
     }
 
-    /// To be sent to a manager.
+    /// Returns the PEM request to send to a manager.
     pub fn pem(&self) -> &str {
         &self.pem
     }
 
-    /// PKCS#8, to be stored beside the certificate.
+    /// Returns the PKCS#8 private key, to be stored with the certificate.
     pub fn key_pem(&self) -> &str {
         &self.key_pem
     }

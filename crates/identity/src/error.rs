@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-/// An identity could not be made, read, checked or used.
+/// An error creating, reading, verifying or using an identity.
 #[derive(Debug, thiserror::Error)]
 pub enum IdentityError {
     #[error("invalid join token: {0}")]
@@ -69,5 +69,4 @@ impl From<IdentityError> for skep_model::Error {
     }
 }
 
-/// Result of this crate.
 pub(crate) type Result<T, E = IdentityError> = std::result::Result<T, E>;

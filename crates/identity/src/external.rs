@@ -1,5 +1,4 @@
-//! Requests to an external CA, and the checks of its answers: the `sign` call of CFSSL's HTTP API. Bytes in, bytes
-//! out; the request is made elsewhere.
+//! Builds requests for the `sign` call of CFSSL's HTTP API, and validates an external CA's responses. Does no IO.
 
 use crate::authority::NodeSubject;
 use crate::csr::parse_request;
@@ -8,12 +7,12 @@ use crate::peer::{Peer, names_of, public_key_of};
 use rcgen::PublicKeyData;
 use serde::{Deserialize, Serialize};
 
-/// Longest answer that is read.
+/// Maximum size of a response from an external CA.
 pub const ANSWER_BYTES_MAX: usize = 256 * 1024;
 
-/// Name of the profile that may certify other CAs; the reference asks for the same.
+/// The CFSSL profile that may sign other CAs. Docker Swarm uses the same name.
 const CROSS_SIGN_PROFILE: &str = "CA";
-/// Basic constraints: a CA. CFSSL takes this from here and not from the request for a certificate.
+/// The basic constraints extension with CA:TRUE. CFSSL takes it from the API request, not from the CSR.
 const IS_CA: Extension = Extension { id: "2.5.29.19", critical: true, value: "30030101ff" };
 
 #[derive(Serialize)]
@@ -32,7 +31,7 @@ struct SignRequest<'a> {
 struct Extension {
     id: &'static str,
     critical: bool,
-    /// DER as hexadecimal digits.
+    /// The extension's DER value in hex.
     value: &'static str,
 }
 
@@ -72,7 +71,7 @@ struct Message {
     message: String,
 }
 
-/// The body (JSON) that asks for a node's certificate.
+/// Builds the JSON body that requests a node certificate.
 pub fn sign_request(csr_pem: &str, subject: &NodeSubject) -> Vec<u8> {
     let request = SignRequest {
         hosts: subject.names(),
@@ -87,7 +86,7 @@ pub fn sign_request(csr_pem: &str, subject: &NodeSubject) -> Vec<u8> {
     serde_json::to_vec(&request).expect("texts always serialise to memory")
 }
 
-/// The body (JSON) that asks to certify the name and key of another root.
+/// Builds the JSON body that requests cross-signing of another root.
 pub fn cross_sign_request(csr_pem: &str) -> Vec<u8> {
     let request = SignRequest {
         hosts: Vec::new(),
@@ -99,10 +98,10 @@ pub fn cross_sign_request(csr_pem: &str) -> Vec<u8> {
     serde_json::to_vec(&request).expect("texts always serialise to memory")
 }
 
-/// The certificate chain (PEM) in an answer.
+/// Extracts the PEM certificate chain from a response.
 ///
 /// # Errors
-/// The answer is malformed, or says why there is none.
+/// The response is malformed or reports an error.
 pub fn read_answer(body: &[u8]) -> Result<String> {
     let refused = |reason: String| Err(IdentityError::External(reason));
     let answer: Answer = match serde_json::from_slice(body) {
@@ -118,11 +117,11 @@ pub fn read_answer(body: &[u8]) -> Result<String> {
     }
 }
 
-/// Whether a chain that came from outside is what was asked for: the key of the request, the
-/// subject and its names, and a signature that those take who trust `root_pem`.
+/// Verifies that a chain from an external CA has the requested key, subject and host names, and validates against
+/// `root_pem`.
 ///
 /// # Errors
-/// It is not, and why.
+/// A check fails; the message says which.
 pub fn check_issued(chain_pem: &str, csr_pem: &str, subject: &NodeSubject, root_pem: &str) -> Result<()> {
     let refused = |reason: &str| Err(IdentityError::External(reason.into()));
     let leaf = crate::pem::first_certificate(chain_pem)?;

@@ -1,5 +1,5 @@
-//! The live identity of this node: what it is, whom it trusts, and the TLS made of both. A
-//! renewed certificate or another root is swapped in without closing anything.
+//! This node's live identity: its certificate, its trusted roots and the TLS configurations built from them. Renewed
+//! certificates and new roots are swapped in without closing connections.
 
 use crate::error::{IdentityError, Result};
 use crate::issuer::Issuer;
@@ -27,7 +27,7 @@ struct Shared {
     changed: watch::Sender<u64>,
 }
 
-/// All that a renewal changes, changed together.
+/// The state that a renewal replaces atomically.
 #[derive(Clone)]
 struct Live {
     role: Role,
@@ -58,22 +58,22 @@ impl Live {
 }
 
 impl Identity {
-    /// An identity from its PEM parts.
+    /// Creates an identity from its PEM parts.
     ///
     /// # Errors
-    /// When a part is malformed or key and certificate do not belong together.
+    /// A part is malformed, or the key does not match the certificate.
     pub fn new(parts: &StoredIdentity) -> Result<Self> {
         let (Peer { node_id, cluster_id, .. }, live) = Live::new(parts)?;
         let shared = Shared { node_id, cluster_id, live: RwLock::new(live), changed: watch::Sender::new(0) };
         Ok(Self { shared: Arc::new(shared) })
     }
 
-    /// Swaps in a renewed certificate, or other roots to trust: new handshakes use them at
-    /// once. Saving them is the caller's business.
+    /// Swaps in a renewed certificate or new trusted roots, which new handshakes use immediately. Does not save them to
+    /// disk.
     ///
     /// # Errors
-    /// When a part is malformed, does not match the key, names another node, or the
-    /// certificate would not be trusted by nodes that trust these roots.
+    /// A part is malformed, or the certificate does not match the key, is for another node, or does not validate
+    /// against these roots.
     pub fn replace(&self, parts: &StoredIdentity) -> Result<()> {
         let live = self.checked(parts)?;
         *self.shared.live.write().unwrap_or_else(PoisonError::into_inner) = live;
@@ -81,10 +81,10 @@ impl Identity {
         Ok(())
     }
 
-    /// Whether [`Identity::replace`] would take these.
+    /// Checks that [`Identity::replace`] would accept `parts`.
     ///
     /// # Errors
-    /// As `replace`.
+    /// As for `replace`.
     pub fn check(&self, parts: &StoredIdentity) -> Result<()> {
         self.checked(parts).map(drop)
     }
@@ -109,12 +109,12 @@ impl Identity {
         self.shared.cluster_id.clone()
     }
 
-    /// Role the present certificate says.
+    /// Returns the role in the current certificate.
     pub fn role(&self) -> Role {
         self.live().role
     }
 
-    /// Life span of the present certificate.
+    /// Returns the validity period of the current certificate.
     pub fn validity(&self) -> Validity {
         self.live().validity
     }
@@ -129,36 +129,37 @@ impl Identity {
         self.live().issuer
     }
 
-    /// Counts renewals and changes of the roots.
+    /// Subscribes to a counter that increases with each renewal or change of roots.
     pub fn changed(&self) -> watch::Receiver<u64> {
         self.shared.changed.subscribe()
     }
 
-    /// For listeners: a client may come without a certificate (a joining node), but one that
-    /// is shown must be ours. To be asked for at each handshake.
+    /// Returns the TLS server configuration. Client certificates are optional, for joining nodes, but must be from this
+    /// swarm if presented. Call this for each handshake.
     pub fn server_config(&self) -> Arc<ServerConfig> {
         self.live().server
     }
 
-    /// For outgoing connections, verified against the swarm's roots. To be asked for at each handshake.
+    /// Returns the TLS client configuration, which verifies servers against the swarm's roots. Call this for each
+    /// handshake.
     pub fn client_config(&self) -> Arc<ClientConfig> {
         self.live().client
     }
 
-    /// For requests by HTTP/1.1 to a server that shows a certificate of the swarm's roots or of
-    /// `other_roots_pem`; this node shows its own.
+    /// Returns an HTTP/1.1 client configuration that presents this node's certificate and trusts the swarm's roots plus
+    /// `other_roots_pem`.
     ///
     /// # Errors
-    /// When the roots are malformed.
+    /// The roots are malformed.
     pub fn https_config(&self, other_roots_pem: &str) -> Result<ClientConfig> {
         let live = self.live();
         tls::https_config_with(&format!("{}\n{other_roots_pem}", live.root_pem.trim_end()), Some(live.keys))
     }
 
-    /// Connects to a manager's gRPC port (`host:port`) and completes TLS before answering.
+    /// Connects to a manager's gRPC port (`host:port`) and completes the TLS handshake before returning.
     ///
     /// # Errors
-    /// When the address is malformed, nobody answers, or the other side is no manager of this swarm.
+    /// The address is malformed or unreachable, or the peer is not a manager of this swarm.
     pub async fn connect(&self, address: &str) -> Result<Channel> {
         let identity = self.clone();
         tls::connect(address, Box::new(move || identity.client_config())).await

@@ -6,9 +6,9 @@ use crate::peer::parse;
 /// The signer of the swarm's certificates, as nodes report it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Issuer {
-    /// The distinguished name in DER.
+    /// The issuer's distinguished name in DER.
     pub subject_der: Vec<u8>,
-    /// The SubjectPublicKeyInfo in DER.
+    /// The issuer's SubjectPublicKeyInfo in DER.
     pub public_key_der: Vec<u8>,
 }
 

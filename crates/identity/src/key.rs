@@ -1,4 +1,4 @@
-//! Private keys that people bring, in each form that openssl writes.
+//! Parses user-supplied private keys in all formats that openssl writes.
 
 use crate::error::{IdentityError, Result};
 use rcgen::KeyPair;
@@ -10,11 +10,11 @@ use zeroize::Zeroizing;
 
 const RSA: &[u64] = &[1, 2, 840, 113_549, 1, 1, 1];
 const ELLIPTIC_CURVE: &[u64] = &[1, 2, 840, 10045, 2, 1];
-/// PEM markers of a key with a passphrase, in PKCS#8 and in the older forms.
+/// PEM markers of passphrase-protected keys, in PKCS#8 and in the legacy formats.
 const ENCRYPTED: [&str; 2] = ["BEGIN ENCRYPTED PRIVATE KEY", "Proc-Type: 4,ENCRYPTED"];
 
-/// Reads PKCS#8, SEC 1 (`openssl ecparam`, `openssl ec`) and PKCS#1 (`openssl genrsa -traditional`).
-/// Returns PKCS#8 too, which is the one form that is stored.
+/// Parses PKCS#8, SEC 1 (`openssl ecparam`, `openssl ec`) and PKCS#1 (`openssl genrsa -traditional`). Also returns the
+/// key as PKCS#8, the only format that is stored.
 pub(crate) fn read(pem: &str) -> Result<(KeyPair, Zeroizing<String>)> {
     if ENCRYPTED.iter().any(|mark| pem.contains(mark)) {
         return Err(IdentityError::EncryptedKey);
@@ -34,7 +34,7 @@ pub(crate) fn read(pem: &str) -> Result<(KeyPair, Zeroizing<String>)> {
     Ok((key, pem))
 }
 
-/// Puts a key into PKCS#8's `PrivateKeyInfo`, which names the algorithm beside it.
+/// Wraps a key and its algorithm identifier in a PKCS#8 `PrivateKeyInfo`.
 fn wrapped(algorithm: &[u64], curve: Option<&ObjectIdentifier>, key: &[u8]) -> Zeroizing<Vec<u8>> {
     Zeroizing::new(yasna::construct_der(|writer| {
         writer.write_sequence(|writer| {

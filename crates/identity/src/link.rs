@@ -1,4 +1,4 @@
-//! Connections from one node straight to another, over mutual TLS.
+//! Direct node-to-node connections over mutual TLS.
 
 use crate::net::TcpStream;
 use crate::{Identity, Peer};
@@ -9,15 +9,15 @@ use std::net::SocketAddr;
 use tokio::io::BufReader;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
-/// Without a buffer, rustls takes 4 KiB from the kernel at a time.
+/// Size of the read buffer. Without one, rustls reads only 4 KiB per system call.
 const READ_BYTES: usize = 64 * 1024;
 
 pub type Link = tokio_rustls::TlsStream<BufReader<TcpStream>>;
 
-/// Connects to `node`, which has to show its own certificate.
+/// Connects to `node` and verifies that the peer has that node's certificate.
 ///
 /// # Errors
-/// When nobody listens there, or somebody else.
+/// The connection fails, or the peer is not that node.
 pub async fn connect(identity: &Identity, node: &NodeId, address: SocketAddr) -> io::Result<Link> {
     let name = ServerName::try_from(node.0.clone()).map_err(io::Error::other)?;
     let stream = TcpStream::connect(address).await?;
@@ -26,10 +26,10 @@ pub async fn connect(identity: &Identity, node: &NodeId, address: SocketAddr) ->
     Ok(Box::pin(TlsConnector::from(identity.client_config()).connect(name, stream)).await?.into())
 }
 
-/// Accepts a node of this swarm, and says which.
+/// Accepts a TLS connection from a node of this swarm, and returns the node's id.
 ///
 /// # Errors
-/// When the caller is none.
+/// The peer is not a node of this swarm.
 pub async fn accept(identity: &Identity, stream: TcpStream) -> io::Result<(NodeId, Link)> {
     stream.set_nodelay(true)?;
     let stream = BufReader::with_capacity(READ_BYTES, stream);

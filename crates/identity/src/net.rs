@@ -1,5 +1,5 @@
-//! The TCP under all that goes between nodes: the kernel's, or, in a build for the simulation
-//! (`--cfg skep_simulated`, see `tests/turmoil`), the simulated network's with the same methods.
+//! The TCP types for all traffic between nodes: tokio's, or turmoil's simulated ones in a build with `--cfg
+//! skep_simulated` (see `tests/turmoil`).
 
 #[cfg(not(skep_simulated))]
 pub use tokio::net::{TcpListener, TcpStream};

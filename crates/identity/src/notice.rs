@@ -1,5 +1,5 @@
-//! A manager's notice of its new address: the one connection that goes from a manager to a worker. It is
-//! mutual TLS and carries `host:port`, nothing else.
+//! Announcement of a manager's new address, the only connection that goes from a manager to a worker. It uses mutual
+//! TLS and transfers only `host:port`.
 
 use crate::net::TcpStream;
 use crate::{Identity, Peer};
@@ -12,15 +12,15 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
-/// Time for connection, handshake and text: ten round trips between continents.
+/// Timeout for connecting, the handshake and the message: ten intercontinental round trips.
 const NOTICE_TIMEOUT: Duration = Duration::from_secs(3);
-/// More than the longest IPv6 address with zone and port.
+/// Maximum message size, more than the longest IPv6 address with zone and port.
 const NOTICE_BYTES_MAX: u64 = 128;
 
-/// Tells the worker at `worker` that this manager is at `address`.
+/// Notifies the worker at `worker` that this manager is at `address`.
 ///
 /// # Errors
-/// When no worker of this swarm listens there.
+/// No worker of this swarm listens there.
 pub async fn send(identity: &Identity, worker: SocketAddr, address: SocketAddr) -> io::Result<()> {
     let sent = async {
         let name = ServerName::try_from(Role::Worker.certificate_unit()).map_err(io::Error::other)?;
@@ -32,10 +32,10 @@ pub async fn send(identity: &Identity, worker: SocketAddr, address: SocketAddr) 
     timeout(NOTICE_TIMEOUT, Box::pin(sent)).await?
 }
 
-/// Reads the address that a manager sends on a connection.
+/// Reads the address that a manager announces on a connection.
 ///
 /// # Errors
-/// When the caller is no manager of this swarm, or sends no address in time.
+/// The peer is not a manager of this swarm, or sends no address in time.
 pub async fn receive(identity: &Identity, stream: TcpStream) -> io::Result<SocketAddr> {
     let received = async {
         let stream = TlsAcceptor::from(identity.server_config()).accept(stream).await?;

@@ -9,12 +9,12 @@ use skep_model::node::Role;
 use x509_parser::prelude::{GeneralName, X509Certificate};
 use x509_parser::x509::AttributeTypeAndValue;
 
-/// ASN.1 tags of the string types that names are made of.
+/// ASN.1 tags of the string types used in distinguished names.
 const TAG_UTF8: u32 = 12;
 const TAG_PRINTABLE: u32 = 19;
 const TAG_IA5: u32 = 22;
 
-/// The other side of a connection, as its verified certificate names it.
+/// The identity of a connection's peer, from its verified certificate.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Peer {
     pub node_id: NodeId,
@@ -22,7 +22,7 @@ pub struct Peer {
     pub cluster_id: ClusterId,
 }
 
-/// From when until when a certificate holds.
+/// The validity period of a certificate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Validity {
     pub not_before: Timestamp,
@@ -30,10 +30,10 @@ pub struct Validity {
 }
 
 impl Peer {
-    /// Reads a leaf certificate. Says nothing about trust: TLS has verified the chain.
+    /// Parses a leaf certificate without verifying it; TLS has already verified the chain.
     ///
     /// # Errors
-    /// When the certificate is malformed or names no node and role.
+    /// The certificate is malformed or lacks a node id or role.
     pub fn from_der(der: &[u8]) -> Result<Self> {
         let cert = parse(der)?;
         let subject = cert.subject();
@@ -50,10 +50,10 @@ impl Peer {
     }
 }
 
-/// Reads the life span of a certificate.
+/// Reads the validity period of a certificate.
 ///
 /// # Errors
-/// When the certificate is malformed.
+/// The certificate is malformed.
 pub fn certificate_validity(der: &[u8]) -> Result<Validity> {
     let cert = parse(der)?;
     let at = |seconds: i64| Timestamp(seconds.saturating_mul(1_000_000_000));
@@ -63,15 +63,15 @@ pub fn certificate_validity(der: &[u8]) -> Result<Validity> {
     })
 }
 
-/// Reads the life span of the first certificate of a chain.
+/// Reads the validity period of a chain's first certificate.
 ///
 /// # Errors
-/// When there is none or it is malformed.
+/// The chain is empty or malformed.
 pub fn chain_validity(chain_pem: &str) -> Result<Validity> {
     certificate_validity(&crate::pem::first_certificate(chain_pem)?)
 }
 
-/// Whether a certificate may become the swarm's root, and holds until `until` at least.
+/// Checks that a certificate can be the swarm's root and is valid at least until `until`.
 pub(crate) fn check_root(der: &[u8], until: Timestamp) -> Result<()> {
     let cert = parse(der)?;
     let is_ca = cert.basic_constraints().ok().flatten().is_some_and(|constraints| constraints.value.ca);
@@ -85,14 +85,14 @@ pub(crate) fn check_root(der: &[u8], until: Timestamp) -> Result<()> {
     Ok(())
 }
 
-/// The subject of a certificate, to be put into another one byte for byte.
+/// Returns a certificate's subject in a form that can be copied byte for byte into another certificate.
 pub(crate) fn subject_of(der: &[u8]) -> Result<DistinguishedName> {
     let unsupported = || IdentityError::Root("its subject has an attribute of an unsupported kind".into());
     let cert = parse(der)?;
     let mut name = DistinguishedName::new();
     for attribute in cert.subject().iter_attributes() {
         let oid: Vec<u64> = attribute.attr_type().iter().ok_or_else(unsupported)?.collect();
-        // Others cannot be written, and the writer panics at them.
+        // Other OIDs cannot be encoded, and would make the writer panic.
         if !matches!(oid[..], [0 | 1, 0..40, ..] | [2, _, ..]) {
             return Err(unsupported());
         }
@@ -122,7 +122,7 @@ pub(crate) fn public_key_of(der: &[u8]) -> Result<Vec<u8>> {
     Ok(parse(der)?.public_key().raw.to_vec())
 }
 
-/// Host names that a certificate holds for.
+/// Returns the DNS names that a certificate is valid for.
 pub(crate) fn names_of(der: &[u8]) -> Result<Vec<String>> {
     let cert = parse(der)?;
     let malformed = |e: x509_parser::error::X509Error| IdentityError::Certificate(e.to_string());
@@ -135,7 +135,7 @@ pub(crate) fn names_of(der: &[u8]) -> Result<Vec<String>> {
     Ok(names.collect())
 }
 
-/// Whether the certificate is for this key.
+/// Checks that the certificate's public key matches `key`.
 pub(crate) fn check_key_matches(der: &[u8], key: &KeyPair) -> Result<()> {
     let cert = parse(der)?;
     if cert.public_key().raw == key.subject_public_key_info() { Ok(()) } else { Err(IdentityError::Key) }

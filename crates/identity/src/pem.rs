@@ -4,14 +4,14 @@ use crate::error::{IdentityError, Result};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 
-/// Most certificates a chain may hold.
+/// Maximum number of certificates in a chain.
 pub(crate) const CHAIN_LENGTH_MAX: usize = 8;
 
 pub(crate) fn first_certificate(pem: &str) -> Result<CertificateDer<'static>> {
     Ok(certificates(pem)?.swap_remove(0))
 }
 
-/// At least one certificate.
+/// Parses a PEM chain, which must contain at least one certificate.
 pub(crate) fn certificates(pem: &str) -> Result<Vec<CertificateDer<'static>>> {
     let chain: std::result::Result<Vec<_>, _> =
         CertificateDer::pem_slice_iter(pem.as_bytes()).take(CHAIN_LENGTH_MAX).collect();

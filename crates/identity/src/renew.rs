@@ -1,15 +1,14 @@
-//! When a certificate is renewed. Pure: the clock and the dice are the caller's.
+//! Computes when to renew a certificate. The caller supplies the time and the randomness.
 
 use crate::peer::Validity;
 use skep_model::Timestamp;
 use std::time::Duration;
 
-/// The point to renew at: between 50 % and 80 % of the certificate's life, so that the
-/// nodes of a swarm do not all come at once and an outage of days is survived.
-/// `random` is any random number.
+/// Returns the renewal time: between 50 % and 80 % of the certificate's lifetime, so that nodes do not all renew at
+/// once and survive an outage of several days. `random` is any random number.
 pub fn renew_at(validity: Validity, random: u64) -> Timestamp {
     let life_ns = validity.not_after.since(validity.not_before).as_nanos();
-    // 50 % plus a random share of 30 %, in units of 2^-64 to stay in whole numbers.
+    // 50 % plus a random share of 30 %, in integer arithmetic.
     let half = life_ns / 2;
     let span = life_ns * 3 / 10;
     let offset = half + (span * u128::from(random >> 32)) / u128::from(u32::MAX);

@@ -1,8 +1,7 @@
-//! A node's certificates on disk, replaced so that a crash at any point leaves a
-//! certificate and a key that belong together.
+//! A node's certificates on disk, replaced so that a crash at any point leaves a matching certificate and key.
 //!
-//! A new pair is first written whole under names ending in `.new`, then renamed over the
-//! old one, key first. What a crash left of that is finished or dropped by `load`.
+//! A new pair is first written in full to files ending in `.new`, then renamed over the old pair, key first. `load`
+//! completes or discards an interrupted replacement.
 
 use crate::error::{IdentityError, Result};
 use crate::peer::Peer;
@@ -25,16 +24,16 @@ const NEW_KEY_FILE: &str = "swarm-node.key.new";
 const CERT_MODE: u32 = 0o644;
 const KEY_MODE: u32 = 0o600;
 
-/// The contents of the three files.
+/// A node's root certificates, certificate chain and private key, as stored on disk.
 #[derive(Clone)]
 pub struct StoredIdentity {
     pub root_pem: String,
-    /// Leaf first.
+    /// The certificate chain, leaf first.
     pub chain_pem: String,
     pub key_pem: Zeroizing<String>,
 }
 
-/// The folder with a node's certificates. One process uses it at a time.
+/// The directory with a node's certificates. Only one process may use it at a time.
 #[derive(Debug, Clone)]
 pub struct CertStore {
     dir: PathBuf,
@@ -47,17 +46,17 @@ impl CertStore {
         Self { dir: dir.into(), vault: None }
     }
 
-    /// Creates the store of a node that may be a manager: while the vault is locked, a manager's key is written
-    /// sealed with what the vault keeps.
+    /// Creates the store of a node that may be a manager. While the vault is locked, a manager's private key is written
+    /// encrypted with the vault's data key.
     pub fn with_vault(dir: impl Into<PathBuf>, vault: Vault) -> Self {
         Self { dir: dir.into(), vault: Some(vault) }
     }
 
-    /// Reads the identity, after finishing an interrupted `save`. `None`: this node has no identity.
+    /// Loads the identity, after completing an interrupted `save`. Returns `None` if this node has no identity.
     ///
     /// # Errors
-    /// When files cannot be read, or certificate and key do not belong together.
-    /// [`IdentityError::Locked`] when the key is sealed and the vault is not unlocked.
+    /// The files cannot be read, or the certificate and key do not match. [`IdentityError::Locked`] if the key is
+    /// encrypted and the vault has not been unlocked.
     pub fn load(&self) -> Result<Option<StoredIdentity>> {
         let _changing = self.vault.as_ref().map(Vault::hold);
         self.load_held()
@@ -69,7 +68,7 @@ impl CertStore {
         let (root_pem, chain_pem, key_pem) = match (self.read(ROOT_FILE)?, self.read(CERT_FILE)?, self.read(KEY_FILE)?)
         {
             (Some(root_pem), Some(chain_pem), Some(key_pem)) => (root_pem, chain_pem, key_pem),
-            // There was none, or saving the first one was interrupted.
+            // There is no identity, or saving the first one was interrupted.
             (_, None, None) => return Ok(None),
             (None, ..) => return Err(missing(ROOT_FILE)),
             (_, None, _) => return Err(missing(CERT_FILE)),
@@ -80,11 +79,11 @@ impl CertStore {
         Ok(Some(StoredIdentity { root_pem, chain_pem, key_pem }))
     }
 
-    /// Writes the key again as the vault is now: sealed or plain. To be called after the vault
-    /// was locked or unlocked for good.
+    /// Rewrites the private key, encrypted or plain according to the vault's state. Call this after the vault's lock
+    /// was enabled or removed.
     ///
     /// # Errors
-    /// As `load` and `save`.
+    /// As for `load` and `save`.
     pub fn reseal(&self) -> Result<()> {
         let _changing = self.vault.as_ref().map(Vault::hold);
         let Some(identity) = self.load_held()? else { return Ok(()) };
@@ -113,10 +112,10 @@ impl CertStore {
         }
     }
 
-    /// Replaces all three files; durable when it returns.
+    /// Replaces all three files and syncs them to disk.
     ///
     /// # Errors
-    /// When the pair does not belong together or a file cannot be written.
+    /// The certificate and key do not match, or a file cannot be written.
     pub fn save(&self, identity: &StoredIdentity) -> Result<()> {
         let _changing = self.vault.as_ref().map(Vault::hold);
         self.save_held(identity)
@@ -134,10 +133,10 @@ impl CertStore {
         self.rename(NEW_CERT_FILE, CERT_FILE)
     }
 
-    /// Removes the files: the node left its swarm.
+    /// Removes the files after the node has left its swarm.
     ///
     /// # Errors
-    /// When one cannot be removed.
+    /// A file cannot be removed.
     pub fn clear(&self) -> Result<()> {
         for name in [NEW_KEY_FILE, NEW_CERT_FILE, KEY_FILE, CERT_FILE, ROOT_FILE] {
             self.remove(name)?;
@@ -145,7 +144,8 @@ impl CertStore {
         Ok(())
     }
 
-    /// The new certificate is the last file of a pair to be written: with it, the pair is whole.
+    /// Completes or discards an interrupted save. The new certificate is written last, so its presence means that the
+    /// new pair is complete.
     fn recover(&self) -> Result<()> {
         let new_key = self.read(NEW_KEY_FILE)?;
         let Some(new_cert) = self.read(NEW_CERT_FILE)? else {

@@ -27,16 +27,16 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use tonic::transport::{Channel, Endpoint};
 
-/// Every manager's certificate carries this name.
+/// The TLS server name that is in every manager's certificate.
 pub const SERVER_NAME: &str = "swarm-manager";
 const ALPN_H2: &[u8] = b"h2";
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A certificate and its key, as both TLS sides show them.
+/// A certificate and its key, in the forms used by the TLS server and client.
 pub(crate) struct Keys {
-    /// Also shows the root, so that a joining node can check it against its token.
+    /// The server's chain also includes the root, so that a joining node can check it against its token.
     server: Arc<CertifiedKey>,
     client: Arc<CertifiedKey>,
 }
@@ -98,10 +98,10 @@ pub(crate) fn client_config(root_pem: &str, keys: Arc<Keys>) -> Result<Arc<Clien
     Ok(Arc::new(config))
 }
 
-/// For requests by HTTP/1.1 without a certificate, to a server that shows one of these roots.
+/// Returns an HTTP/1.1 client configuration that trusts `root_pem` and presents no certificate.
 ///
 /// # Errors
-/// When the roots are malformed.
+/// The roots are malformed.
 pub fn https_config(root_pem: &str) -> Result<ClientConfig> {
     https_config_with(root_pem, None)
 }
@@ -118,12 +118,11 @@ pub(crate) fn https_config_with(root_pem: &str, keys: Option<Arc<Keys>>) -> Resu
     Ok(config)
 }
 
-/// Connects to a manager of the swarm that `token` is for, without a certificate of our own.
-/// The manager is authenticated: its chain must end in a root with the token's digest. Good
-/// for `Ca` and `NodeCa` only, everything else wants a certificate.
+/// Connects without a client certificate to a manager of the swarm that `token` is for. The manager's chain must end in
+/// a root with the token's digest. Only the `Ca` and `NodeCa` services accept such a connection.
 ///
 /// # Errors
-/// When the address is malformed, nobody answers, or it is another swarm's manager.
+/// The address is malformed or unreachable, or the manager belongs to another swarm.
 pub async fn connect_for_join(address: &str, token: &JoinToken) -> Result<Channel> {
     let verifier = Arc::new(DigestVerifier { digest: token.digest().clone() });
     let mut config = ClientConfig::builder_with_provider(provider())
@@ -136,16 +135,16 @@ pub async fn connect_for_join(address: &str, token: &JoinToken) -> Result<Channe
     connect_with(address, config).await
 }
 
-/// Connects to a manager with TLS settings of the caller's own.
+/// Connects to a manager with a caller-supplied TLS configuration.
 ///
 /// # Errors
-/// When the address is malformed, nobody answers, or the handshake fails.
+/// The address is malformed or unreachable, or the handshake fails.
 pub async fn connect_with(address: &str, config: ClientConfig) -> Result<Channel> {
     let config = Arc::new(config);
     connect(address, Box::new(move || config.clone())).await
 }
 
-/// Asked at each handshake, so that a connection made again shows the newest certificate.
+/// Supplies the TLS configuration for each handshake, so that a reconnect uses the newest certificate.
 type ConfigSource = Box<dyn Fn() -> Arc<ClientConfig> + Send + Sync>;
 
 pub(crate) fn connect(address: &str, config: ConfigSource) -> BoxFuture<'_, Result<Channel>> {
@@ -197,7 +196,7 @@ fn connector(
     })
 }
 
-/// Trusts the one root that a join token names.
+/// A server certificate verifier that trusts only the root whose digest is in a join token.
 #[derive(Debug)]
 struct DigestVerifier {
     digest: RootDigest,
@@ -261,15 +260,15 @@ fn roots(root_pem: &str) -> Result<Arc<RootCertStore>> {
     Ok(Arc::new(store))
 }
 
-/// Whether those who trust these roots would take this chain, life spans left aside.
+/// Checks that a chain validates against the roots, regardless of the current time.
 pub(crate) fn check_trusted(chain_pem: &str, root_pem: &str) -> Result<()> {
     let chain = certificates(chain_pem)?;
     let Some((leaf, rest)) = chain.split_first() else { return Err(IdentityError::Key) };
     verify_client(leaf, rest, roots(root_pem)?)
 }
 
-/// The certificate among `candidates` whose key signed `leaf`. Names do not tell: all roots
-/// of a swarm may have the same.
+/// Finds the certificate among `candidates` whose key signed `leaf`. Names cannot be used, since all roots of a swarm
+/// may have the same one.
 pub(crate) fn signer_of<'a>(
     leaf: &CertificateDer<'_>,
     candidates: &'a [CertificateDer<'static>],
@@ -285,7 +284,7 @@ fn verify_client(leaf: &CertificateDer<'_>, rest: &[CertificateDer<'_>], roots: 
         .build()
         .map_err(|e| IdentityError::Certificate(e.to_string()))?;
     let validity = crate::peer::certificate_validity(leaf)?;
-    // Within the leaf's own life: its end is the business of those who renew it.
+    // Verify at a time within the leaf's validity; expiry is handled by renewal.
     let at = UnixTime::since_unix_epoch(Duration::from_secs(
         u64::try_from(validity.not_after.as_secs().saturating_sub(1)).unwrap_or(0),
     ));
@@ -293,13 +292,14 @@ fn verify_client(leaf: &CertificateDer<'_>, rest: &[CertificateDer<'_>], roots: 
     Ok(())
 }
 
-/// Certificate chain and key as rustls wants them, checked to belong together.
+/// Builds a rustls `CertifiedKey`, checking that the chain and the key match.
 pub(crate) fn certified_key(chain_pem: &str, key_pem: &str) -> Result<CertifiedKey> {
     let key = PrivateKeyDer::from_pem_slice(key_pem.as_bytes()).map_err(|_| IdentityError::Key)?;
     Ok(CertifiedKey::from_der(certificates(chain_pem)?, key, &provider())?)
 }
 
-/// Connection errors come wrapped in "transport error"; the reason is at the bottom.
+/// Returns the message of the innermost source error. Connection errors come wrapped in an uninformative "transport
+/// error".
 pub fn innermost_text(error: &dyn Error) -> String {
     let mut innermost = error;
     while let Some(source) = innermost.source() {

@@ -10,21 +10,21 @@ use std::str::FromStr;
 
 const PREFIX: &str = "SWMTKN";
 const VERSION: &str = "1";
-/// Digits of a SHA-256 in base 36.
+/// Length of a SHA-256 digest in base 36.
 const DIGEST_LENGTH: usize = 50;
-/// Digits of 128 bits in base 36.
+/// Length of a 128-bit secret in base 36.
 const SECRET_LENGTH: usize = 25;
 const SECRET_BYTES: usize = 16;
 
-/// Names a root certificate: base 36 of the SHA-256 of its DER form.
+/// Identifies a root certificate by the SHA-256 of its DER encoding, in base 36.
 #[derive(Clone, PartialEq, Eq)]
 pub struct RootDigest(String);
 
 impl RootDigest {
-    /// Digest of the first certificate in a PEM bundle.
+    /// Computes the digest of the first certificate in a PEM bundle.
     ///
     /// # Errors
-    /// When there is none.
+    /// The bundle contains no certificate.
     pub fn of_pem(pem: &str) -> Result<Self> {
         Ok(Self::of_der(&crate::pem::first_certificate(pem)?))
     }
@@ -44,7 +44,7 @@ impl fmt::Debug for RootDigest {
     }
 }
 
-/// A parsed or fresh join token.
+/// A join token: the root's digest and a secret.
 #[derive(Clone)]
 pub struct JoinToken {
     digest: RootDigest,
@@ -66,7 +66,7 @@ impl JoinToken {
         &self.digest
     }
 
-    /// Whether this is the token `expected`, in a time that does not depend on where they differ.
+    /// Compares this token with `expected` in constant time.
     pub fn matches(&self, expected: &str) -> bool {
         constant_time_eq(self.to_text().as_bytes(), expected.as_bytes())
     }

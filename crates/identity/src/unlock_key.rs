@@ -1,5 +1,5 @@
-//! Unlock keys: `SWMKEY-1-<32 bytes in base64>`. Shown to the user once, and replicated
-//! among managers, each of which wraps its own keys with it.
+//! Unlock keys: `SWMKEY-1-<32 bytes in base64>`. The key is shown to the user once and replicated among managers, each
+//! of which wraps its own keys with it.
 
 use crate::error::{IdentityError, Result};
 use base64::Engine;
@@ -10,7 +10,7 @@ use std::str::FromStr;
 use zeroize::Zeroizing;
 
 const PREFIX: &str = "SWMKEY-1-";
-/// Bytes of every key in this crate.
+/// Length of all symmetric keys in this crate.
 pub(crate) const KEY_BYTES: usize = 32;
 
 /// A key that unlocks managers.
@@ -18,20 +18,20 @@ pub(crate) const KEY_BYTES: usize = 32;
 pub struct UnlockKey(Zeroizing<[u8; KEY_BYTES]>);
 
 impl UnlockKey {
-    /// A fresh one.
+    /// Generates a random key.
     ///
     /// # Errors
-    /// When the random source fails.
+    /// The random source fails.
     pub fn create() -> Result<Self> {
         let mut bytes = Zeroizing::new([0u8; KEY_BYTES]);
         SystemRandom::new().fill(bytes.as_mut()).map_err(|_| IdentityError::Encrypt)?;
         Ok(Self(bytes))
     }
 
-    /// One that was kept as bytes.
+    /// Creates a key from its stored bytes.
     ///
     /// # Errors
-    /// When there are not 32.
+    /// The length is not 32 bytes.
     pub fn from_bytes(bytes: &[u8]) -> Result<Self> {
         let bytes: [u8; KEY_BYTES] = bytes.try_into().map_err(|_| IdentityError::UnlockKey)?;
         Ok(Self(Zeroizing::new(bytes)))

@@ -1,7 +1,6 @@
-//! Protects a manager's secrets at rest. Its data key lies in one file, plain or wrapped by the swarm's unlock key;
-//! everything else that is secret (the Raft log, the node's private key) is sealed with the data key. So a change of
-//! the unlock key replaces one file, and a crash at any point leaves all that is sealed readable with one of the two
-//! keys.
+//! Protects a manager's secrets at rest. The data key is in one file, plain or wrapped by the swarm's unlock key; all
+//! other secrets (the Raft log, the node's private key) are encrypted with the data key. Changing the unlock key thus
+//! replaces a single file, and after a crash all data is readable with either the old or the new key.
 
 use crate::error::{IdentityError, Result};
 use crate::unlock_key::{KEY_BYTES, UnlockKey};
@@ -19,14 +18,14 @@ use zeroize::Zeroizing;
 
 const NONCE_BYTES: usize = 24;
 const KEY_MODE: u32 = 0o600;
-/// First bytes of a wrapped data key and of one that was wrapped before; the digit is the
-/// format's version. The version of the lock follows, 8 bytes big-endian. A file of the bare
-/// key is of a manager that never was locked.
+/// Magic bytes of a wrapped data key file; `PLAIN` marks one that was unwrapped again. The digit is the format version.
+/// The lock version follows as 8 big-endian bytes. A file with only the bare key belongs to a manager that was never
+/// locked.
 const WRAPPED: &[u8; 8] = b"SKEPLCK1";
 const PLAIN: &[u8; 8] = b"SKEPPLN1";
 const SEALED_BEGIN: &str = "-----BEGIN SKEP SEALED PRIVATE KEY-----";
 const SEALED_END: &str = "-----END SKEP SEALED PRIVATE KEY-----";
-/// Binds a sealed private key to its purpose.
+/// AEAD associated data for the encrypted private key.
 const PRIVATE_KEY_PLACE: &[u8] = b"node private key";
 const BASE64_LINE: usize = 64;
 
@@ -43,29 +42,29 @@ struct Shared {
     path: PathBuf,
     /// The unlock key this process knows, if the file is wrapped.
     unlock_key: Mutex<Option<UnlockKey>>,
-    /// Held while files that depend on the vault change.
+    /// Mutex held while files that depend on the vault are changed.
     changing: Mutex<()>,
 }
 
 impl Vault {
-    /// The vault whose data key lies in the file `path`.
+    /// Creates a vault whose data key is stored at `path`.
     pub fn new(path: impl Into<PathBuf>) -> Self {
         let shared = Shared { path: path.into(), unlock_key: Mutex::default(), changing: Mutex::default() };
         Self { shared: Arc::new(shared) }
     }
 
-    /// Whether the file is wrapped, be the unlock key known here or not.
+    /// Whether the data key is wrapped on disk, regardless of whether the unlock key is known.
     ///
     /// # Errors
-    /// When the file cannot be read or is damaged.
+    /// The file cannot be read or is corrupt.
     pub fn is_locked(&self) -> Result<bool> {
         Ok(matches!(self.read()?, Some(KeyFile { content: Content::Wrapped(_), .. })))
     }
 
-    /// Whether the data key cannot be read without being told an unlock key.
+    /// Whether an unlock key must be supplied before the data key can be read.
     ///
     /// # Errors
-    /// When the file cannot be read or is damaged.
+    /// The file cannot be read or is corrupt.
     pub fn needs_unlocking(&self) -> Result<bool> {
         match self.data_key() {
             Ok(_) => Ok(false),
@@ -74,10 +73,10 @@ impl Vault {
         }
     }
 
-    /// Tells the vault the unlock key.
+    /// Supplies the unlock key to the vault.
     ///
     /// # Errors
-    /// [`IdentityError::WrongUnlockKey`] when it is not the one the file is wrapped with.
+    /// [`IdentityError::WrongUnlockKey`] if the data key is wrapped with a different key.
     pub fn unlock(&self, key: &UnlockKey) -> Result<()> {
         if let Some(KeyFile { version, content: Content::Wrapped(sealed) }) = self.read()? {
             unwrap_key(version, &sealed, key)?;
@@ -101,14 +100,14 @@ impl Vault {
         };
         let known = self.known().clone();
         let key = known.as_ref().ok_or(IdentityError::Locked)?;
-        // Another swarm's file, if this process has left the one it knew.
+        // The file may belong to another swarm, if this process has left the one whose key it knows.
         unwrap_key(file.version, &sealed, key).map_err(|_| IdentityError::Locked)
     }
 
-    /// The data key, made if there is none.
+    /// Returns the data key, creating it if there is none.
     ///
     /// # Errors
-    /// As `data_key`, or when the file cannot be written.
+    /// As for `data_key`, or the file cannot be written.
     pub fn data_key_or_create(&self) -> Result<Key> {
         if let Some(key) = self.data_key()? {
             return Ok(key);
@@ -119,12 +118,12 @@ impl Vault {
         Ok(key)
     }
 
-    /// Wraps the data key with `wanted`, or unwraps it for good. `version` counts the changes
-    /// of the swarm's lock: one that is not newer than the file's is passed over, for a manager
-    /// that was away hears of old changes first. Answers whether the file changed.
+    /// Wraps the data key with `wanted`, or stores it unwrapped if `None`. `version` is the swarm's lock version; it is
+    /// ignored unless newer than the file's, since a manager that was offline replays old changes first. Returns
+    /// whether the file changed.
     ///
     /// # Errors
-    /// When there is no data key, it is locked, or the file cannot be written.
+    /// There is no data key, the vault is locked, or the file cannot be written.
     pub fn relock(&self, wanted: Option<&UnlockKey>, version: u64) -> Result<bool> {
         let _changing = self.hold();
         let file = self.read()?.ok_or(IdentityError::Locked)?;
@@ -143,7 +142,7 @@ impl Vault {
         Ok(true)
     }
 
-    /// Keeps others from changing what depends on the vault.
+    /// Takes the mutex that guards changes to files that depend on the vault.
     pub(crate) fn hold(&self) -> MutexGuard<'_, ()> {
         self.shared.changing.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -182,7 +181,7 @@ impl Vault {
         }
     }
 
-    /// Durable when it returns.
+    /// Replaces the key file atomically and syncs it to disk.
     fn write(&self, bytes: &[u8]) -> Result<()> {
         let path = &self.shared.path;
         // A crash of an older version may have left the plain key under this name, which must not outlive a lock.
@@ -201,7 +200,7 @@ impl std::fmt::Debug for Vault {
     }
 }
 
-/// Whether a key file's text must be opened with the data key.
+/// Whether a private key file is encrypted with the data key.
 pub(crate) fn is_sealed(text: &str) -> bool {
     text.trim_start().starts_with(SEALED_BEGIN)
 }
@@ -247,11 +246,11 @@ fn unwrap_key(version: u64, sealed: &[u8], key: &UnlockKey) -> Result<Key> {
     Ok(Zeroizing::new(plain))
 }
 
-/// Random nonce and ciphertext of `plain` (XChaCha20-Poly1305), readable only with the same
-/// key and `place`.
+/// Encrypts `plain` with XChaCha20-Poly1305, using `place` as associated data. Returns the random nonce followed by the
+/// ciphertext.
 ///
 /// # Errors
-/// When the random source fails.
+/// The random source fails.
 pub fn seal(key: &[u8; KEY_BYTES], place: &[u8], plain: &[u8]) -> Result<Vec<u8>> {
     let mut nonce = [0u8; NONCE_BYTES];
     fill_random(&mut nonce)?;
@@ -261,10 +260,10 @@ pub fn seal(key: &[u8; KEY_BYTES], place: &[u8], plain: &[u8]) -> Result<Vec<u8>
     Ok([&nonce[..], &sealed].concat())
 }
 
-/// Decrypts a record that [`seal`] sealed with this key at this place.
+/// Decrypts a record from [`seal`], given the same key and associated data `place`.
 ///
 /// # Errors
-/// [`IdentityError::Damaged`] for anything else.
+/// [`IdentityError::Damaged`] if authentication fails.
 pub fn open_sealed(key: &[u8; KEY_BYTES], place: &[u8], record: &[u8]) -> Result<Vec<u8>> {
     let (nonce, sealed) = record.split_at_checked(NONCE_BYTES).ok_or(IdentityError::Damaged)?;
     let cipher = XChaCha20Poly1305::new(key.into());

@@ -21,7 +21,7 @@ fn sign(csr_pem: &str) -> bool {
     AUTHORITY.sign(csr_pem, &subject, NOW, Duration::from_secs(7200)).is_ok()
 }
 
-/// PEM around bytes that need not mean anything.
+/// Wraps arbitrary bytes in PEM.
 fn pem(label: &str, body: &[u8]) -> String {
     use base64::Engine;
     let text = base64::engine::general_purpose::STANDARD.encode(body);
@@ -34,7 +34,7 @@ fn der_of(pem: &str) -> Vec<u8> {
     base64::engine::general_purpose::STANDARD.decode(body).unwrap()
 }
 
-/// Every single byte of a root changed to a few others: found a panic in a library once.
+/// Mutates every single byte of a root certificate, which can make parsing libraries panic.
 #[test]
 fn no_changed_byte_of_a_root_brings_anybody_down() {
     let root = der_of(AUTHORITY.cert_pem());
@@ -111,7 +111,7 @@ proptest! {
         let text = pem("CERTIFICATE", &body);
         prop_assert!(Issuer::of_root(&text).is_err());
         prop_assert!(CertificateAuthority::adopt(&text, AUTHORITY.key_pem(), NOW).is_err());
-        // A digest is of bytes, whatever they are.
+        // Any bytes have a digest.
         let _ = RootDigest::of_pem(&text);
         let parts = StoredIdentity { root_pem: text.clone(), chain_pem: text, key_pem: AUTHORITY.key_pem().to_owned().into() };
         prop_assert!(Identity::new(&parts).is_err());

@@ -1,4 +1,4 @@
-//! Real TLS over loopback: who gets in, and as whom.
+//! Tests of authentication with real TLS over loopback.
 
 #![allow(clippy::unwrap_used)]
 
@@ -22,7 +22,7 @@ fn identity(authority: &CertificateAuthority, node: &str, role: Role) -> Identit
     Identity::new(&issue(authority, node, role)).unwrap()
 }
 
-/// Accepts for ever; tells who came: `Ok(None)` is a client without a certificate.
+/// Accepts connections and reports each peer. `Ok(None)` is a client without a certificate.
 async fn listen(server: Identity) -> (String, mpsc::Receiver<Result<Option<Peer>, String>>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
@@ -129,7 +129,7 @@ async fn roots_change_under_running_nodes() {
     node.connect(&address).await.unwrap();
     seen.recv().await.unwrap().unwrap();
 
-    // Both trust the new root alone in the end; the old one opens no door any more.
+    // In the end both trust only the new root, and the old one is rejected.
     let mut node_moved = issue(&new, "node1", Role::Worker);
     node_moved.root_pem = new.cert_pem().to_owned();
     node.replace(&node_moved).unwrap();

@@ -1,8 +1,8 @@
-//! Very many agents in one process, to load a leader with: real sessions over mutual TLS,
-//! heartbeats, assignments, and a status for every step of every task. They run nothing.
+//! A load generator that runs many simulated agents in one process against a leader. They use real sessions over mutual
+//! TLS, with heartbeats, assignments and a status for every task step, but run no containers.
 //!
-//! `many_agents HOST:PORT JOIN_TOKEN`; each line of the input is a number of agents to grow
-//! to, answered by a line of JSON once all of them have a session. It ends with its input.
+//! Usage: `many_agents HOST:PORT JOIN_TOKEN`. Each input line is a number of agents to grow to, and a line of JSON is
+//! printed once all have a session. Exits at the end of input.
 
 #![allow(clippy::unwrap_used, clippy::print_stdout, clippy::print_stderr, reason = "a measurement, for people")]
 
@@ -30,9 +30,9 @@ use tokio::task::JoinSet;
 use tonic::Streaming;
 use tonic::transport::Channel;
 
-/// Nodes that come at once. A manager takes no more than 256 handshakes of one address.
+/// Number of agents that connect concurrently. A manager allows at most 256 handshakes per address.
 const COMING_MAX: usize = 64;
-/// As real agents do: a little early.
+/// Heartbeat interval as a fraction of the period, slightly early like real agents.
 const HEARTBEAT_SHARE: std::ops::Range<f64> = 0.8..0.95;
 const TRIES_MAX: usize = 5;
 const RETRY: Duration = Duration::from_millis(500);
@@ -70,7 +70,7 @@ struct Swarm {
     address: String,
     token: JoinToken,
     coming: Semaphore,
-    /// Sessions that ended though nobody asked for it.
+    /// Number of sessions that ended unexpectedly.
     lost: AtomicUsize,
 }
 
@@ -98,7 +98,7 @@ async fn grow(swarm: &Arc<Swarm>, from: usize, to: usize) -> Result<(), Failure>
     Ok(())
 }
 
-/// Joins by token; tries again what a busy manager refused.
+/// Joins with the token, retrying if a busy manager rejects the request.
 async fn join(swarm: &Swarm) -> Result<Identity, Failure> {
     let request = CertificateRequest::create()?;
     let mut tries = 1;
@@ -128,7 +128,7 @@ async fn join(swarm: &Swarm) -> Result<Identity, Failure> {
     }
 }
 
-/// One node's conversation with its manager.
+/// One simulated node's session with its manager.
 struct Agent {
     client: DispatcherClient<Channel>,
     session_id: String,
@@ -165,7 +165,7 @@ impl Agent {
         Ok(Self { client, session_id, period, session, assignments, tunnels })
     }
 
-    /// Until the manager ends it.
+    /// Serves the session until the manager ends it.
     async fn serve(self) -> Result<(), Failure> {
         let Self { client, session_id, period, mut session, assignments, mut tunnels } = self;
         let ended = || Failure::from("a stream has ended");
@@ -186,7 +186,7 @@ async fn heartbeats(mut client: DispatcherClient<Channel>, session_id: &str, per
     }
 }
 
-/// Takes assignments and says of every task what a node would.
+/// Receives assignments and reports the statuses that a real node would.
 async fn obey(
     mut client: DispatcherClient<Channel>,
     session_id: &str,

@@ -14,24 +14,24 @@ use std::task::{Context, Poll};
 use tonic::Status;
 use tower::{Layer, Service};
 
-/// The answer to every call of a removed node.
+/// The error message for every call from a removed node.
 const REMOVED: &str = "this node was removed from the swarm: to come back it must leave the swarm and join again";
 
 /// The callers that may use a method.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Allowed {
-    /// Also a node without a certificate.
+    /// Any caller, even one without a certificate.
     Anyone,
     /// Any node of the swarm.
     Node,
-    /// Any node whose certificate says manager. The protocol of Raft itself asks no store,
-    /// for a store that is behind must be able to catch up.
+    /// Any node with a manager certificate. The Raft protocol does not consult the store, since a lagging store must be
+    /// able to catch up.
     Manager,
-    /// As above, and the store must not say that the node is a worker by now.
+    /// Any node with a manager certificate, unless the store says it has been demoted.
     PresentManager,
 }
 
-/// Every method we serve. What is not listed is refused.
+/// The access level of every served method. Unlisted methods are rejected.
 pub(crate) const METHODS: &[(&str, Allowed)] = &[
     ("/skep.ca.v1.Ca/GetRootCaCertificate", Allowed::Anyone),
     ("/skep.ca.v1.NodeCa/IssueNodeCertificate", Allowed::Anyone),
@@ -67,9 +67,9 @@ pub(crate) const METHODS: &[(&str, Allowed)] = &[
 /// The store's facts about the calling node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct Standing {
-    /// It was removed from the swarm.
+    /// Whether the node was removed from the swarm.
     pub(crate) locked_out: bool,
-    /// It is a worker by now, whatever its certificate says. Only the leader knows.
+    /// Whether the node is now a worker, regardless of its certificate. Only set on the leader.
     pub(crate) demoted: bool,
 }
 
@@ -102,7 +102,7 @@ pub(crate) fn check(method: &str, peer: Option<&Peer>, cluster: &ClusterId, stan
     }
 }
 
-/// Puts [`check`] before all services.
+/// A tower layer that runs [`check`] before every service.
 #[derive(Clone)]
 pub(crate) struct AccessLayer {
     guard: Arc<Guard>,

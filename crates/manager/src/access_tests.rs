@@ -1,4 +1,4 @@
-//! The table itself, and every method called over real TLS by everybody who might try.
+//! Tests the access table, and calls every method over real TLS as every kind of caller.
 
 use super::*;
 use crate::raft::edit;
@@ -52,7 +52,7 @@ fn an_unlisted_method_is_refused_even_to_a_manager() {
     assert_eq!(code("/skep.raft.v1.Raft/Unknown", Some(&manager), Standing::default()), Code::Unimplemented);
 }
 
-/// All `.proto` files but netd's and those in folders, which are served on unix sockets.
+/// Covers all `.proto` files except netd's and those in subdirectories, which are served on unix sockets.
 #[test]
 fn the_table_lists_every_method_of_the_contract() {
     let dir = concat!(env!("CARGO_MANIFEST_DIR"), "/../../proto");
@@ -85,10 +85,10 @@ fn the_table_lists_every_method_of_the_contract() {
 /// How far a call came.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Reached {
-    /// The door of the port did not open, or was shut again.
+    /// The connection was rejected or closed.
     NoConnection,
     Refused(Code),
-    /// A handler looked at it.
+    /// The call reached its handler.
     Handler,
 }
 
@@ -197,7 +197,7 @@ async fn every_method_is_tried_by_everybody() {
             call(demoted.connect(address).await, method).await,
         ];
         assert_eq!(got, expect, "{method} by nobody, worker, manager, demoted manager");
-        // Who was removed gets in to hear why nothing is answered.
+        // A removed node can connect, so that it learns why its calls are rejected.
         for (name, outsider, expect) in
             [("stranger", &stranger, shut), ("expired", &expired, shut), ("removed", &removed, no)]
         {

@@ -1,5 +1,5 @@
-//! A swarm in one file: all that is replicated, its CA's key and its secrets among it, sealed
-//! with a passphrase or the swarm's unlock key; and a new swarm made of such a file.
+//! The swarm backup file format. A backup holds the whole replicated state, including the CA key and secrets, encrypted
+//! with a passphrase or the swarm's unlock key.
 
 use serde::{Deserialize, Serialize};
 use skep_cluster::Store;
@@ -8,10 +8,10 @@ use skep_model::id::ClusterId;
 use skep_model::{Error, Result, Timestamp};
 use zeroize::Zeroizing;
 
-/// First bytes of the file; the digit is the format's version.
+/// Magic bytes of a backup file; the digit is the format version.
 const MAGIC: &[u8; 8] = b"SKEPBAK1";
 const HEADER_BYTES_MAX: usize = 4096;
-/// Shorter ones are guessed.
+/// Minimum passphrase length. Shorter ones are too easy to guess.
 const PASSPHRASE_CHARS_MIN: usize = 8;
 const SALT_BYTES: usize = 16;
 
@@ -23,20 +23,20 @@ enum SealedWith {
     UnlockKey,
 }
 
-/// Readable by everybody, changed by nobody: the seal covers it.
+/// The backup's header, which is not encrypted but is authenticated as associated data.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct Header {
     sealed_with: SealedWith,
-    /// Hex.
+    /// Salt for the passphrase, in hex.
     salt: String,
     cluster_id: ClusterId,
     created_at: String,
 }
 
-/// Seals the store: with the passphrase, or without one with the swarm's unlock key.
+/// Creates a backup of the store, encrypted with the passphrase or else the swarm's unlock key.
 ///
 /// # Errors
-/// The passphrase is too short, or there is neither.
+/// The passphrase is too short, or there is neither a passphrase nor an unlock key.
 pub(crate) fn write(store: &Store, passphrase: Option<&str>, now: Timestamp) -> Result<Vec<u8>> {
     let cluster = store.cluster().ok_or_else(|| Error::unavailable("the swarm's state is not here yet"))?;
     let salt: [u8; SALT_BYTES] = rand::random();
@@ -61,10 +61,10 @@ pub(crate) fn write(store: &Store, passphrase: Option<&str>, now: Timestamp) -> 
     Ok(file)
 }
 
-/// Opens a backup with its passphrase or unlock key.
+/// Decrypts a backup with its passphrase or unlock key.
 ///
 /// # Errors
-/// It is none, damaged, or `secret` is not what it was sealed with.
+/// The file is not a backup or is corrupt, or `secret` is wrong.
 pub(crate) fn read(file: &[u8], secret: &str) -> Result<Store> {
     let (prefix, header, sealed) = split(file).ok_or_else(|| Error::invalid("this is not a backup of a swarm"))?;
     let key = match header.sealed_with {

@@ -1,9 +1,9 @@
-//! Work that takes long without waiting for anybody: kept away from the threads that answer.
+//! Runs long blocking work off the async runtime's threads.
 
 use tokio::task::JoinError;
 
-/// Runs `work` on a thread of its own. In the simulation everything happens on one thread, or
-/// a seed would not decide what comes first.
+/// Runs `work` on a blocking thread. In the simulation it runs on the single runtime thread, so that the seed
+/// determines the order of events.
 ///
 /// # Errors
 /// `work` panicked.

@@ -1,4 +1,5 @@
-//! Signs certificates: for joining nodes by token, for members by the certificate they have.
+//! Issues node certificates: to joining nodes that present a token, and to members that present their current
+//! certificate.
 
 use crate::caller::Caller;
 use crate::door::Refusals;
@@ -50,11 +51,11 @@ impl CaService {
         store.cluster().cloned().ok_or_else(|| Status::unavailable("this manager has no cluster state yet"))
     }
 
-    /// Signs for this manager itself, without a connection. While nobody leads, the store learns
-    /// nothing of it until the certificate is renewed the next time.
+    /// Renews this manager's own certificate locally. Unless this manager is the leader, the store does not record it
+    /// until the next renewal.
     ///
     /// # Errors
-    /// When the root's key is elsewhere and does not answer, or the certificate cannot be saved.
+    /// The external CA does not respond, or the certificate cannot be saved.
     pub(crate) async fn renew_own(&self, identity: &Identity, certificates: &CertStore) -> Result<(), Error> {
         let failed = |status: Status| Error::unavailable(status.message());
         let cluster = self.cluster().map_err(failed)?;
@@ -77,7 +78,7 @@ impl CaService {
         Ok(identity.replace(&parts)?)
     }
 
-    /// A node that shows a join token: gets a new id and the token's role.
+    /// Issues a certificate to a node that presents a join token. The node gets a new id and the token's role.
     async fn join(
         &self,
         cluster: &Cluster,
@@ -100,7 +101,7 @@ impl CaService {
             certificate: issued.certificate.clone(),
             ..Node::default()
         };
-        // The node is a fact before its certificate leaves this manager.
+        // Commit the node before its certificate leaves this manager.
         let decide = |store: &Store, now, _: &mut dyn IdSource| {
             check_unused(store, &node.certificate.key_digest)?;
             let meta = Meta { created_at: now, updated_at: now, ..Meta::default() };
@@ -110,7 +111,7 @@ impl CaService {
         Ok(issued)
     }
 
-    /// A member that shows its certificate: keeps its id, gets the role the swarm gave it.
+    /// Renews a member's certificate, with the same id and the node's current role.
     async fn renew(
         &self,
         cluster: &Cluster,
@@ -186,8 +187,8 @@ impl NodeCa for CaService {
     }
 }
 
-/// A certificate of the root that is to be the swarm's, when one is on its way: by an external CA
-/// where there is one for that root, else signed here.
+/// Issues a certificate from the signing root, which during a rotation is the new root. Uses an external CA if one is
+/// configured for that root, and otherwise signs locally.
 pub(crate) async fn issue(
     cluster: &Cluster,
     external: &ExternalSigner,
@@ -222,13 +223,13 @@ fn certificate_facts(chain_pem: &str, issuer: &str) -> Result<NodeCertificate, E
     })
 }
 
-/// A request that made a node once makes no second one: somebody repeats what he overheard.
+/// Rejects a certificate request whose key already belongs to a node, to prevent replay attacks.
 fn check_unused(store: &Store, key_digest: &str) -> Result<(), Error> {
     let known = store.node_by_key(key_digest).is_some();
     if known { Err(Error::forbidden("this certificate request was used before")) } else { Ok(()) }
 }
 
-/// Both tokens are always compared, so that timing does not tell which one came close.
+/// Returns the role that a join token grants. Both tokens are always compared, so that timing reveals nothing.
 fn role_of_token(cluster: &Cluster, token: &str) -> Result<Role, Status> {
     let token: JoinToken = token.parse().map_err(|e| status_of(Error::from(e)))?;
     let worker = token.matches(&cluster.root_ca.worker_token);

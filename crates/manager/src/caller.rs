@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 /// The other end of a connection, put into every request on it by the listener.
 #[derive(Debug, Clone)]
 pub(crate) struct Caller {
-    /// `None`: it showed no certificate.
+    /// The peer's identity, or `None` if it presented no certificate.
     pub(crate) peer: Option<Peer>,
     pub(crate) address: SocketAddr,
 }

@@ -1,5 +1,5 @@
-//! Compares this manager's clock with the others'. Certificates hold for a time, so that two managers whose clocks
-//! are apart refuse each other, and neither can see which one is wrong.
+//! Detects clock skew between managers. Certificates have validity periods, so two managers with different clocks
+//! reject each other, and neither can tell by itself which clock is wrong.
 
 use crate::node_name::name_of;
 use crate::raft::Replicator;
@@ -17,14 +17,14 @@ use skep_proto::ca::ca_client::CaClient;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long one manager may take to say the time.
+/// Timeout for querying one manager's time.
 const ANSWER_MAX: Duration = Duration::from_secs(3);
-/// Certificates are dated back by an hour: clocks that are less apart than this do no harm.
+/// Maximum tolerated clock skew. Harmless, since certificates are backdated by an hour.
 const APART_MAX: Duration = Duration::from_secs(10 * 60);
-/// Certificates of a chain, each of which may have a time of its own.
+/// Maximum number of certificates in a chain, each of which has its own validity period.
 const CHAIN_LENGTH_MAX: usize = 8;
 
-/// Another manager's clock beside this one.
+/// Another manager's time, and the local time when it was received.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Clock {
     pub(crate) manager: String,
@@ -41,17 +41,17 @@ impl Clock {
 /// The result of comparing the clocks.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Verdict {
-    /// There are other managers, and none says the time.
+    /// There are other managers, but none responded.
     Unknown,
-    /// As far as anybody says.
+    /// No responding manager's clock differs from this one.
     Right,
-    /// This machine's clock is wrong: most others say something else, this one for example.
+    /// This host's clock is wrong, since most other managers disagree with it. Holds one of their readings.
     Wrong(Clock),
-    /// These clocks of other machines are wrong.
+    /// These other managers' clocks are wrong.
     OthersWrong(Vec<Clock>),
 }
 
-/// Pure: whose clock is to be set, by what the other managers, `others` in number, say.
+/// Decides whose clock is wrong, given the readings received from the `others` other managers.
 pub(crate) fn judge(others: usize, mut clocks: Vec<Clock>) -> Verdict {
     if clocks.is_empty() {
         return if others == 0 { Verdict::Right } else { Verdict::Unknown };
@@ -65,7 +65,7 @@ pub(crate) fn judge(others: usize, mut clocks: Vec<Clock>) -> Verdict {
     }
 }
 
-/// Asks all other managers at once.
+/// Queries all other managers concurrently and compares their clocks with this one.
 pub(crate) async fn compare(replicator: &Replicator, identity: &Identity) -> Verdict {
     let (store, members) = (replicator.store().snapshot(), replicator.members());
     let others = members.all().filter(|(id, _)| **id != replicator.raft_id());
@@ -81,8 +81,8 @@ pub(crate) async fn compare(replicator: &Replicator, identity: &Identity) -> Ver
     judge(answers.len(), answers.into_iter().flatten().collect())
 }
 
-/// The time that the manager at `address` puts on its answers. It must show a certificate of the swarm,
-/// which may hold at any time.
+/// Returns the time in the `Date` header of a response from the manager at `address`. The manager must present a
+/// certificate of this swarm, but its validity period is ignored.
 pub(crate) async fn ask(address: &str, root_pem: &str) -> Result<Timestamp, Error> {
     let failed = |reason: String| Error::unavailable(format!("cannot ask {address} for the time: {reason}"));
     let answer = async {
@@ -115,8 +115,8 @@ fn config(root_pem: &str) -> Result<ClientConfig, rustls::Error> {
     Ok(config)
 }
 
-/// Trusts the swarm's roots as always, but for the time. Good for a question whose answer is no secret and
-/// only shown.
+/// A certificate verifier that trusts the swarm's roots but ignores validity periods. Only for queries whose response
+/// is not secret and is merely displayed.
 #[derive(Debug)]
 struct AnyTime {
     inner: Arc<WebPkiServerVerifier>,
@@ -134,7 +134,7 @@ impl ServerCertVerifier for AnyTime {
     ) -> Result<ServerCertVerified, rustls::Error> {
         let verify = |at| self.inner.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, at);
         let mut verified = verify(now);
-        // Each refusal names a time at which it would be none.
+        // Each validity error names a time at which that certificate is valid; retry with it.
         for _ in 0..CHAIN_LENGTH_MAX {
             let at = match &verified {
                 Err(rustls::Error::InvalidCertificate(CertificateError::ExpiredContext { not_after, .. })) => {

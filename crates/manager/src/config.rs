@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 const DATA_KEY_FILE: &str = "data.key";
 
-/// Where a manager keeps its state and is reached.
+/// A manager's state directory and network addresses.
 #[derive(Debug, Clone)]
 pub struct ManagerConfig {
     /// Holds `certificates/` (see [`skep_identity::CertStore`]) and `raft/`; mode 0700.
@@ -18,23 +18,23 @@ pub struct ManagerConfig {
     pub listen_addr: SocketAddr,
     /// `host:port` other nodes reach this manager at. Empty, or with port 0: the address listened on.
     pub advertise_addr: String,
-    /// Keeps the key of all that lies in `state_dir`; see [`ManagerConfig::vault_of`].
+    /// Holds the data key that encrypts the contents of `state_dir`; see [`ManagerConfig::vault_of`].
     pub vault: Vault,
 }
 
 impl ManagerConfig {
-    /// The folder of this node's certificates.
+    /// Returns the directory with this node's certificates.
     pub fn certificates_dir(&self) -> PathBuf {
         self.state_dir.join("certificates")
     }
 
-    /// The vault of a manager with that state directory. One for the whole life of a process:
-    /// it remembers the unlock key it was told.
+    /// Creates the vault for a state directory. A process should create only one, since the vault remembers its unlock
+    /// key.
     pub fn vault_of(state_dir: &Path) -> Vault {
         Vault::new(raft_dir(state_dir).join(DATA_KEY_FILE))
     }
 
-    /// This node's certificates, the private key of which the vault may protect.
+    /// Returns this node's certificate store, whose private key the vault may encrypt.
     pub fn certificates(&self) -> CertStore {
         CertStore::with_vault(self.certificates_dir(), self.vault.clone())
     }
@@ -52,13 +52,13 @@ pub(crate) fn raft_dir(state_dir: &Path) -> PathBuf {
 #[derive(Debug, Clone)]
 pub struct SwarmInit {
     pub spec: ClusterSpec,
-    /// Pools that overlay subnets are cut from; empty is the default, 10.0.0.0/8.
+    /// Address pools from which overlay subnets are allocated. Empty means 10.0.0.0/8.
     pub default_address_pools: Vec<IpNet>,
     /// Prefix length of each overlay subnet; 0 is the default, 24.
     pub subnet_size: u8,
     /// UDP port of VXLAN; 0 is the default, 4789.
     pub data_path_port: u16,
-    /// `host` part peers reach this node's data path at; empty is that of the advertised address.
+    /// Host address at which peers reach this node's data path. Empty means the advertised host.
     pub data_path_address: String,
     pub availability: Availability,
     /// This node's description, as its agent will report it.

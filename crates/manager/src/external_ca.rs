@@ -1,5 +1,5 @@
-//! Has certificates signed by CAs outside of the swarm: over HTTPS, one after the other until
-//! one does. What they answer is checked like anything foreign.
+//! Requests certificates from external CAs over HTTPS, trying each in turn. Their responses are verified as untrusted
+//! input.
 
 use crate::root::{Root, of_root};
 use crate::rotation;
@@ -13,10 +13,10 @@ use skep_model::stored::Unknown;
 use skep_model::{Error, Result, Timestamp};
 use std::time::Duration;
 
-/// For a connection, a signature and its answer.
+/// Timeout for one signing request, including the connection.
 const SIGN_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Asks as this manager, or as one that has no certificate yet.
+/// A client for external CAs. Authenticates with this manager's certificate, if it has one yet.
 #[derive(Clone)]
 pub(crate) struct ExternalSigner {
     identity: Option<Identity>,
@@ -31,7 +31,7 @@ impl ExternalSigner {
         Self { identity: None }
     }
 
-    /// A chain that those take who trust `root_pem`, from the first that gives one.
+    /// Returns a chain that validates against `root_pem`, from the first external CA that issues one.
     pub(crate) async fn sign(
         &self,
         externals: &[&ExternalCa],
@@ -43,8 +43,8 @@ impl ExternalSigner {
         self.ask(externals, root_pem, &body, |chain_pem| Ok(check_issued(chain_pem, csr_pem, subject, root_pem)?)).await
     }
 
-    /// Has the external CAs that hold the present root's key cross-sign the next root. `None` where no other root is
-    /// wanted, or the key is here.
+    /// Has the external CAs that hold the current root's key cross-sign the next root. Returns `None` if no rotation is
+    /// requested, or if the managers have the current key.
     pub(crate) async fn vouch(
         &self,
         cluster: &Cluster,
@@ -66,7 +66,7 @@ impl ExternalSigner {
         Ok(Some(RootRotation { cert_pem, key_pem, digest, cross_signed_pem, unknown: Unknown::NONE }))
     }
 
-    /// The first certificate that stands the check.
+    /// Sends `body` to each external CA in turn, and returns the first chain that passes `check`.
     async fn ask(
         &self,
         externals: &[&ExternalCa],
@@ -94,8 +94,8 @@ impl ExternalSigner {
         Err(Error::unavailable(format!("no external CA has signed: {}", reasons.join("; "))))
     }
 
-    /// Whether somebody will sign once `spec` holds: external CAs that are new must do so now,
-    /// and a root whose key is not here needs one.
+    /// Checks that certificates can still be issued under `spec`. Newly added external CAs must sign a test request,
+    /// and a root without a local key needs an external CA.
     pub(crate) async fn check_update(&self, cluster: &Cluster, spec: &ClusterSpec, key_is_given: bool) -> Result<()> {
         let root_ca = &cluster.root_ca;
         let is_forced = spec.signing_ca_cert.is_empty() && spec.ca_force_rotate != root_ca.last_forced_rotation;
@@ -121,7 +121,7 @@ impl ExternalSigner {
     }
 }
 
-/// As the reference says it.
+/// Docker's error message for a root that nothing can sign for.
 const NOBODY_SIGNS: &str =
     "there must be at least one valid, reachable external CA corresponding to the current CA certificate";
 

@@ -27,8 +27,8 @@ pub(crate) struct Founded {
 }
 
 impl Founded {
-    /// With a fresh root, or the one that the settings bring: its key, or who signs for it. The
-    /// key is taken out of them.
+    /// Creates the swarm's keys, using a new root or the one in the settings, which comes with its key or an external
+    /// CA. Removes the key from the settings.
     pub(crate) async fn create(init: &mut SwarmInit) -> Result<Self> {
         check_spec(&init.spec)?;
         let root = root_of(&mut init.spec)?;
@@ -58,7 +58,7 @@ impl Founded {
         Ok(Self { cluster, node_id, stored, certificate: issued.certificate })
     }
 
-    /// All that the store begins with.
+    /// Returns the initial objects of the store.
     pub(crate) fn facts(&self, init: SwarmInit, advertise_addr: &str) -> Result<Bootstrap> {
         let mut cluster = self.cluster.clone();
         lock::settle_key(&mut cluster, false)?;
@@ -67,7 +67,7 @@ impl Founded {
     }
 }
 
-/// This node as the only manager of its swarm.
+/// Builds this node's object as the only manager of its swarm.
 pub(crate) fn own_node(id: &NodeId, init: SwarmInit, advertise_addr: &str) -> Node {
     let address = host_of(advertise_addr);
     let data_path_address = if init.data_path_address.is_empty() { address.clone() } else { init.data_path_address };

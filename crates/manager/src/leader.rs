@@ -1,5 +1,5 @@
-//! The leader's one loop: what changed is planned, what was planned is proposed, what was
-//! proposed changes something, until nothing is left to do.
+//! The leader's reconciliation loop: plans for the objects that changed and proposes the writes, which cause further
+//! changes, until nothing is left to do.
 
 use crate::blocking::blocking;
 use crate::ids::RandomIds;
@@ -17,19 +17,19 @@ use tokio::sync::broadcast::error::{RecvError, TryRecvError};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-/// A plan that took long is not repeated for every single change: changes are gathered for as
-/// long as it took, up to this.
+/// Maximum time to batch changes before planning. Changes are batched for as long as the last plan took, so that a slow
+/// plan is not repeated for each one.
 const GATHER_MAX: Duration = Duration::from_millis(5);
-/// Below this, planning is cheaper than waiting.
+/// Changes are not batched if the last plan took less than this.
 const GATHER_MIN: Duration = Duration::from_millis(1);
-/// Least time between two plans woken by the clock alone.
+/// Minimum interval between timer-triggered plans.
 const WAKE_MIN: Duration = Duration::from_millis(10);
 
 /// Everything the loop reacts to.
 enum Event {
     Leadership(bool),
     Changed(Changes),
-    /// So much changed that nobody kept count.
+    /// The change subscription overflowed, so anything may have changed.
     Lagged,
     Due,
     Stop,
@@ -42,7 +42,7 @@ struct Leader {
     wake_at: Option<Timestamp>,
     /// How long the last plan took.
     cost: Duration,
-    /// Plans that the store refused; they are made again.
+    /// Rate-limits the logging of plans that the store rejected, which are retried.
     refusals: Recurring,
 }
 
@@ -53,7 +53,7 @@ enum Dirty {
     All,
 }
 
-/// Runs until `stop`, or until Raft fails.
+/// Runs the leader loop until `stop` is cancelled or Raft fails.
 pub(crate) async fn run(replicator: Replicator, stop: CancellationToken) -> Result<(), Error> {
     let mut changes = replicator.store().changes();
     let mut leader = Leader {
@@ -100,7 +100,7 @@ impl Leader {
         }
     }
 
-    /// A new leader, who has applied all that others committed, looks at everything.
+    /// Handles a leadership change. A new leader, which has applied all committed entries, plans everything.
     fn set_leadership(&mut self, leads: bool) {
         self.wake_at = None;
         tracing::debug!(leads, "leadership changed");
@@ -108,7 +108,7 @@ impl Leader {
         self.dirty = if leads { Dirty::All } else { Dirty::Keys(BTreeSet::new()) };
     }
 
-    /// Plans once and proposes what came out. Its effects come back as changes.
+    /// Plans once and proposes the writes. Their effects come back as changes.
     async fn round(&mut self) -> Result<(), Error> {
         let dirty = self.dirty.take();
         let store = self.replicator.store().snapshot();
@@ -121,7 +121,7 @@ impl Leader {
         for line in report {
             tracing::debug!(target: "skep_manager::plan", "{line}");
         }
-        // A plan of everything knows every due time, one of some keys only theirs.
+        // A full plan knows all due times; a partial plan only those of its keys.
         self.wake_at = match (planned_all, self.wake_at, wake_at) {
             (false, Some(before), Some(new)) => Some(before.min(new)),
             (false, before, None) => before,
@@ -167,7 +167,7 @@ impl Dirty {
         }
     }
 
-    /// Everything that has come in so far belongs to the next plan, not to one of its own.
+    /// Marks all pending changes as dirty, so that one plan covers them.
     fn mark_waiting(&mut self, changes: &mut broadcast::Receiver<Changes>) {
         loop {
             match changes.try_recv() {
@@ -182,7 +182,7 @@ impl Dirty {
         matches!(self, Self::Keys(keys) if keys.is_empty())
     }
 
-    /// The keys as `plan` takes them (none means all), leaving this clean.
+    /// Returns the dirty keys for `plan`, where an empty set means all, and resets them.
     fn take(&mut self) -> BTreeSet<Key> {
         match std::mem::replace(self, Self::Keys(BTreeSet::new())) {
             Self::Keys(keys) => keys,

@@ -1,10 +1,9 @@
-//! The body around `skep_cluster`: replicates its commands through Raft, runs its
-//! planners on the leader, hands out assignments, signs certificates.
+//! The manager runtime around `skep_cluster`: replicates its commands through Raft, runs its planners on the leader,
+//! dispatches assignments and issues certificates.
 //!
-//! Spawns per manager: openraft's core, the flush thread of the log, the leader loop, the
-//! dispatcher loop, the listener, and a task per open agent stream. A loop that dies ends
-//! the manager ([`Manager::failed`]). Only [`raft`] proposes; only committed commands
-//! change the store. Never touches containers or the network of this node.
+//! Spawns per manager: openraft's core, the flush thread of the log, the leader loop, the dispatcher loop, the
+//! listener, and a task per open agent stream. If a loop dies, the manager stops ([`Manager::failed`]). Only [`raft`]
+//! proposes; only committed commands change the store. Never touches containers or the network of this node.
 
 mod access;
 mod backup;

@@ -1,4 +1,4 @@
-//! Keeps this manager's keys on disk as locked as the swarm wants its managers to be.
+//! Autolock: keeps the encryption of this manager's keys on disk in line with the swarm's lock setting.
 
 use crate::blocking::blocking;
 use crate::raft::Replicator;
@@ -13,22 +13,22 @@ use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-/// After a failure to write the keys.
+/// Retry interval after a failure to write the keys.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
-/// How long a change waits for this manager's own keys.
+/// How long a lock change waits for this manager's own keys to be rewritten.
 const SETTLE_MAX: Duration = Duration::from_secs(5);
 
-/// The lock of the swarm that this manager's files follow: its version, and why not if not.
+/// The lock version that this manager's key files have, or the error from updating them.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Settled {
     version: Option<u64>,
     error: String,
 }
 
-/// Turns on, turns off or renews the lock in a cluster whose spec has been changed.
+/// Creates, rotates or clears the unlock key to match the cluster's spec.
 ///
 /// # Errors
-/// The system gives no random bytes.
+/// The random source fails.
 pub(crate) fn settle_key(cluster: &mut Cluster, rotate: bool) -> Result<()> {
     let wanted = cluster.spec.auto_lock_managers;
     let locked = !cluster.unlock_key.0.is_empty();
@@ -42,16 +42,16 @@ pub(crate) fn settle_key(cluster: &mut Cluster, rotate: bool) -> Result<()> {
     Ok(())
 }
 
-/// The swarm's unlock key, `None` when managers are not locked.
+/// Returns the swarm's unlock key, or `None` if autolock is off.
 ///
 /// # Errors
-/// When the stored bytes are no key.
+/// The stored bytes are not a valid key.
 pub(crate) fn unlock_key_of(cluster: &Cluster) -> Result<Option<UnlockKey>> {
     let bytes = &cluster.unlock_key.0;
     if bytes.is_empty() { Ok(None) } else { Ok(Some(UnlockKey::from_bytes(bytes)?)) }
 }
 
-/// Follows the store until `stop`.
+/// Applies lock changes from the store to the key files until `stop` is cancelled.
 pub(crate) async fn run(
     replicator: Replicator,
     vault: Vault,
@@ -99,7 +99,7 @@ pub(crate) async fn run(
     }
 }
 
-/// The data key first: the private key follows it, whatever a crash left.
+/// Rewraps the data key, then rewrites the private key to match, which also repairs an interrupted change.
 fn apply(vault: &Vault, certificates: &CertStore, cluster: &Cluster) -> Result<()> {
     let key = unlock_key_of(cluster)?;
     if vault.relock(key.as_ref(), cluster.unlock_key_version)? {
@@ -108,10 +108,10 @@ fn apply(vault: &Vault, certificates: &CertStore, cluster: &Cluster) -> Result<(
     Ok(certificates.reseal()?)
 }
 
-/// Waits until this manager's files follow the lock's `version`.
+/// Waits until this manager's key files have the lock `version`.
 ///
 /// # Errors
-/// They do not, for the reason given.
+/// The wait times out; the message gives the reason.
 pub(crate) async fn wait_settled(settled: &watch::Receiver<Settled>, version: u64) -> Result<()> {
     let mut settled = settled.clone();
     let reached = settled.wait_for(|settled| settled.version.is_some_and(|settled| settled >= version));

@@ -1,5 +1,5 @@
-//! The manager of this node as one handle: starts everything in order, reports the first
-//! loop that dies, stops everything in reverse.
+//! The manager's lifecycle: starts its components in order, reports the first loop that dies, and stops them in reverse
+//! order.
 
 use crate::ca::CaService;
 use crate::config::{ManagerConfig, SwarmInit};
@@ -29,7 +29,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-/// Loops get this long to end at shutdown.
+/// How long the loops get to finish at shutdown.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A running manager.
@@ -46,11 +46,11 @@ pub struct Manager {
 }
 
 impl Manager {
-    /// Makes a new swarm with this node as its first manager. When it returns, the swarm and
-    /// the node's certificate are on disk. What an earlier, interrupted try left is replaced.
+    /// Creates a new swarm with this node as its first manager. The swarm and the node's certificate are on disk when
+    /// this returns. Leftovers of an interrupted attempt are replaced.
     ///
     /// # Errors
-    /// When this node has an identity already, or a folder or port cannot be used.
+    /// This node already has an identity, or the directory or port cannot be used.
     pub fn bootstrap(config: ManagerConfig, mut init: SwarmInit) -> BoxFuture<'static, Result<Self>> {
         Box::pin(async move {
             let certificates = config.certificates();
@@ -73,14 +73,14 @@ impl Manager {
             let never = CancellationToken::new();
             tokio::select! {
                 proposed = replicator.propose(writes, false) => drop(proposed.map_err(Error::from)?),
-                // It ends only when Raft fails.
+                // This returns only if Raft fails.
                 failed = replicator.tend_leadership(&never) => failed?,
             }
             mark_joined(&config)?;
-            // Last: a node with an identity has a swarm.
+            // Saved last, since having an identity implies having a swarm.
             certificates.save(&founded.stored)?;
             let manager = Self::start(&config, replicator, identity, listener, address, advertise_addr);
-            // A swarm that was asked to be locked is locked when this returns.
+            // If autolock was requested, the keys must be locked before this returns.
             match lock::wait_settled(&manager.locks, lock_version).await {
                 Ok(()) => Ok(manager),
                 Err(error) => {
@@ -91,10 +91,10 @@ impl Manager {
         })
     }
 
-    /// Starts the manager again that ran in `state_dir` before.
+    /// Restarts the manager whose state is in `state_dir`.
     ///
     /// # Errors
-    /// When there is none, its files are damaged, or the port cannot be used.
+    /// There is no manager state, its files are corrupt, or the port cannot be used.
     pub fn open(config: ManagerConfig, identity: Identity) -> BoxFuture<'static, Result<Self>> {
         Box::pin(async move {
             if !Self::exists(&config) {
@@ -108,18 +108,17 @@ impl Manager {
         })
     }
 
-    /// Whether a manager ran in `state_dir` before that may go on, so that it is to be opened, not
-    /// joined.
+    /// Whether `state_dir` holds the state of a Raft member that can be resumed, so that it should be opened rather
+    /// than joined.
     pub fn exists(config: &ManagerConfig) -> bool {
         config.raft_dir().join(JOINED_FILE).exists() && !former::is_given_up(&config.raft_dir())
     }
 
-    /// Goes on with the manager that ran in `state_dir` before as the only one of its swarm,
-    /// after the majority of the managers was lost for good. It keeps all it knows; the other
-    /// managers become workers, and those that still run are not listened to.
+    /// Restarts the manager in `state_dir` as the swarm's only manager, after quorum was lost permanently. It keeps all
+    /// its state. The other managers become workers, and their Raft messages are rejected.
     ///
     /// # Errors
-    /// When there is none, its files are damaged, or the port cannot be used.
+    /// There is no manager state, its files are corrupt, or the port cannot be used.
     pub fn force_new_cluster(config: ManagerConfig, identity: Identity) -> BoxFuture<'static, Result<Self>> {
         Box::pin(async move {
             if !config.raft_dir().join(JOINED_FILE).exists() {
@@ -146,27 +145,27 @@ impl Manager {
         })
     }
 
-    /// Forgets that a manager ran in `state_dir`: this node is none any more.
+    /// Deletes the Raft state in `state_dir`, after this node has ceased to be a manager.
     ///
     /// # Errors
-    /// When its files cannot be removed.
+    /// The files cannot be removed.
     pub fn forget(config: &ManagerConfig) -> Result<()> {
         remove_dir(&config.raft_dir())
     }
 
-    /// Makes this node, whose certificate says manager, one more manager of its swarm, through
-    /// the first of `managers` (`host:port`) that can. What an interrupted try left is used again.
+    /// Joins this node to Raft through the first of `managers` (`host:port`) that accepts it. The node must have a
+    /// manager certificate. State from an interrupted attempt is reused.
     ///
     /// # Errors
-    /// When the certificate is a worker's, nobody answers, or the others do not take it.
+    /// The certificate is a worker's, no manager responds, or the join is rejected.
     pub async fn join_through(config: ManagerConfig, identity: Identity, managers: &[String]) -> Result<Self> {
         Self::join_until(&CancellationToken::new(), config, identity, managers).await
     }
 
-    /// As [`Manager::join_through`], but gives up at `stop`.
+    /// Like [`Manager::join_through`], but gives up when `stop` is cancelled.
     ///
     /// # Errors
-    /// As there, and at `stop`.
+    /// As for `join_through`, or `stop` was cancelled.
     pub fn join_until<'a>(
         stop: &'a CancellationToken,
         config: ManagerConfig,
@@ -184,7 +183,7 @@ impl Manager {
             let (listener, address, advertise_addr) = listen(&config).await?;
             let new_raft_id = (RandomIds.next() as u64).max(FIRST_RAFT_ID + 1);
             let replicator = Replicator::open(&config.raft_dir(), &config.vault, new_raft_id, identity.clone()).await?;
-            // One whose mark is lost, or was never written: a voter needs nobody's consent.
+            // The `joined` marker was lost or never written, but a voter does not need to join again.
             if replicator.voters().await?.contains(&replicator.raft_id()) {
                 replicator.elect_if_alone().await?;
                 mark_joined(&config)?;
@@ -273,11 +272,10 @@ impl Manager {
         Self { replicator, identity, address, advertise_addr, stop, failure, locks, inventories, supervisor }
     }
 
-    /// Writes what lies in the files of a manager that does not run as JSON lines, without
-    /// secrets. The vault must be unlocked if it is locked.
+    /// Dumps the files of a stopped manager as JSON lines, without secrets. A locked vault must be unlocked first.
     ///
     /// # Errors
-    /// There is nothing, it is in use or locked, or `out` cannot be written.
+    /// There is no manager state, it is in use or locked, or `out` cannot be written.
     pub fn dump<'a>(
         config: &'a ManagerConfig,
         out: &'a mut (dyn std::io::Write + Send),
@@ -301,17 +299,17 @@ impl Manager {
         &self.replicator
     }
 
-    /// Where it listens.
+    /// Returns the address that the manager listens on.
     pub fn local_addr(&self) -> SocketAddr {
         self.address
     }
 
-    /// `host:port` for nodes that want to join.
+    /// Returns the `host:port` that joining nodes should use.
     pub fn advertise_addr(&self) -> &str {
         &self.advertise_addr
     }
 
-    /// Resolves when a part of the manager has died; it is of no use then and should be shut down.
+    /// Resolves when a component of the manager has died. The manager should then be shut down.
     pub async fn failed(&self) -> Error {
         let mut failure = self.failure.clone();
         // Ends the borrow before the next await, so that a task may wait here.
@@ -323,8 +321,8 @@ impl Manager {
         }
     }
 
-    /// Lets another manager lead if this one does, stops all loops, then Raft. Nothing
-    /// acknowledged is lost, not even without this.
+    /// Transfers leadership if this manager is the leader, then stops all loops and Raft. Acknowledged writes are safe
+    /// even without a clean shutdown.
     pub fn shutdown(self) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             if self.replicator.is_leader()
@@ -342,8 +340,8 @@ impl Manager {
     }
 }
 
-/// Sets aside what a member left that was given up, and answers its Raft id. While no other manager
-/// answers it stays in place: it may be all that is left of the swarm.
+/// Moves the files of a retired Raft member aside and returns its Raft id. They stay in place while no other manager is
+/// reachable, since they may be all that is left of the swarm.
 async fn make_room(config: &ManagerConfig, identity: &Identity, managers: &[String]) -> Result<Option<u64>> {
     let dir = config.raft_dir();
     if !former::is_given_up(&dir) {
@@ -368,7 +366,7 @@ async fn make_room(config: &ManagerConfig, identity: &Identity, managers: &[Stri
     )))
 }
 
-/// Ends a loop at `stop` wherever it is: what it waits for may be a write that nobody commits.
+/// Runs a loop until `stop`, cancelling it at any point, since it may be waiting for a write that is never committed.
 fn until(
     stop: CancellationToken,
     work: impl Future<Output = Result<()>> + Send + 'static,
@@ -381,7 +379,7 @@ fn until(
     })
 }
 
-/// Waits for the first loop to end. Before `stop` that is a failure, and ends the others.
+/// Waits for the first loop to exit. Before `stop` that is a failure, which stops the other loops.
 async fn supervise(
     mut loops: JoinSet<Result<()>>,
     raft_failed: impl Future<Output = Error>,
@@ -416,7 +414,7 @@ pub(crate) async fn listen(config: &ManagerConfig) -> Result<(TcpListener, Socke
     Ok((listener, address, advertise_addr))
 }
 
-/// The address told to others: as configured, with the port listened on where none is given.
+/// Returns the address to advertise: the configured one, with the listening port if it has none.
 fn advertised(configured: &str, address: SocketAddr) -> Result<String> {
     if configured.is_empty() {
         if address.ip().is_unspecified() {
@@ -437,7 +435,7 @@ fn advertised(configured: &str, address: SocketAddr) -> Result<String> {
     }
 }
 
-/// From here on the folder is a member's.
+/// Writes the marker file that says this node is a Raft member.
 pub(crate) fn mark_joined(config: &ManagerConfig) -> Result<()> {
     let path = config.raft_dir().join(JOINED_FILE);
     AtomicFile::new(&path).write(b"").map_err(|e| Error::internal(format!("cannot write {}: {e}", path.display())))

@@ -1,6 +1,5 @@
-//! Keeps what the store says of the managers true: on the leader who leads and who
-//! answers, on every manager where the others are and where it is itself. The leader also
-//! takes out of Raft who is not to be a manager any more.
+//! Reconciles Raft membership with the store. The leader records which managers lead and are reachable, and removes
+//! demoted managers from Raft. Every manager tracks the others' addresses and announces its own.
 
 use crate::raft::{Member, Members, NotAdmitted, Replicator, manager_status};
 use crate::store_handle::Changes;
@@ -16,10 +15,10 @@ use tokio::sync::broadcast::error::RecvError;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-/// How often the leader looks who still answers, and a follower tries to tell a new address.
+/// How often the leader checks reachability, and a follower retries announcing a new address.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
-/// How often a leader may make room for one that reaches more: where nobody reaches everybody,
-/// leadership must not go round and round.
+/// Minimum interval between leadership transfers to a better-connected manager. Keeps leadership from circling when no
+/// manager reaches all others.
 const STEP_ASIDE_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Recurring failures of this loop, by step.
@@ -30,7 +29,7 @@ struct Troubles {
     dismiss: Recurring,
 }
 
-/// Runs until `stop`, or until Raft fails. `own` is how this manager is reached.
+/// Runs until `stop` is cancelled or Raft fails. `own` is this manager's node id and address.
 pub(crate) async fn run(replicator: Replicator, own: Member, stop: CancellationToken) -> Result<(), Error> {
     let mut changes = replicator.store().changes();
     let mut followed = Members::default();
@@ -57,7 +56,7 @@ pub(crate) async fn run(replicator: Replicator, own: Member, stop: CancellationT
                 }
             }
         }
-        // Alone and in order there is nothing to look at again.
+        // A sole, announced leader has nothing to poll.
         let settled = announced && members.all().count() <= 1 && leads;
         tokio::select! {
             () = stop.cancelled() => return Ok(()),
@@ -69,7 +68,7 @@ pub(crate) async fn run(replicator: Replicator, own: Member, stop: CancellationT
     }
 }
 
-/// Waits until a manager, or one that is or was to be one, was changed or removed.
+/// Waits until a current, future or former manager's node is changed or removed.
 async fn role_change(changes: &mut broadcast::Receiver<Changes>) {
     loop {
         match changes.recv().await {
@@ -80,7 +79,7 @@ async fn role_change(changes: &mut broadcast::Receiver<Changes>) {
     }
 }
 
-/// Whether the members know this manager under its present address.
+/// Announces this manager's address if it has changed. Returns whether the Raft membership has the current address.
 async fn announce(replicator: &Replicator, members: &Members, own: &Member, troubles: &Troubles) -> bool {
     let known = members.voters.get(&replicator.raft_id());
     if known.is_none_or(|known| known == own) {
@@ -95,7 +94,7 @@ async fn announce(replicator: &Replicator, members: &Members, own: &Member, trou
         }
         return told.is_ok();
     }
-    // Who leads may not be known before the leader finds us, so ask anybody.
+    // The leader may be unknown until it can reach us, so ask any voter.
     let others = members.voters.iter().filter(|(id, _)| **id != replicator.raft_id());
     for (id, other) in others {
         match replicator.join(*id, &other.address, own.clone(), None).await {
@@ -109,7 +108,7 @@ async fn announce(replicator: &Replicator, members: &Members, own: &Member, trou
 /// The leader's next step to remove a demoted member.
 #[derive(Debug, PartialEq, Eq)]
 enum Step {
-    /// It is the leader itself: another one must lead first.
+    /// The demoted member is the leader itself, so leadership must be transferred first.
     HandOver,
     Remove(u64),
 }
@@ -132,7 +131,7 @@ async fn dismiss(replicator: &Replicator, troubles: &Troubles) {
     }
 }
 
-/// Pure: the voter that hears most of those whom this leader does not reach, if any hears one.
+/// Returns the voter that hears the most members which this leader cannot reach, if it hears any.
 fn better_leader(members: &Members, reachable: &BTreeSet<u64>, heard_by: &BTreeMap<u64, Vec<u64>>) -> Option<u64> {
     let is_lost = |id: &&u64| members.voters.contains_key(id) && !reachable.contains(id);
     let others = heard_by.iter().filter(|(id, _)| members.voters.contains_key(id) && reachable.contains(id));
@@ -147,7 +146,7 @@ fn text(error: NotAdmitted) -> String {
     }
 }
 
-/// Pure: the next member to go. A voter goes only when those left are a majority.
+/// Picks the next member to remove. A voter is removed only if the remaining reachable voters have a quorum.
 fn next_step(store: &Store, members: &Members, own: u64, reachable: &BTreeSet<u64>) -> Option<Step> {
     let is_wanted =
         |member: &Member| store.node(member.node_id.as_str()).is_some_and(|node| node.spec.role == Role::Manager);
@@ -214,7 +213,7 @@ mod tests {
             assert_eq!(better, expect, "{reachable:?} {heard_by:?}");
         };
         check(&[1, 2], &[(2, &[3])], Some(2));
-        // It is down, it is back, or who heard it is gone too.
+        // The lost manager is down, or is back, or the one that heard it is gone too.
         check(&[1, 2], &[(2, &[])], None);
         check(&[1, 2, 3], &[(2, &[3])], None);
         check(&[1], &[(2, &[3])], None);

@@ -1,4 +1,4 @@
-//! Managers at another one's address, with another store, and without their log.
+//! Tests of managers that have another's address, a diverged store, or a lost log.
 
 use crate::config::SwarmInit;
 use crate::manager::Manager;
@@ -36,7 +36,7 @@ async fn a_manager_at_anothers_address_does_not_vote_for_it() {
     let is_noticed = || lone.replicator().failure_of(gone_id).is_some_and(|e| e.contains("the manager at its address"));
     eventually("it notices whom it reaches", is_noticed).await;
     let mut leadership = lone.replicator().leadership();
-    // The one that led may have made it the leader when it ended.
+    // The old leader may have transferred leadership to it when stopping.
     eventually("it has lost the majority", || *lone.replicator().leadership().borrow() != Leadership::Us).await;
     let elected = leadership.wait_for(|now| *now == Leadership::Us);
     assert!(tokio::time::timeout(ELECTED_WITHIN, elected).await.is_err(), "it is a majority by itself");
@@ -45,7 +45,7 @@ async fn a_manager_at_anothers_address_does_not_vote_for_it() {
     stop([lone]).await;
 }
 
-/// Begins a manager anew that has failed, as the daemon does.
+/// Rejoins a failed manager as a new member, as the daemon does.
 async fn begin_anew(dir: &tempfile::TempDir, failed: Manager, through: &Manager) -> Manager {
     let (identity, config) = (failed.identity().clone(), config(dir.path()));
     failed.shutdown().await;
@@ -65,7 +65,7 @@ async fn a_store_that_differs_is_found_and_mended() {
     let key = skep_cluster::command::Key::new(skep_cluster::command::Kind::Config, lost.id.as_str());
     let remove = Write::Remove { key, expected: lost.meta.version };
     let index = handle.snapshot().index() + 1;
-    // It is deaf to the next real entry then, too.
+    // This also makes it ignore the next real entry.
     handle.apply(index, &Command { id: "planted".into(), writes: vec![remove], ..Command::default() }).unwrap();
     assert!(second.control().configs().is_empty());
     // Stores are compared only after a write, and that for the first one may be over.
@@ -97,7 +97,7 @@ async fn a_manager_without_its_log_is_no_member_until_it_has_joined_anew() {
     let refused = Manager::open(config.clone(), identity.clone()).await.err().unwrap();
     assert!(refused.message.contains("neither votes nor leads"), "{refused}");
     assert!(!Manager::exists(&config));
-    // While nobody answers, what is left stays.
+    // While no manager is reachable, the old files stay.
     let nowhere = ["127.0.0.1:1".to_owned()];
     let refused = Manager::join_through(config.clone(), identity.clone(), &nowhere).await.err().unwrap();
     assert!(refused.message.contains("--force-new-cluster"), "{refused}");

@@ -1,5 +1,5 @@
-//! Logs the events that an operator looks for: who leads, which managers cannot be reached, which nodes go and come,
-//! which tasks end badly, and which updates stop or are taken back.
+//! Logs the events that operators care about: leader changes, unreachable managers, nodes joining and going down,
+//! failed tasks, and paused or rolled-back updates.
 
 use crate::node_name::{name_of, named};
 use crate::raft::{Leadership, Members, Replicator};
@@ -18,13 +18,13 @@ use tokio::sync::broadcast;
 use tokio::sync::broadcast::error::RecvError;
 use tokio_util::sync::CancellationToken;
 
-/// How often managers that do not answer are looked for.
+/// How often the managers' reachability is checked.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
-/// A manager that was silent for less, or a swarm without a leader for less, is none of an
-/// operator's business: a daemon that is restarted takes so long.
+/// How long a manager must be unreachable, or the swarm leaderless, before it is logged. A daemon restart takes about
+/// this long.
 const PATIENCE: Duration = Duration::from_secs(2);
 
-/// Tells until `stop`.
+/// Logs events until `stop` is cancelled.
 pub(crate) async fn run(replicator: Replicator, stop: CancellationToken) -> Result<(), Error> {
     let mut leadership = replicator.leadership();
     let mut changes = replicator.store().changes();
@@ -33,7 +33,7 @@ pub(crate) async fn run(replicator: Replicator, stop: CancellationToken) -> Resu
         let leads = *leadership.borrow_and_update() == Leadership::Us;
         leaders.look(&replicator);
         managers.look(&replicator);
-        // Alone and in order there is nobody to lose.
+        // A sole leader has no other managers to poll.
         let alone = leads && replicator.members().all().count() <= 1;
         tokio::select! {
             () = stop.cancelled() => return Ok(()),
@@ -87,12 +87,12 @@ impl Leaders {
 /// A change of a manager's reachability.
 #[derive(Debug, PartialEq, Eq)]
 enum Seen {
-    /// It does not answer; so many looks were left out since that was said last.
+    /// The manager is unreachable. Holds the number of checks suppressed since the last log line.
     Lost(u64),
     Back,
 }
 
-/// Managers that this one does not reach.
+/// Tracks the managers that this one cannot reach.
 #[derive(Default)]
 struct Managers {
     silent_since: BTreeMap<u64, Instant>,
@@ -101,7 +101,7 @@ struct Managers {
 
 impl Managers {
     fn look(&mut self, replicator: &Replicator) {
-        // A follower calls nobody: the leader knows.
+        // A follower calls no other manager, so only the leader knows.
         let Some(reachable) = replicator.reachable_here() else { return *self = Self::default() };
         let members = replicator.members();
         let failure = |id: u64| replicator.failure_of(id).unwrap_or_else(|| "no answer in time".into());
@@ -145,22 +145,22 @@ impl Managers {
     }
 }
 
-/// How nodes and updates were when they were last looked at. Only the leader tells, but all follow.
+/// The last seen states of nodes and updates. All managers track them, but only the leader logs changes.
 #[derive(Default)]
 struct Facts {
-    /// The first look is at what everybody knows.
+    /// Whether the initial scan is done. That scan logs nothing, since it sees no changes.
     has_looked: bool,
     nodes: BTreeMap<NodeId, NodeState>,
     updates: BTreeMap<ServiceId, UpdateState>,
-    /// Nodes whose sessions end again and again.
+    /// Rate-limits the logging of nodes whose sessions end repeatedly.
     away: RecurringEach<NodeId>,
 }
 
 impl Facts {
-    /// Returns when a node has changed: it may be a manager now.
+    /// Logs store changes, and returns when a node has changed, since it may have become a manager.
     ///
     /// # Errors
-    /// When the store is gone.
+    /// The store is gone.
     async fn follow(
         &mut self,
         replicator: &Replicator,
@@ -186,7 +186,7 @@ impl Facts {
         }
     }
 
-    /// Looks at what changed, or at everything.
+    /// Checks the `changed` keys, or all objects if `None`.
     fn look(&mut self, replicator: &Replicator, changed: Option<&[Key]>) {
         let concerns = |key: &Key| matches!(key.kind, Kind::Node | Kind::Service);
         if changed.is_some_and(|keys| !keys.iter().any(concerns)) {
@@ -224,7 +224,7 @@ impl Facts {
 
     fn look_at_node(&mut self, node: &Node, tells: bool) {
         let state = node.status.state;
-        // A new leader has not heard of anybody yet, which says nothing of the nodes.
+        // A new leader marks all nodes as unknown, which is not a real change.
         if state == NodeState::Unknown {
             return;
         }
@@ -263,8 +263,7 @@ impl Facts {
     }
 }
 
-/// Tells of tasks that ended badly, seldom of those of one service: a broken one fails again
-/// and again.
+/// Logs failed tasks, rate-limited per service, since a broken service fails repeatedly.
 #[derive(Default)]
 pub(crate) struct Failures(RecurringEach<ServiceId>);
 

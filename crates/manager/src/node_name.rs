@@ -4,7 +4,7 @@ use skep_cluster::Store;
 use skep_model::id::NodeId;
 use skep_model::node::Node;
 
-/// Returns a node's host name, or its id before it has told one.
+/// Returns a node's host name, or its id if it has not reported one.
 pub(crate) fn name_of(store: &Store, id: &NodeId) -> String {
     store.node(id.as_str()).map_or_else(|| id.0.clone(), |node| named(node))
 }

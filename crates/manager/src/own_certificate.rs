@@ -1,7 +1,6 @@
-//! A manager whose own certificate has expired, while no other one leads, signs itself a new
-//! one: nobody would talk to it, its own agent included. That is so when a swarm was off for
-//! longer than its certificates live. It is also so when this machine's clock is wrong; then the certificate
-//! is kept, and holds again as soon as the clock is set.
+//! Renews a manager's own expired certificate when no other manager is the leader. Otherwise no peer, not even its own
+//! agent, would accept it. This happens when a swarm was off for longer than its certificates' lifetime. If the cause
+//! is a wrong local clock, the certificate is kept and becomes valid again once the clock is set.
 
 use crate::ca::CaService;
 use crate::clock::{self, Clock, Verdict};
@@ -13,12 +12,12 @@ use skep_recurring::RecurringEach;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
-/// The clock may be set meanwhile, so it is looked at again so often.
+/// How often the certificate's validity is checked, in case the clock was changed.
 const LOOK_INTERVAL: Duration = Duration::from_secs(10);
-/// The same while something is wrong with the time.
+/// Check interval while a certificate is invalid because of the time.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Watches until `stop`.
+/// Monitors the certificate until `stop` is cancelled.
 pub(crate) async fn run(
     replicator: Replicator,
     ca: CaService,
@@ -51,7 +50,7 @@ pub(crate) async fn run(
     }
 }
 
-/// Names both clocks: only who knows the time can say which one is wrong.
+/// Logs clock skew with both times, since only the operator can tell which is wrong.
 fn tell(verdict: &Verdict, troubles: &RecurringEach<String>) {
     let day = |at: Timestamp| at.to_chrono().format("%Y-%m-%d %H:%M UTC").to_string();
     let line = |Clock { manager, says, ours }: &Clock| {
@@ -63,14 +62,15 @@ fn tell(verdict: &Verdict, troubles: &RecurringEach<String>) {
         Verdict::OthersWrong(clocks) => (clocks.as_slice(), "set the other one"),
     };
     for clock in clocks {
-        // That time goes on is no news.
+        // Use a constant key, so that the advancing time does not count as a new error.
         if troubles.failed(&clock.manager, "apart", std::time::Instant::now()).is_some() {
             tracing::warn!("{}: {todo}", line(clock));
         }
     }
 }
 
-/// How long a certificate holds. One that was signed while the clock was ahead does not hold yet.
+/// Returns a certificate's remaining validity. Zero if it is not valid yet, as when it was signed while the clock was
+/// ahead.
 fn time_left(validity: Validity, now: Timestamp) -> Duration {
     if now < validity.not_before { Duration::ZERO } else { validity.not_after.since(now) }
 }

@@ -1,21 +1,21 @@
-//! How much of a large content goes at once. What else is on the same line, heartbeats above all,
-//! waits behind one part at most; so a part is as large as the line carries in a moment.
+//! Adaptive chunk size for large transfers. Other traffic on the connection, especially heartbeats, waits behind at
+//! most one chunk, so chunks are sized to take only a moment.
 
 use std::time::Duration;
 
-/// Half a second's worth of a line of 256 kbit/s.
+/// Minimum chunk size: half a second at 256 kbit/s.
 const BYTES_MIN: usize = 16 * 1024;
 const BYTES_MAX: usize = 1024 * 1024;
-/// A part that took less, the distance left aside, is followed by one of twice its size.
+/// The chunk size doubles if a chunk took less than this, excluding the round-trip time.
 const MOMENT_MIN: Duration = Duration::from_millis(50);
-/// One that took more is followed by half.
+/// The chunk size halves if a chunk took more than this, excluding the round-trip time.
 const MOMENT_MAX: Duration = Duration::from_millis(150);
 
-/// Grows and shrinks with the time that parts take.
+/// A chunk size that adapts to the measured transfer times.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct PartSize {
     bytes: usize,
-    /// The quickest part's time: little more than the round trip.
+    /// The fastest chunk's time, which approximates the round-trip time.
     quickest: Duration,
 }
 
@@ -30,7 +30,7 @@ impl PartSize {
         self.bytes
     }
 
-    /// The other side has the last part, that long after it was sent.
+    /// Records that the last chunk was acknowledged after `took`, and adjusts the size.
     pub(crate) fn arrived(&mut self, took: Duration) {
         self.quickest = self.quickest.min(took);
         let on_the_line = took.saturating_sub(self.quickest);
@@ -46,7 +46,7 @@ impl PartSize {
 mod tests {
     use super::*;
 
-    /// Sends a megabyte over a line; gives its time and the time of the longest part without the way.
+    /// Simulates sending a megabyte. Returns the total time and the longest chunk's time without the round trip.
     fn sent(bytes_per_second: f64, round_trip: Duration) -> (Duration, Duration) {
         let (mut size, mut left, mut total, mut longest) =
             (PartSize::default(), 1_000_000, Duration::ZERO, Duration::ZERO);

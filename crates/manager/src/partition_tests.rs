@@ -1,4 +1,4 @@
-//! Managers that cannot reach each other, though all of them run.
+//! Tests of network partitions between running managers.
 
 use crate::config::{ManagerConfig, SwarmInit};
 use crate::control::Control;
@@ -19,7 +19,7 @@ pub(crate) fn config(dir: &Path) -> ManagerConfig {
     ManagerConfig { state_dir: dir.to_owned(), listen_addr, advertise_addr: String::new(), vault }
 }
 
-/// The identity of one more manager's node, made as the CA service would make it.
+/// Creates the identity of an additional manager node, as the CA service would.
 pub(crate) async fn admitted(first: &Manager, name: &str) -> Identity {
     let replicator = first.replicator();
     let cluster = replicator.store().snapshot().cluster().unwrap().clone();
@@ -89,7 +89,7 @@ async fn a_leader_without_a_majority_refuses_writes_and_follows_when_it_is_back(
     write(&old, "before").await.unwrap();
 
     first.replicator().cut(true);
-    // Its lease holds for a moment: what it takes then is not acknowledged.
+    // Its lease lasts a moment longer, but writes accepted then are not acknowledged.
     write(&old, "lost").await.unwrap_err();
     let refused = old.check_leader().unwrap_err();
     assert!(refused.message.contains("The swarm does not have a leader"), "{refused}");

@@ -1,4 +1,4 @@
-//! Which of the things that users made in the swarm have changed.
+//! Notifications of changes to swarm objects other than tasks.
 
 use super::Control;
 use crate::store_handle::Changes;
@@ -11,28 +11,28 @@ use tokio::sync::broadcast::error::{RecvError, TryRecvError};
 /// The objects that may have changed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Changed {
-    /// With their ids.
+    /// The kinds and ids of the changed objects.
     These(BTreeSet<(Kind, String)>),
     Anything,
 }
 
-/// See [`Control::changes`].
+/// A subscription returned by [`Control::changes`].
 pub struct ObjectChanges(broadcast::Receiver<Changes>);
 
 impl Control {
-    /// Lists the objects whose changes [`Control::changes`] tells.
+    /// Lists the objects whose changes [`Control::changes`] reports.
     pub fn watched(&self) -> BTreeSet<(Kind, String)> {
         self.replicator.store().snapshot().objects().iter().filter_map(|object| watched(&object.key())).collect()
     }
 
-    /// Changes of the store from now on, but for those of tasks, which are most.
+    /// Subscribes to changes of the store, except those of tasks, which are the most frequent.
     pub fn changes(&self) -> ObjectChanges {
         ObjectChanges(self.replicator.store().changes())
     }
 }
 
 impl ObjectChanges {
-    /// Returns after the next change, with all that came meanwhile.
+    /// Waits for the next change, and returns it merged with all others that are pending.
     pub async fn next(&mut self) -> Changed {
         let mut found = BTreeSet::new();
         loop {

@@ -1,8 +1,8 @@
-//! The manager's handle for the API. Reads answer from the local store; writes return after their command is
+//! The manager's handle for the API. Reads are served from the local store; writes return after their command is
 //! committed and applied.
 //!
-//! `name` arguments take a full id, an exact name or a unique id prefix. Errors carry
-//! the reference's texts (`service x not found`, `rpc error: code = ... desc = ...`).
+//! `name` arguments take a full id, an exact name or a unique id prefix. Errors use Docker's wording (`service x not
+//! found`, `rpc error: code = ... desc = ...`).
 
 mod changes;
 mod names;
@@ -46,7 +46,7 @@ pub use swarm::{JoinTokens, RotateFlags};
 pub struct Control {
     replicator: Replicator,
     node_id: NodeId,
-    /// How this manager is reached.
+    /// This manager's node id and address.
     own: Member,
     locks: watch::Receiver<Settled>,
     inventories: Inventories,
@@ -64,7 +64,7 @@ impl Control {
         Self { replicator, node_id: own.node_id.clone(), own, locks, inventories, external }
     }
 
-    /// The store version, changed with every applied command: a reader that polls waits on this.
+    /// Subscribes to the store version, which changes with every applied command.
     pub fn version(&self) -> watch::Receiver<u64> {
         self.replicator.store().version()
     }
@@ -82,7 +82,7 @@ impl Control {
         self.edit(|store, now, ids| decide::create_service(store, spec.clone(), now, ids)).await
     }
 
-    /// `rollback`: go back to the previous spec instead of `spec`.
+    /// Updates a service. With `rollback`, restores the previous spec instead of applying `spec`.
     pub async fn update_service(&self, name: &str, version: u64, spec: ServiceSpec, rollback: bool) -> Result<()> {
         self.edit(|store, now, _| {
             let id = find_service(store, name)?.id.clone();
@@ -108,12 +108,12 @@ impl Control {
         reach::find_task(&self.store(), name, reach::now_there).cloned()
     }
 
-    /// As [`Control::task`], but of a slot's tasks one that was started before one that was not.
+    /// Like [`Control::task`], but for a slot prefers a task that has been started over one that has not.
     pub fn started_task(&self, name: &str) -> Result<Arc<Task>> {
         reach::find_task(&self.store(), name, reach::started).cloned()
     }
 
-    /// Whether a task is what its service asks for now: also one that an update had no need to replace.
+    /// Whether a task matches its service's current spec, including tasks that an update did not need to replace.
     pub fn is_up_to_date(&self, task: &Task) -> bool {
         let store = self.store();
         store.service(task.service_id.as_str()).is_some_and(|service| plan::is_current(&store, service, task))
@@ -124,7 +124,7 @@ impl Control {
         self.store().nodes().map(|node| seen.correct(node)).collect()
     }
 
-    /// `self` is this node.
+    /// Finds a node. The name `self` means this node.
     pub fn node(&self, name: &str) -> Result<Arc<Node>> {
         let store = self.store();
         self.find_node(&store, name).map(|node| self.seen_managers().correct(node))
@@ -173,13 +173,13 @@ impl Control {
         .await
     }
 
-    /// Without their data, which never leaves the managers but to tasks.
+    /// Lists secrets without their data, which is only ever sent to tasks.
     pub fn secrets(&self) -> Vec<Arc<Secret>> {
         let store = self.store();
         present_secrets(&store).map(|secret| Arc::new(without_data(secret))).collect()
     }
 
-    /// Without its data.
+    /// Finds a secret and returns it without its data.
     pub fn secret(&self, name: &str) -> Result<Arc<Secret>> {
         find_secret(&self.store(), name).map(|secret| Arc::new(without_data(secret)))
     }
@@ -225,8 +225,8 @@ impl Control {
         self.replicator.store().snapshot()
     }
 
-    /// Carries out a user's request. A refusal stands only once an empty command has gone through the log: until
-    /// then this store may lack a write that another manager has acknowledged.
+    /// Executes a user's request. A rejected request is retried once after an empty command has been committed, since
+    /// this store may lack a write that another manager has acknowledged.
     async fn edit<T>(
         &self,
         mut decide: impl FnMut(&Store, Timestamp, &mut dyn IdSource) -> Result<(T, Vec<Write>)>,
@@ -248,7 +248,7 @@ impl Control {
         }
     }
 
-    /// Nodes go by their host names.
+    /// Finds a node by id, host name or id prefix.
     fn find_node<'a>(&self, store: &'a Store, name: &str) -> Result<&'a Arc<Node>> {
         let name = if name == "self" { self.node_id.as_str() } else { name };
         if let Some(node) = store.node(name) {
@@ -282,12 +282,12 @@ fn present_networks(store: &Store) -> impl Iterator<Item = &Arc<ClusterNetwork>>
     store.networks().filter(|network| !network.pending_delete)
 }
 
-/// Without content that is only kept for rollbacks.
+/// Iterates over the secrets, except previous versions kept for rollbacks.
 fn present_secrets(store: &Store) -> impl Iterator<Item = &Arc<Secret>> {
     store.secrets().filter(|secret| secret.former_of.is_none())
 }
 
-/// As [`present_secrets`].
+/// Iterates over the configs, except previous versions kept for rollbacks.
 fn present_configs(store: &Store) -> impl Iterator<Item = &Arc<Config>> {
     store.configs().filter(|config| config.former_of.is_none())
 }

@@ -3,8 +3,8 @@
 use skep_model::id::SWARM_ID_LENGTH;
 use skep_model::{Error, Result};
 
-/// Answers from an index look-up of `text`: with a whole id or name there is no need to look at all objects. `None`
-/// if it may be the beginning of an id.
+/// Resolves `text` from the result of an index lookup, which avoids a full scan for complete ids and names. Returns
+/// `None` if `text` may be an id prefix.
 pub(crate) fn known<'a, T>(what: &str, text: &str, found: Option<&'a T>) -> Option<Result<&'a T>> {
     match found {
         Some(object) => Some(Ok(object)),
@@ -16,7 +16,8 @@ fn not_found(what: &str, text: &str) -> Error {
     Error::not_found(format!("{what} {text} not found"))
 }
 
-/// Finds the one object that `text` means. `what` is the word in the error (`service`).
+/// Finds the single object with `text` as its id, name or id prefix. `what` names the kind in errors, such as
+/// `service`.
 pub(crate) fn resolve<'a, T>(
     what: &str,
     text: &str,

@@ -1,4 +1,4 @@
-//! Users' requests to the planners: rebalance, explain, renew.
+//! User requests to rebalance and explain services, and to update secrets and configs.
 
 use super::{Control, find_config, find_secret, find_service, reach};
 use skep_cluster::edit as decide;
@@ -14,13 +14,13 @@ pub use skep_cluster::plan::{Move, TaskReason, Why};
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Moves {
     pub moves: Vec<Move>,
-    /// Services that are not touched now, and why.
+    /// Services that were skipped, each with the reason.
     pub skipped: Vec<String>,
 }
 
 impl Control {
-    /// Moves as few tasks as even out a service, or with `None` all services and nodes.
-    /// `dry_run` only says what would be moved.
+    /// Rebalances one service, or all services and nodes if `name` is `None`, with as few moves as possible. `dry_run`
+    /// only reports the moves.
     pub async fn rebalance(&self, name: Option<&str>, dry_run: bool) -> Result<Moves> {
         self.edit(|store, now, ids| {
             let service = name.map(|name| find_service(store, name)).transpose()?;
@@ -31,15 +31,14 @@ impl Control {
         .await
     }
 
-    /// Why a service is not as it should be.
+    /// Explains why a service has not converged.
     pub fn why(&self, name: &str) -> Result<Why> {
         let store = self.store();
         let service = find_service(&store, name)?;
         Ok(plan::why(&store, service, skep_os::now()))
     }
 
-    /// Why one task is not as it should be: what is waited for in its service, and its own
-    /// reason alone.
+    /// Like [`Control::why`] for a task's service, but lists only that task's reason.
     pub fn why_task(&self, name: &str) -> Result<Why> {
         let store = self.store();
         let task = reach::find_task(&store, name, reach::now_there)?;
@@ -52,8 +51,8 @@ impl Control {
         Ok(told)
     }
 
-    /// New labels and, unless `spec.data` is empty, new content under the same name and
-    /// id; the services that use it are started anew.
+    /// Updates a secret's labels and, unless `spec.data` is empty, its content in place. New content restarts the
+    /// services that use it.
     pub async fn update_secret(&self, name: &str, version: u64, spec: SecretSpec) -> Result<()> {
         self.edit(|store, _, _| {
             let id = find_secret(store, name)?.id.clone();
@@ -62,7 +61,7 @@ impl Control {
         .await
     }
 
-    /// As [`Control::update_secret`].
+    /// Updates a config like [`Control::update_secret`] does a secret.
     pub async fn update_config(&self, name: &str, version: u64, spec: ConfigSpec) -> Result<()> {
         self.edit(|store, _, _| {
             let id = find_config(store, name)?.id.clone();

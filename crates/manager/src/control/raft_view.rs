@@ -1,5 +1,4 @@
-//! The managers as this one sees them now: what the store says of them was written by a
-//! leader who may be gone.
+//! This manager's live view of the other managers. Their stored status was written by a leader that may be gone.
 
 use super::Control;
 use crate::raft::{Leadership, NO_LEADER, RaftState};
@@ -11,14 +10,14 @@ use skep_model::{Error, Result};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// The leader, and the reachable members where this manager must judge for itself.
+/// The current leader, and the reachable Raft members if this manager has to determine them itself.
 pub(super) struct RaftView {
     leader: Option<NodeId>,
     reachable: Option<BTreeSet<u64>>,
 }
 
 impl RaftView {
-    /// The node with its manager status as it is now.
+    /// Returns the node with its manager status updated from this view.
     pub(super) fn correct(&self, node: &Arc<Node>) -> Arc<Node> {
         let Some(stored) = &node.manager_status else { return node.clone() };
         let leader = self.leader.as_ref() == Some(&node.id);
@@ -37,11 +36,10 @@ impl Control {
         self.replicator.leader().map(|leader| leader.node_id)
     }
 
-    /// Says in the reference's words that there is no leader: reads may be stale and writes
-    /// are refused.
+    /// Checks that the swarm has a leader. Without one, reads may be stale and writes are rejected.
     ///
     /// # Errors
-    /// There is none.
+    /// There is no leader. The message is Docker's.
     pub fn check_leader(&self) -> Result<()> {
         match *self.replicator.leadership().borrow() {
             Leadership::Us | Leadership::Other(_) => Ok(()),
@@ -49,11 +47,10 @@ impl Control {
         }
     }
 
-    /// This node ceases to be a manager, before it leaves the swarm or is demoted by itself:
-    /// another one leads, and Raft goes on without it.
+    /// Removes this manager from Raft, transferring leadership if needed, before it leaves the swarm or demotes itself.
     ///
     /// # Errors
-    /// It is the last manager, or the others would be no majority, or nobody leads.
+    /// It is the last manager, the others would have no quorum, or there is no leader.
     pub fn retire(&self) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move { self.replicator.leave(self.own.clone()).await })
     }
@@ -63,13 +60,13 @@ impl Control {
         self.replicator.raft_state()
     }
 
-    /// Returns by how many entries each manager's log is behind, by Raft id; empty unless this one leads.
+    /// Returns how many entries each manager's log is behind, by Raft id. Empty unless this manager is the leader.
     pub fn raft_lags(&self) -> std::collections::BTreeMap<u64, u64> {
         self.replicator.lags()
     }
 
-    /// The version of this manager's store and a digest of all that is in it. Stores of the
-    /// same version have the same digest on every manager.
+    /// Returns the version of this manager's store and a digest of its contents. At equal versions, all managers have
+    /// the same digest.
     pub fn digest(&self) -> (u64, String) {
         let store = self.store();
         (store.index(), hex::encode(Sha256::digest(store.to_bytes())))

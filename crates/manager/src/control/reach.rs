@@ -1,4 +1,4 @@
-//! Which task a user means by the name of a slot or a container, and the way to its node.
+//! Resolves slot and container names to tasks, and opens tunnels to their nodes.
 
 use super::{Control, resolve};
 use skep_cluster::Store;
@@ -8,24 +8,24 @@ use skep_model::{Error, Result};
 use std::sync::Arc;
 use tokio::io::DuplexStream;
 
-/// A shorter piece of an id means nothing, so that a mistyped name reaches no stranger.
+/// Minimum length of an id prefix, so that a mistyped name does not match an unrelated task.
 const PREFIX_MIN: usize = 4;
 
 impl Control {
-    /// The task whose container is meant: by its slot (`web.1`, of a global service also
-    /// `agent.<host>`), the one that runs there, else the newest that has one; by the task's or the
-    /// container's id or a beginning of it; or by the container's full name.
+    /// Finds the task for a container name. Accepts a task or container id or id prefix, the container's full name, or
+    /// a slot name (`web.1`, or `agent.<host>` for a global service). A slot means its running task, or else the newest
+    /// one that has a container.
     ///
     /// # Errors
-    /// `NotFound` when none is meant, `InvalidArgument` when several are.
+    /// `NotFound` if no task matches, `InvalidArgument` if several do.
     pub fn task_of_container(&self, name: &str) -> Result<Arc<Task>> {
         find(&self.store(), name)
     }
 
-    /// A byte stream to a node, on which it serves HTTP about the containers of its tasks.
+    /// Opens a tunnel to a node, over which it serves the HTTP API for its task containers.
     ///
     /// # Errors
-    /// `Unavailable`, with the reason, when the node cannot be reached now.
+    /// `Unavailable`, with the reason, if the node is unreachable.
     pub async fn reach(&self, node: &NodeId) -> Result<DuplexStream> {
         self.inventories.tunnels().reach(node).await.map_err(|error| {
             let store = self.store();
@@ -53,7 +53,7 @@ fn find(store: &Store, name: &str) -> Result<Arc<Task>> {
     }
 }
 
-/// The task that is meant by its id or the beginning of it, or of those in a slot the first by `rank`.
+/// Finds a task by id or id prefix, or the highest-ranked task of a slot by slot name.
 pub(super) fn find_task<'a>(store: &'a Store, name: &str, rank: fn(&Task) -> Rank) -> Result<&'a Arc<Task>> {
     let by_id = || resolve("task", name, store.tasks(), |task| task.id.as_str(), |_, _| false);
     in_slot(store, name, rank).map_or_else(by_id, Ok)
@@ -72,7 +72,7 @@ fn is_named(store: &Store, task: &Task, name: &str) -> bool {
     task.public_slot() == 0 && host.is_some_and(|host| rest.strip_prefix('.') == Some(host))
 }
 
-/// Tasks follow each other in a slot; the greatest is meant.
+/// Sort key for choosing among a slot's tasks; the greatest wins.
 pub(super) type Rank = (bool, bool, u64);
 
 /// Ranks running tasks first, then those meant to run, then the newest.
@@ -80,8 +80,7 @@ pub(super) fn now_there(task: &Task) -> Rank {
     (task.status.state == TaskState::Running, task.is_wanted(), task.created_index)
 }
 
-/// Ranks running tasks first, then those that have run: output and files stay when a process ends, and the next task
-/// has none yet.
+/// Ranks running tasks first, then those that have run, whose output and files remain while the next task has none yet.
 pub(super) fn started(task: &Task) -> Rank {
     (task.status.state == TaskState::Running, task.status.container.is_some(), task.created_index)
 }

@@ -35,7 +35,7 @@ impl Control {
         skep_cluster::levels::of_swarm(&self.replicator.store().snapshot())
     }
 
-    /// The swarm, without its keys.
+    /// Returns the cluster object without its keys.
     pub fn cluster(&self) -> Result<Arc<Cluster>> {
         let mut cluster = Cluster::clone(&*self.full_cluster()?);
         cluster.root_ca = cluster.root_ca.without_keys();
@@ -50,13 +50,12 @@ impl Control {
         Ok(JoinTokens { worker: worker_token.clone(), manager: manager_token.clone() })
     }
 
-    /// Text of the key that unlocks managers, `None` when they are not locked. A secret.
+    /// Returns the unlock key as text, or `None` if autolock is off. The key is secret.
     pub fn unlock_key(&self) -> Result<Option<String>> {
         Ok(lock::unlock_key_of(&*self.full_cluster()?)?.map(|key| key.to_text()))
     }
 
-    /// All that is replicated at this moment, in one file: sealed with the passphrase, or without
-    /// one with the swarm's unlock key.
+    /// Creates a backup of the replicated state, encrypted with the passphrase or else the swarm's unlock key.
     pub async fn backup(&self, passphrase: Option<String>) -> Result<Vec<u8>> {
         // An empty command orders this after everything that was acknowledged before.
         self.replicator.propose(Vec::new(), false).await?;
@@ -78,8 +77,8 @@ impl Control {
         })
     }
 
-    /// `update out of sequence` when `version` is not the present one. A change of the lock is
-    /// on this manager's disk when it returns; the other managers follow.
+    /// Updates the swarm's settings. Fails with `update out of sequence` if `version` is stale. A change of the lock is
+    /// on this manager's disk when this returns; the other managers follow.
     pub async fn update_cluster(&self, version: u64, mut spec: ClusterSpec, rotate: RotateFlags) -> Result<()> {
         let signing_key = std::mem::take(&mut spec.signing_ca_key);
         let signing_key = Zeroizing::new(String::from_utf8(signing_key.0).map_err(|_| IdentityError::Key)?);
@@ -110,7 +109,7 @@ impl Control {
     }
 }
 
-/// Fresh tokens; their digest is the present root's.
+/// Replaces the selected join tokens with new ones for the current root.
 fn rotate_tokens(root_ca: &mut RootCa, rotate: RotateFlags) -> Result<()> {
     if rotate.worker_token {
         root_ca.worker_token = fresh_token(&root_ca.cert_pem)?;

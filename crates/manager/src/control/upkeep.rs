@@ -1,4 +1,4 @@
-//! Requests about images and runs, and the notes of the leader's upkeep.
+//! Requests about images and job runs, and writes by the leader's maintenance jobs.
 
 use super::{Control, find_service};
 use skep_cluster::{edit as decide, labels, plan};
@@ -16,28 +16,28 @@ impl Control {
         self.replicator.is_leader()
     }
 
-    /// Returns the images of all nodes that are up: those of one name, or with an empty one all. Those of one name
-    /// include the last reports of managers that are down.
+    /// Returns the image inventories of all nodes that are up, filtered by the name `image` unless it is empty. A
+    /// filtered result also includes the last reports of managers that are down.
     pub async fn holdings(&self, image: &str) -> Result<Holdings> {
         self.inventories.holdings(image).await
     }
 
-    /// Returns the [`ServiceSpec::followed_nodes`] that `spec` gets when it is stored in the place of `before`.
+    /// Returns the [`ServiceSpec::followed_nodes`] that `spec` would get if it replaced `before`.
     pub fn followed_nodes(&self, spec: &ServiceSpec, before: Option<&ServiceSpec>) -> Result<BTreeMap<String, NodeId>> {
         labels::followed_nodes(&self.store(), &spec.labels, before).map_err(Error::invalid)
     }
 
-    /// See [`decide::cronjob_warnings`].
+    /// Returns warnings about ignored swarm-cronjob labels; see [`decide::cronjob_warnings`].
     pub fn cronjob_warnings(&self, spec: &ServiceSpec, present: Option<&Service>) -> Vec<String> {
         decide::cronjob_warnings(&self.store(), spec, present)
     }
 
-    /// See [`plan::is_constrained_to_one_node`].
+    /// Whether constraints leave at most one node; see [`plan::is_constrained_to_one_node`].
     pub fn is_constrained_to_one_node(&self, placement: &Placement) -> bool {
         plan::is_constrained_to_one_node(&self.store(), placement)
     }
 
-    /// See [`skep_cluster::backups::likely_nodes`].
+    /// Lists the nodes likely to hold a service's volumes; see [`skep_cluster::backups::likely_nodes`].
     pub fn likely_backup_nodes(&self, spec: &ServiceSpec) -> Vec<NodeId> {
         skep_cluster::backups::likely_nodes(&self.store(), spec)
     }
@@ -61,16 +61,16 @@ impl Control {
         self.store().tasks_of_service(service.as_str()).cloned().collect()
     }
 
-    /// Gives new credentials to the services that have that user's for that registry; returns their names.
+    /// Updates the credentials of all services that use the same user name for `registry`, and returns their names.
     pub async fn renew_login(&self, registry: &str, login: &PullAuth) -> Result<Vec<String>> {
-        // A login must not wait for a leader for nothing.
+        // Do not make a login wait for a leader if there is nothing to write.
         if decide::renew_login(&self.store(), registry, login).1.is_empty() {
             return Ok(Vec::new());
         }
         self.edit(|store, _, _| Ok(decide::renew_login(store, registry, login))).await
     }
 
-    /// Lets `note` change a service's status; it may be called again on a newer store.
+    /// Changes a service's status through `note`, which may be called again on a newer store.
     pub async fn note_service(&self, id: &ServiceId, note: &(dyn Fn(&mut Service) + Sync)) -> Result<()> {
         if decide::note_service(&self.store(), id, note).is_empty() {
             return Ok(());
@@ -94,8 +94,8 @@ impl Control {
         .await
     }
 
-    /// Returns a secret with its content, for the leader's upkeep; never for a client. `name` is the managers' own,
-    /// or stands in a label of the service `of`.
+    /// Returns a secret with its content, for the leader's maintenance jobs and never for a client. `name` is one of
+    /// the managers' own secrets, or comes from a label of the service `of`.
     pub fn secret_for_upkeep(&self, name: &str, of: Option<&Service>) -> Option<Secret> {
         let none = Default::default();
         labels::secret(&self.store(), of.map_or(&none, |service| &service.spec.labels), name).cloned()

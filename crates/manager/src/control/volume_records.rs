@@ -14,12 +14,12 @@ impl Control {
         volumes::list(&self.store())
     }
 
-    /// See [`plan::drain_obstacle`].
+    /// Explains why a volume cannot leave its drained node; see [`plan::drain_obstacle`].
     pub fn drain_obstacle(&self, record: &Volume) -> Option<String> {
         plan::drain_obstacle(&self.store(), record)
     }
 
-    /// Returns the warnings about the volumes of a service that is created, or takes the place of one of that name.
+    /// Returns the volume warnings for a service that is created or replaces one of the same name.
     pub fn volume_warnings(&self, spec: &ServiceSpec) -> Vec<String> {
         let store = self.store();
         let before = store.service_by_name(&spec.name).map(|service| &**service);
@@ -34,12 +34,12 @@ impl Control {
         volumes::stale_marks(&self.store())
     }
 
-    /// Begins a move, which the leader carries out.
+    /// Starts a volume move, which the leader then executes.
     pub async fn move_volume(&self, volume: &str, from: &NodeId, to: &NodeId) -> Result<VolumeMove> {
         self.edit(|store, _, ids| decide::move_volume(store, volume, from, to, ids)).await
     }
 
-    /// Takes a move to its next phase; `None` forgets it.
+    /// Advances a volume move to its next phase; `None` deletes the move.
     pub async fn advance_move(
         &self,
         from: &NodeId,
@@ -50,12 +50,12 @@ impl Control {
         self.edit(|store, now, _| Ok(((), decide::advance_move(store, from, seen, (next, error), now)?))).await
     }
 
-    /// See [`decide::use_copy`].
+    /// Makes the copy on `node` the volume's current one; see [`decide::use_copy`].
     pub async fn use_copy(&self, volume: &str, from: Option<&str>, node: &NodeId) -> Result<()> {
         self.edit(|store, now, ids| Ok(((), decide::use_copy(store, (volume, from), node, now, ids)?))).await
     }
 
-    /// See [`decide::abandon_volume`].
+    /// Abandons a volume's data; see [`decide::abandon_volume`].
     pub async fn abandon_volume(&self, volume: &str, from: Option<&str>) -> Result<()> {
         self.edit(|store, now, ids| Ok(((), decide::abandon_volume(store, (volume, from), now, ids)?))).await
     }

@@ -1,5 +1,5 @@
-//! One agent's assignments stream: the whole set first, then what differs. Changes that
-//! come while the agent is slow are merged: there is never more than the next difference.
+//! One agent's assignments stream: the complete set first, then deltas. Changes are merged while the agent is slow, so
+//! at most one delta is pending.
 
 use super::Inner;
 use super::session::ended;
@@ -19,14 +19,14 @@ use std::sync::Arc;
 use tokio::sync::mpsc;
 use tonic::Status;
 
-/// Secrets and configs up to this size go with the message that assigns them, ...
+/// Maximum size of a secret or config that is sent inline with its assignment.
 const WHOLE_BYTES_MAX: usize = 16 * 1024;
-/// ... as long as they are not more in all. An agent behind a slow line waits for its tasks otherwise,
-/// and no message could hold all that a node may use.
+/// Maximum total size of inline secrets and configs per message. Otherwise an agent on a slow connection would wait for
+/// its tasks, and no message could hold all that a node may use.
 const MESSAGE_CONTENT_BYTES_MAX: usize = 128 * 1024;
 
-/// Feeds the stream until the agent goes away or the session ends. `names`: the agent asks for the contents
-/// that are only named.
+/// Feeds the stream until the agent disconnects or the session ends. `names` means that the agent can fetch large
+/// contents separately.
 pub(crate) async fn stream(
     inner: &Inner,
     node: &NodeId,
@@ -35,7 +35,7 @@ pub(crate) async fn stream(
     sender: mpsc::Sender<Result<AssignmentsMessage, Status>>,
 ) {
     feed(inner, node, session, names, &sender).await;
-    // A call that came last may have been meant for a later stream of the same session.
+    // The last wake-up may have been meant for a later stream of the same session, so pass it on.
     session.wakers.assignments.notify_one();
 }
 
@@ -46,12 +46,12 @@ async fn feed(
     names: bool,
     sender: &mpsc::Sender<Result<AssignmentsMessage, Status>>,
 ) {
-    // Before the first look, so that nothing is missed after it.
+    // Register before the first snapshot, so that no later change is missed.
     inner.routes.open(node, session);
     let mut sent = Sent { names, ..Sent::default() };
     let mut complete = true;
     loop {
-        // A place in the queue first: what is computed then is as new as can be.
+        // Reserve queue space first, so that the message is computed as late as possible.
         let permit = tokio::select! {
             permit = sender.reserve() => permit,
             () = ended(inner, session) => return,
@@ -87,13 +87,13 @@ async fn feed(
 struct Sent {
     set: Assignments,
     generation: u64,
-    /// Generation of the network's state alone.
+    /// Generation of the network state last sent.
     network: u64,
-    /// Large contents are only named to it.
+    /// Whether large secrets and configs are sent by reference only.
     names: bool,
 }
 
-/// Says of each content whether it goes with the message.
+/// The remaining budget for secrets and configs sent inline in one message.
 struct Room {
     left: usize,
     whole_max: usize,
@@ -116,7 +116,7 @@ impl Room {
 }
 
 impl Sent {
-    /// The message that brings the agent to `wanted`; `None` if it is there already.
+    /// Builds the message that updates the agent to `wanted`, or `None` if it is up to date.
     fn message(&mut self, wanted: Assignments, index: u64, complete: bool) -> Option<AssignmentsMessage> {
         let is_network_told = complete || wanted.network != self.set.network;
         let network = is_network_told.then(|| match complete {
@@ -147,7 +147,7 @@ impl Sent {
     }
 }
 
-/// Dependencies come before the tasks that need them, and go after them.
+/// Lists the changes between two sets. Dependencies are added before the tasks that need them, and removed after them.
 fn difference(
     before: &Assignments,
     after: &Assignments,
@@ -174,7 +174,7 @@ fn difference(
     }
     update(&before.tasks, &after.tasks, same_task, |task| Item::Task(encode(task)), &mut changes);
     remove(&before.tasks, &after.tasks, |task| Item::Task(encode(task)), &mut changes);
-    // The receiver reads only the id of what goes; the data of a secret does not travel again.
+    // The receiver needs only the id of a removed object, so a secret's data is not sent again.
     let secret_name = |secret: &Secret| {
         let mut bare = Secret { id: secret.id.clone(), ..Default::default() };
         bare.spec.name.clone_from(&secret.spec.name);
@@ -213,8 +213,8 @@ fn remove<T>(before: &Objects<T>, after: &Objects<T>, item: impl Fn(&T) -> Item,
     }
 }
 
-/// Equal but for what the agent itself reports: its own words need not be repeated to it. Only
-/// that a task drains is: the network state that comes with it, or came before, knows of it.
+/// Whether two tasks are equal apart from the status, which the agent reported itself. The `draining` flag does count:
+/// it tells the agent that the accompanying or earlier network state reflects the drain.
 fn same_task(known: &Task, wanted: &Task) -> bool {
     let status = |task: &Task| TaskStatus { draining: task.status.draining, ..TaskStatus::default() };
     let blank = |task: &Task| Task { meta: Default::default(), status: status(task), ..task.clone() };

@@ -1,4 +1,4 @@
-//! Secrets and configs that assignments only name, sent piece by piece to the agents that ask.
+//! Serves the secrets and configs that assignments only reference, in chunks, to agents that request them.
 
 use super::{Inner, Status, caller_of};
 use crate::caller::Caller;
@@ -16,7 +16,7 @@ use tonic::{Request, Streaming};
 
 pub(crate) type Pieces = Pin<Box<dyn Stream<Item = Result<ContentPiece, Status>> + Send>>;
 
-/// One agent's questions, and what it is being sent.
+/// The state of one agent's content stream.
 struct Sending {
     inner: Arc<Inner>,
     node: NodeId,
@@ -46,7 +46,7 @@ impl Sending {
     fn answer(&mut self, request: &ContentRequest) -> Result<ContentPiece, Status> {
         self.inner.check_leader()?;
         let session = self.inner.session_of(&self.node, &self.caller, &request.session_id)?;
-        // Who takes pieces lives, though its heartbeats may wait behind them.
+        // A chunk request counts as a heartbeat, since real heartbeats may be queued behind the chunks.
         self.inner.sessions.beat(&self.node, &session.id, self.inner.heartbeat_period(), Instant::now())?;
         if request.offset == 0 {
             let Some(whole) = self.find(request.wanted.as_ref()) else {
@@ -63,7 +63,7 @@ impl Sending {
         Ok(ContentPiece { data, total: self.whole.len() as u64, gone: false })
     }
 
-    /// Only what is assigned to the node.
+    /// Returns an encoded secret or config, but only if it is assigned to the node.
     fn find(&self, wanted: Option<&Wanted>) -> Option<Vec<u8>> {
         let assigned = assignments(&self.inner.replicator.store().snapshot(), &self.node);
         match wanted? {

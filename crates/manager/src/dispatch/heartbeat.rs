@@ -1,4 +1,4 @@
-//! Watches for silence, and for changes of leadership: then nobody's state is known.
+//! Tracks node liveness: expires missed heartbeats, and resets node states after a leader change.
 
 use super::sessions::Sessions;
 use crate::raft::{Replicator, edit};
@@ -49,7 +49,7 @@ pub(crate) async fn run(replicator: &Replicator, sessions: &Sessions, stop: &Can
     }
 }
 
-/// All nodes that are not down must show up; until then they are not known to be well.
+/// After a leader change, marks all nodes that are not down as unknown until they open a session.
 async fn expect_nodes(replicator: &Replicator, sessions: &Sessions) {
     let store = replicator.store().snapshot();
     let period = store.cluster().map_or(Duration::from_secs(5), |cluster| cluster.spec.heartbeat_period);
@@ -58,8 +58,8 @@ async fn expect_nodes(replicator: &Replicator, sessions: &Sessions) {
     record(replicator, sessions, &missing, NodeState::Unknown, "").await;
 }
 
-/// Records that nodes are away, unless they are back. One that opens a session while that is on
-/// its way sees its old, good state and writes nothing.
+/// Records an absent state for nodes that have no session. Rechecks afterwards, since a node that reconnects during the
+/// write still sees its old READY state and writes nothing.
 pub(super) async fn record(
     replicator: &Replicator,
     sessions: &Sessions,
@@ -71,9 +71,8 @@ pub(super) async fn record(
     put_right(replicator, sessions, nodes).await;
 }
 
-/// Makes nodes ready that have a session, whatever is recorded of them. What was written of an
-/// absence may be applied after its end, even when the write was answered with an error: so
-/// this is repeated at every heartbeat.
+/// Marks nodes that have a session as READY. Repeated at every heartbeat, because a write of an absence may be applied
+/// after the node is back, even if that write returned an error.
 pub(super) async fn put_right(replicator: &Replicator, sessions: &Sessions, nodes: &[NodeId]) {
     let is_wrong = |node: &NodeId, present| present != NodeState::Ready && sessions.is_open(node);
     write_states(replicator, sessions, nodes, NodeState::Ready, "", is_wrong).await;
@@ -129,7 +128,7 @@ mod tests {
         let session_id = session.message().await.unwrap().unwrap().session_id;
         assert_eq!(state(), NodeState::Ready);
 
-        // The write was told as failed, and yet committed, after the node had come back.
+        // The write was reported as failed, yet was committed after the node had come back.
         let nodes = std::slice::from_ref(&node);
         write_states(manager.replicator(), &Sessions::default(), nodes, NodeState::Disconnected, "", |_, _| true).await;
         assert_eq!(state(), NodeState::Disconnected);

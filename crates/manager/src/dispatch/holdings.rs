@@ -1,5 +1,5 @@
-//! The leader's knowledge of nodes' images, and its decisions by it: who sends to whom, who pulls, and which copy
-//! must stay. No IO; time is an argument.
+//! The leader's inventory of the images on each node. Decides which node sends an image, which pulls it, and which
+//! copies must be kept. Does no IO; time is an argument.
 
 use skep_cluster::Store;
 use skep_model::container::MountKind;
@@ -15,10 +15,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Images that one node sends at a time. More would share its line; whoever waits gets a node that has just
-/// received it, so the number of senders triples with each round.
+/// Maximum number of concurrent sends per node. More would only share its bandwidth; waiting nodes are served by nodes
+/// that have just received the image, so the number of senders triples each round.
 const SENDS_MAX: usize = 2;
-/// A copy that a node was allowed to prune does not count for so long, though its reports may still list it.
+/// How long a copy that a node was allowed to prune is not counted, even if its reports still list it.
 const RELEASED_FOR: Duration = Duration::from_secs(600);
 /// The first level whose nodes do not prune the last copy of a tagged image by themselves.
 const KEEPS_LAST_COPY: Level = Level(0, 4);
@@ -27,24 +27,24 @@ const KEEPS_LAST_COPY: Level = Level(0, 4);
 pub(super) struct Known {
     pub(super) holdings: Holdings,
     released: BTreeMap<(NodeId, String), Instant>,
-    /// Transfers under way, by sender.
+    /// Number of transfers in progress, by sender.
     sending: BTreeMap<NodeId, usize>,
-    /// Pulls under way, by the image's name.
+    /// Number of pulls in progress, by image name.
     pulling: BTreeMap<String, usize>,
     pub(super) layers: BTreeMap<NodeId, BTreeSet<LayerKey>>,
-    /// The layers that those pulls download.
+    /// The layers that each pulling node is downloading.
     downloading: Vec<(NodeId, Vec<LayerKey>)>,
 }
 
-/// The answer to a wish, at one moment.
+/// The leader's current decision on an image request.
 #[derive(Debug, PartialEq)]
 pub(super) enum Turn {
-    /// Counted as under way until [`Known::end`].
+    /// Fetch from this source. Counts as in progress until [`Known::end`].
     Take(ImageSource),
     AwaitSender,
     AwaitPull,
     Nowhere,
-    /// It is a bare tag that no manager has.
+    /// The request is for a tag without digest that no manager has.
     Undefined,
 }
 
@@ -56,7 +56,7 @@ fn images(container: &TaskContainer) -> impl Iterator<Item = (&str, Option<&Imag
         .chain(mounted.map(|mount| (mount.source.as_str(), None)))
 }
 
-/// Checks that a node wishes for an image of one of its own tasks; returns that image's pin.
+/// Checks that a node requests an image of one of its own tasks, and returns that image's pin.
 pub(super) fn authorise(store: &Store, node: &NodeId, wish: &ImageWish) -> Result<Option<ImagePin>> {
     let task = store.task(wish.task.as_str()).filter(|task| task.node_id == *node && task.is_wanted());
     let asked = Reference::parse(&wish.image)?.with_default_tag();
@@ -72,7 +72,7 @@ pub(super) fn authorise(store: &Store, node: &NodeId, wish: &ImageWish) -> Resul
     found.map(|(_, pin)| pin.cloned()).ok_or_else(|| Error::forbidden("that is no image of a task of this node"))
 }
 
-/// Whether a node can be asked for an image. An older one would serve its HTTP in the tunnel instead.
+/// Whether a node can be asked to send an image. An older node would serve its HTTP API in the tunnel instead.
 fn can_send(node: &Node) -> bool {
     node.status.state == NodeState::Ready && node.level() >= Some(Level::INVENTORIES)
 }
@@ -81,7 +81,7 @@ fn is_manager(store: &Store, node: &NodeId) -> bool {
     store.node(node.as_str()).is_some_and(|node| node.role == Role::Manager)
 }
 
-/// Whether only a tag says which image is meant, so that its receiver can prove nothing.
+/// Whether the image is identified only by a tag, so that its receiver cannot verify it.
 fn is_bare_tag(image: &str, pin: Option<&ImagePin>) -> bool {
     pin.is_none() && !image.contains('@')
 }
@@ -119,7 +119,7 @@ impl Known {
         is_manager(store, node).then_some(held.id.as_str())
     }
 
-    /// Decides where `node` gets an image. Without `is_patient` it does not wait for another node's pull.
+    /// Decides where `node` gets an image. It waits for another node's pull only if `is_patient` is set.
     pub(super) fn begin(
         &mut self,
         store: &Store,
@@ -132,7 +132,7 @@ impl Known {
         }
         let mut holders = self.holders(store, node, &wish.image, pin);
         holders.retain(|(holder, _)| !wish.failed.contains(&holder.id));
-        // Managers say what a bare tag means. A worker may pass that image on, since the receiver checks its id.
+        // Managers define what a bare tag means. A worker may relay that image, since the receiver checks its id.
         let is_bare = is_bare_tag(&wish.image, pin);
         if is_bare {
             let meant = self.named_by_managers(store, &wish.image);
@@ -141,7 +141,8 @@ impl Known {
             }
             holders.retain(|(_, held)| Some(held.id.as_str()) == meant);
         }
-        // The receiver can check only an id or a digest. Equal content counts only by a manager's word.
+        // The receiver can verify only an id or a digest. An image with merely equal content is accepted only from a
+        // manager.
         let rank = |(holder, held): &(&Node, &HeldImage)| {
             let is_exact = pin.is_none_or(|pin| pin.id == held.id);
             (is_exact, !is_exact && holder.role == Role::Manager)
@@ -169,8 +170,8 @@ impl Known {
         }
     }
 
-    /// Decides where a node that pulls gets the lowest layers that it lacks: from the node that has most of them.
-    /// Only a node that downloads is waited for, and that one waits for nobody.
+    /// Decides where a pulling node gets its lowest missing layers, preferring the node that has most of them. A node
+    /// only waits for one that is downloading, which itself never waits.
     fn begin_layers(&mut self, store: &Store, node: &NodeId, wish: &ImageWish, is_patient: bool) -> Turn {
         let others = self.layers.iter().filter(|(other, _)| *other != node && !wish.failed.contains(*other));
         let holders = others.filter_map(|(other, own)| {
@@ -210,8 +211,8 @@ impl Known {
         self.sending.retain(|_, count| *count > 0);
     }
 
-    /// Returns those of `ids` that `node` must keep: the images of its tasks, and the last copy of one that a service
-    /// or its previous spec names. The others stop counting as copies, so that two nodes cannot prune the last two.
+    /// Returns those of `ids` that `node` must keep: the images of its tasks, and the last copy of an image used by a
+    /// service or its previous spec. The others stop counting as copies, so that two nodes cannot prune the last two.
     pub(super) fn release(
         &mut self,
         store: &Store,
@@ -226,7 +227,7 @@ impl Known {
         let used: Vec<_> = tasks.flat_map(|task| images(&task.spec.container)).collect();
         let is_last = |held: &HeldImage, image: &str, pin: Option<&ImagePin>| {
             let holders = self.holders(store, node, image, pin);
-            // Copies cannot replace the image by which a manager says what a bare tag means.
+            // Copies cannot replace the manager's image that defines a bare tag.
             let defines = |node: &NodeId, held: &HeldImage| {
                 is_bare_tag(image, pin) && is_manager(store, node) && held.named_at.is_set()
             };

@@ -1,4 +1,4 @@
-//! Serves nodes' reports of their images and volumes, and their wishes for images. Only the leader does.
+//! Serves nodes' inventory reports and image requests. Only the leader does this.
 
 use super::caller_of;
 use super::holdings::{Known, Turn, authorise};
@@ -26,19 +26,19 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status, Streaming};
 
-/// A node that became ready less than this ago is waited for if it has not reported yet.
+/// How long to wait for the first report of a node that has just become ready.
 const FIRST_REPORT_MAX: Duration = Duration::from_secs(3);
-/// Time for a wish to arrive, and for the leader's list.
+/// Timeout for receiving an image request, and for fetching the leader's inventory list.
 const CALL_MAX: Duration = Duration::from_secs(6);
-/// A node waits so long for others' pulls, then pulls itself: the other may be behind a slow line.
+/// How long a node waits for other nodes' pulls before pulling itself, in case they are slow.
 const PULL_WAIT_MAX: Duration = Duration::from_secs(300);
-/// Pause of a waiting wish before it looks at the store again: its task may be gone, or a sender down.
+/// Interval at which a waiting request rechecks the store, since its task may be gone or a sender down.
 const LOOK_AGAIN: Duration = Duration::from_secs(1);
 const LIST_BYTES_MAX: usize = 256 << 20;
 
 type Pieces = mpsc::Sender<Result<TunnelPiece, Status>>;
 
-/// Cheap to clone.
+/// The `Inventories` gRPC service. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Inventories {
     replicator: Replicator,
@@ -48,7 +48,7 @@ pub(crate) struct Inventories {
     stop: CancellationToken,
 }
 
-/// Counts a transfer or pull as under way while it lives.
+/// A guard that counts a transfer or pull as in progress until dropped.
 struct Lease<'a> {
     known: &'a watch::Sender<Known>,
     node: &'a NodeId,
@@ -71,8 +71,9 @@ impl Inventories {
         &self.tunnels
     }
 
-    /// Returns the images of the nodes that are up, as the leader knows them: those of one name, or with an empty
-    /// one all. Managers that are down count for one name, so that no worker's build takes the place of theirs.
+    /// Returns the leader's image inventories of the nodes that are up, filtered by the name `image` unless it is
+    /// empty. A filtered result includes managers that are down, so that a worker's build cannot take the place of
+    /// theirs.
     pub(crate) async fn holdings(&self, image: &str) -> Result<Holdings> {
         if self.replicator.is_leader() {
             return Ok(self.own_holdings(image).await);
@@ -85,8 +86,8 @@ impl Inventories {
             .ok_or_else(|| Error::unavailable("the swarm does not have a leader at present"))?;
         let network = self.replicator.network();
         let asked = async {
-            // Each new service asks for a name, and a handshake takes as long as its write. The whole list is large,
-            // and writes must not wait behind it.
+            // Reuse the leader channel for a single name, which every new service asks for: a handshake takes as long
+            // as its write. The full list is large and gets its own connection, so that writes do not queue behind it.
             let client = InventoriesClient::new(match image.is_empty() {
                 true => self.identity.connect(&leader.address).await?,
                 false => network.leader_channel(&leader.address)?,
@@ -98,7 +99,7 @@ impl Inventories {
         };
         let answer = tokio::select! {
             answer = timeout(CALL_MAX, Box::pin(asked)) => answer.ok(),
-            // A leader without power never answers.
+            // A leader that lost power never responds.
             _ = leadership.changed() => None,
         };
         let answer = answer.unwrap_or_else(|| Err(Error::unavailable("the leader does not answer")));
@@ -119,7 +120,7 @@ impl Inventories {
         lists.collect()
     }
 
-    /// Waits a moment for nodes that have just come, as all do to a new leader.
+    /// Briefly waits for the first reports of newly connected nodes, which after a leader change is all of them.
     async fn await_first_reports(&self) {
         let (store, now) = (self.replicator.store().snapshot(), skep_os::now());
         let may_report = store
@@ -130,7 +131,7 @@ impl Inventories {
         drop(store);
         let mut known = self.known.subscribe();
         let all = known.wait_for(|known| awaited.iter().all(|node| known.holdings.contains_key(node)));
-        // Whoever is slower is left out.
+        // Slower nodes are left out.
         drop(timeout(FIRST_REPORT_MAX, all).await);
     }
 
@@ -138,7 +139,7 @@ impl Inventories {
         if self.replicator.is_leader() { Ok(()) } else { Err(Status::unavailable("this manager is not the leader")) }
     }
 
-    /// Waits until a node can get an image from somewhere.
+    /// Waits until a source for the node's image request is available.
     async fn await_turn<'a>(&'a self, node: &'a NodeId, wish: &'a ImageWish) -> Result<Lease<'a>, Status> {
         self.await_first_reports().await;
         let (mut changes, patient_until) = (self.known.subscribe(), Instant::now() + PULL_WAIT_MAX);

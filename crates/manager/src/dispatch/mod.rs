@@ -46,16 +46,16 @@ use tonic::{Request, Response, Status, Streaming};
 pub(crate) use inventories::Inventories;
 pub(crate) use tunnels::Tunnels;
 
-/// Messages of a stream that wait for a slow agent; more are merged, not queued.
+/// Maximum number of queued messages per stream. Further changes for a slow agent are merged.
 const STREAM_QUEUE_MAX: usize = 2;
-/// Statuses in one request.
+/// Maximum number of statuses in one request.
 const UPDATES_PER_REQUEST_MAX: usize = 1000;
-/// One question about the network is held open this long; it may be asked again.
+/// How long an `AwaitNetwork` call is held open. The agent may then call again.
 const NETWORK_WAIT_MAX: Duration = Duration::from_secs(3);
-/// Requests with statuses that wait for the next command.
+/// Maximum number of status reports queued for the next command.
 const REPORTS_QUEUE_MAX: usize = 256;
 
-/// Serves the dispatcher; cheap to clone.
+/// The `Dispatcher` gRPC service. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Dispatcher {
     inner: Arc<Inner>,
@@ -69,7 +69,7 @@ struct Inner {
     reports: mpsc::Sender<Report>,
     streams: TaskTracker,
     stop: CancellationToken,
-    /// Where this manager is reached, told to agents while the store lists no managers.
+    /// This manager's address, sent to agents while the store lists no managers.
     own_address: String,
     refusals: Arc<Refusals>,
 }
@@ -80,7 +80,7 @@ pub(crate) struct DispatcherLoop {
     reports: mpsc::Receiver<Report>,
 }
 
-/// Makes the service and its loop.
+/// Creates the dispatcher service and its background loop.
 pub(crate) fn new(
     replicator: Replicator,
     tunnels: Tunnels,
@@ -104,7 +104,7 @@ pub(crate) fn new(
 }
 
 impl DispatcherLoop {
-    /// Runs until the manager stops; an error means that it must.
+    /// Runs until the manager stops. An error is fatal to the manager.
     pub(crate) async fn run(self) -> Result<(), Error> {
         let inner = &self.inner;
         let work = async {
@@ -116,7 +116,7 @@ impl DispatcherLoop {
         };
         tokio::select! {
             ended = work => ended.map(drop)?,
-            // Wherever they are: a write may wait for a majority that does not come.
+            // Cancel the loops at any point, since a write may wait forever for a quorum.
             () = inner.stop.cancelled() => {}
         }
         inner.sessions.clear();
@@ -140,7 +140,7 @@ impl Inner {
         data_path: &str,
     ) -> ModelResult<()> {
         let address = address_of(caller.address.ip(), &self.own_address);
-        // A node that names no address is reached where it comes from.
+        // If the node gives no data path address, use the address it connects from.
         let data_path = if data_path.is_empty() { &address } else { data_path };
         edit(&self.replicator, |store, _, _| {
             Ok(((), node_ready(store, node, description.clone(), &address, data_path)?))
@@ -148,7 +148,7 @@ impl Inner {
         .await
     }
 
-    /// The session that a node names, if it is its own.
+    /// Returns the session with this id, if it belongs to the calling node.
     fn session_of(&self, node: &NodeId, caller: &Caller, id: &str) -> Result<Session, Status> {
         self.sessions.get(node, id).inspect_err(|_| {
             if self.sessions.is_of_other(node, id) {
@@ -157,7 +157,7 @@ impl Inner {
         })
     }
 
-    /// A session's stream is closed: the agent went away, or the connection did.
+    /// Handles the end of a session's stream, after the agent or its connection went away.
     async fn session_closed(&self, node: &NodeId, session: &Session) {
         let was_present = self.sessions.close(node, session);
         if was_present && !self.stop.is_cancelled() && self.replicator.is_leader() {
@@ -166,8 +166,8 @@ impl Inner {
         }
     }
 
-    /// Whether every node that is not down has, within a limit, the network state that
-    /// results from the store at an index.
+    /// Waits a limited time until every node that is not down has applied the network state as of `index`. Returns
+    /// false on timeout.
     async fn everybody_has(&self, index: u64) -> bool {
         let mut reports = self.routes.reports();
         let until = Instant::now() + NETWORK_WAIT_MAX;
@@ -178,7 +178,7 @@ impl Inner {
             }
             match tokio::time::timeout_at(until, reports.changed()).await {
                 Ok(Ok(())) => {}
-                // The sender lives as long as we do: it is the time that is over.
+                // The sender lives as long as `self`, so this is the timeout.
                 Ok(Err(_)) | Err(_) => return false,
             }
         }
@@ -189,7 +189,7 @@ impl Inner {
         self.routes.all_have(alive.map(|node| &node.id), index)
     }
 
-    /// Only the leader serves agents; the others say where it is.
+    /// Fails unless this manager is the leader. The error carries the leader's address, if known.
     fn check_leader(&self) -> Result<(), Status> {
         if self.stop.is_cancelled() {
             return Err(stopping());
@@ -233,7 +233,8 @@ impl skep_proto::dispatcher::dispatcher_server::Dispatcher for Dispatcher {
         let (sender, receiver) = mpsc::channel(STREAM_QUEUE_MAX);
         let (done, ready) = oneshot::channel();
         let inner = self.inner.clone();
-        // An agent that leaves while its node is made ready ends this call, and its session still closes.
+        // Spawned so that the session is still closed if the agent cancels this call while its node is being marked
+        // ready.
         self.inner.streams.spawn(async move {
             let marked = tokio::select! {
                 marked = inner.mark_ready(&node, &description, &caller, &request.data_path_address) => marked,
@@ -383,8 +384,8 @@ impl skep_proto::dispatcher::dispatcher_server::Dispatcher for Dispatcher {
     }
 }
 
-/// The address others know a node by that we see at `seen`. The agent beside this manager comes over
-/// the loopback, and a socket for both families shows IPv4 addresses as mapped ones.
+/// Returns the address of a node that connects from `seen`. The local agent connects over loopback and gets this
+/// manager's address; IPv4-mapped addresses from a dual-stack socket are unmapped.
 fn address_of(seen: IpAddr, own_address: &str) -> String {
     match seen.to_canonical() {
         seen if seen.is_loopback() => host_of(own_address),
@@ -426,7 +427,7 @@ mod tests {
         let peer = Peer { node_id: "hasty".into(), role: Role::Worker, cluster_id: "c".into() };
         request.extensions_mut().insert(Caller { peer: Some(peer), address: "192.0.2.7:1".parse().unwrap() });
 
-        // The call ends where it waits for the first time: for Raft to take that the node is ready.
+        // Cancel the call at its first wait, which is for Raft to commit that the node is ready.
         let mut call = dispatcher.session(request);
         assert!(futures_util::poll!(&mut call).is_pending());
         drop(call);

@@ -1,6 +1,5 @@
-//! Which streams have to look at the store again, and how far each node's kernel follows it.
-//! In memory only: a new leader hears it anew, and who waits for it meanwhile gives up after
-//! a time.
+//! Routes store changes to the affected agents' streams, and tracks which network generation each node has applied. In
+//! memory only: a new leader rebuilds it from reports, and waiters time out meanwhile.
 
 use super::sessions::{Session, Wakers};
 use crate::store_handle::{Changes, StoreHandle};
@@ -12,43 +11,43 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::watch;
 
-/// The table; has at most one entry a node.
+/// The routing table, with at most one entry per node.
 #[derive(Default)]
 pub(crate) struct Routes {
     table: Mutex<Table>,
-    /// Counts what came in.
+    /// A counter that is incremented on every change to the table.
     reports: watch::Sender<u64>,
 }
 
 #[derive(Default)]
 struct Table {
-    /// Up to this Raft index everybody whom a change concerns was told.
+    /// Raft index up to which all affected nodes have been notified.
     routed: u64,
     nodes: BTreeMap<NodeId, Entry>,
-    /// Nodes with an interest in a network.
+    /// The nodes that are interested in each network.
     users: BTreeMap<NetworkId, BTreeSet<NodeId>>,
 }
 
 #[derive(Default)]
 struct Entry {
-    /// Number of the session that all this is about.
+    /// Number of the session that this entry belongs to.
     session: u64,
     wakers: Wakers,
     networks: BTreeSet<NetworkId>,
-    /// Raft index of the last change that concerns the node's assignments.
+    /// Raft index of the last change that affects the node's assignments.
     concerned: u64,
-    /// Up to this Raft index nothing is left that the node has not been sent.
+    /// Raft index up to which all changes have been sent to the node.
     looked_at: u64,
     /// Generation of the last network state that was sent.
     sent: u64,
-    /// Generation of the last one that the node's kernel had.
+    /// Generation of the last network state that the node applied to its kernel.
     applied: u64,
 }
 
-/// Follows the store for as long as it is there.
+/// Routes the store's changes for as long as the store exists.
 pub(crate) async fn run(store: &StoreHandle, routes: &Routes) -> Result<(), Error> {
     let mut changes = store.changes();
-    // What changed before somebody listened.
+    // Cover the changes from before the subscription.
     routes.route(store.snapshot().index(), &Audience::all());
     loop {
         match changes.recv().await {
@@ -60,13 +59,12 @@ pub(crate) async fn run(store: &StoreHandle, routes: &Routes) -> Result<(), Erro
 }
 
 impl Routes {
-    /// From now on the streams of this session are woken; what was known of the node by an
-    /// earlier one is forgotten.
+    /// Registers a session's streams for wake-ups, discarding the state of the node's earlier session.
     pub(crate) fn open(&self, node: &NodeId, session: &Session) {
         self.update(node, session, |_| {});
     }
 
-    /// The streams look at a store at least as new as `index` next.
+    /// Wakes the streams of the nodes affected by the change at `index`.
     fn route(&self, index: u64, audience: &Audience) {
         let mut table = self.table();
         table.routed = table.routed.max(index);
@@ -90,8 +88,8 @@ impl Routes {
         self.count();
     }
 
-    /// The node has an interest in these networks as of a Raft index. Whether something may
-    /// have happened on a new one since, so that it must be looked at again.
+    /// Sets the networks that a node is interested in as of `index`. Returns true if a newly added network may have
+    /// changed since, so that the assignments must be recomputed.
     #[must_use]
     pub(crate) fn interested(
         &self,
@@ -115,28 +113,28 @@ impl Routes {
         is_late
     }
 
-    /// A network state of that generation is on its way to the node.
+    /// Records that a network state of `generation` was sent to the node.
     pub(crate) fn sent(&self, node: &NodeId, session: &Session, generation: u64) {
         self.update(node, session, |entry| entry.sent = generation);
     }
 
-    /// Nothing that changed up to an index concerns the node beyond what was sent.
+    /// Records that all changes up to `index` that affect the node have been sent.
     pub(crate) fn looked_at(&self, node: &NodeId, session: &Session, index: u64) {
         self.update(node, session, |entry| entry.looked_at = entry.looked_at.max(index));
     }
 
-    /// The node's kernel has the state of that generation.
+    /// Records that the node has applied the network state of `generation`.
     pub(crate) fn applied(&self, node: &NodeId, session: &Session, generation: u64) {
         self.update(node, session, |entry| entry.applied = generation);
     }
 
-    /// Whether the kernels of all these nodes are what the store says at an index or later.
+    /// Whether all these nodes have applied the network state as of `index` or later.
     pub(crate) fn all_have<'a>(&self, mut nodes: impl Iterator<Item = &'a NodeId>, index: u64) -> bool {
         let table = self.table();
         nodes.all(|node| table.nodes.get(node).is_some_and(|entry| entry.has(index, table.routed)))
     }
 
-    /// Changes whenever anything above may answer differently.
+    /// Subscribes to a counter that changes whenever the result of `all_have` may have changed.
     pub(crate) fn reports(&self) -> watch::Receiver<u64> {
         self.reports.subscribe()
     }
@@ -156,7 +154,7 @@ impl Routes {
 }
 
 impl Table {
-    /// Anew for a later session; `None` for one that was followed by another.
+    /// Returns the node's entry, resetting it for a newer session. Returns `None` for a superseded session.
     fn entry(&mut self, node: &NodeId, session: &Session) -> Option<&mut Entry> {
         let known = self.nodes.get(node).map_or(0, |entry| entry.session);
         if known > session.number {

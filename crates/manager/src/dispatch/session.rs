@@ -1,5 +1,4 @@
-//! One agent's session stream: what it must know of itself and of its managers, again
-//! whenever that changes.
+//! One agent's session stream, which sends its node object and the manager list whenever they change.
 
 use super::Inner;
 use super::sessions::Session;
@@ -11,7 +10,7 @@ use skep_proto::dispatcher::{Manager, SessionMessage};
 use tokio::sync::mpsc;
 use tonic::Status;
 
-/// Only the leader serves agents; the others are there for when it is gone.
+/// Weight of the leader in the manager list. Only the leader serves agents; the others are fallbacks.
 const LEADER_WEIGHT: u32 = 100;
 const FOLLOWER_WEIGHT: u32 = 10;
 const UNREACHABLE_WEIGHT: u32 = 1;
@@ -23,7 +22,7 @@ pub(crate) async fn stream(
     session: &Session,
     sender: mpsc::Sender<Result<SessionMessage, Status>>,
 ) {
-    // Before the first look, so that nothing is missed after it.
+    // Register before the first snapshot, so that no later change is missed.
     inner.routes.open(node, session);
     let mut last = None;
     loop {
@@ -50,7 +49,7 @@ pub(crate) async fn stream(
     }
 }
 
-/// The session is over, for whatever reason.
+/// Waits until the session ends or the manager stops.
 pub(crate) async fn ended(inner: &Inner, session: &Session) {
     tokio::select! {
         () = session.ended.cancelled() => {}
@@ -58,7 +57,7 @@ pub(crate) async fn ended(inner: &Inner, session: &Session) {
     }
 }
 
-/// `None`: the node is not in the swarm any more.
+/// Builds the session message, or returns `None` if the node is no longer in the swarm.
 fn message(inner: &Inner, store: &Store, node: &NodeId, session: &Session) -> Option<SessionMessage> {
     let node = store.node(node.as_str())?;
     let cluster = store.cluster()?;

@@ -1,4 +1,4 @@
-//! The nodes' sessions and their heartbeat deadlines. In memory only: a new leader learns them anew.
+//! The nodes' sessions and their heartbeat deadlines. In memory only: a new leader rebuilds them as nodes reconnect.
 
 use crate::ids::RandomIds;
 use skep_cluster::ids::IdSource;
@@ -12,40 +12,40 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
-/// Heartbeats that may be missed.
+/// Number of heartbeat periods after which a silent session expires.
 const PERIODS_FORGIVEN: u32 = 3;
-/// After a change of leader nodes get twice the time to come.
+/// Number of heartbeat periods that nodes get to reconnect after a leader change.
 const PERIODS_OF_GRACE: u32 = 6;
 
 /// The table of sessions.
 #[derive(Default)]
 pub(crate) struct Sessions {
     table: Mutex<Table>,
-    /// There is a deadline before the one that is waited for.
+    /// Notified when a deadline earlier than the awaited one is added.
     changed: Notify,
-    /// States of nodes that cannot be recorded are tried again at each heartbeat.
+    /// Rate-limits the logging of failed node state writes, which are retried at each heartbeat.
     pub(super) troubles: Recurring,
 }
 
 #[derive(Default)]
 struct Table {
     nodes: BTreeMap<NodeId, Entry>,
-    /// Sessions opened so far.
+    /// Number of sessions opened so far.
     opened: u64,
-    /// The deadline that is waited for.
+    /// The deadline that `next_expiry` is waiting for.
     watched: Option<Instant>,
 }
 
 struct Entry {
-    /// `None`: the node is only expected.
+    /// The node's session, or `None` if it is only expected to connect.
     session: Option<Session>,
-    /// The agent has closed its stream; it may go on with the session until the deadline.
+    /// Whether the agent has closed its stream. It may resume the session until the deadline.
     is_closed: bool,
     deadline: Instant,
 }
 
-/// An open session. `ended` is cancelled when it is no longer the node's, also when the
-/// node goes on with it over another stream; its streams end then.
+/// An open session. `ended` is cancelled, which ends its streams, when the session expires, is replaced, or is resumed
+/// on another stream.
 #[derive(Clone, Default)]
 pub(crate) struct Session {
     pub(crate) id: String,
@@ -63,7 +63,7 @@ pub(crate) struct Wakers {
 }
 
 impl Sessions {
-    /// Opens a session, or goes on with the one that is named. Any other of that node ends.
+    /// Opens a session, or resumes the one with `resume_id`. Ends the node's previous streams.
     pub(crate) fn open(&self, node: &NodeId, resume_id: &str, period: Duration, now: Instant) -> Session {
         let mut table = self.table();
         let deadline = now + period * PERIODS_FORGIVEN;
@@ -86,7 +86,7 @@ impl Sessions {
         session
     }
 
-    /// The node lives: its deadline moves.
+    /// Records a heartbeat, which extends the node's deadline.
     pub(crate) fn beat(&self, node: &NodeId, session_id: &str, period: Duration, now: Instant) -> Result<(), Status> {
         let mut table = self.table();
         let entry = table.nodes.get_mut(node).filter(|entry| entry.is(session_id)).ok_or_else(unknown)?;
@@ -106,19 +106,19 @@ impl Sessions {
         self.table().nodes.iter().any(|(other, entry)| other != node && entry.is(session_id))
     }
 
-    /// The stream of a session was closed by its agent. Whether it was the node's present one.
+    /// Marks a session's stream as closed by its agent. Returns whether it was the node's current session.
     pub(crate) fn close(&self, node: &NodeId, session: &Session) -> bool {
         let mut table = self.table();
         let is_it = |entry: &&mut Entry| entry.session.as_ref().is_some_and(|known| known.number == session.number);
         table.nodes.get_mut(node).filter(is_it).map(|entry| entry.is_closed = true).is_some()
     }
 
-    /// Whether the node is there with a session, whichever.
+    /// Whether the node has any session with an open stream.
     pub(crate) fn is_open(&self, node: &NodeId) -> bool {
         self.table().nodes.get(node).is_some_and(|entry| entry.session.is_some() && !entry.is_closed)
     }
 
-    /// Expects these nodes to open a session; answers those who have none yet.
+    /// Sets a deadline for these nodes to open a session, and returns those that have none yet.
     pub(crate) fn expect(&self, nodes: Vec<NodeId>, period: Duration, now: Instant) -> Vec<NodeId> {
         let deadline = now + period * PERIODS_OF_GRACE;
         let mut table = self.table();
@@ -134,7 +134,7 @@ impl Sessions {
         missing
     }
 
-    /// Takes out the nodes that were silent for too long; their streams end.
+    /// Removes and returns the nodes whose deadline has passed, ending their streams.
     pub(crate) fn expire(&self, now: Instant) -> Vec<NodeId> {
         let mut table = self.table();
         let expired: Vec<NodeId> =
@@ -172,7 +172,7 @@ impl Sessions {
             };
             tokio::select! {
                 () = due => {
-                    // Heartbeats move deadlines without a signal.
+                    // Heartbeats extend deadlines without notifying, so check again.
                     if self.table().nodes.values().any(|entry| entry.deadline <= Instant::now()) {
                         return;
                     }
@@ -188,7 +188,7 @@ impl Sessions {
 }
 
 impl Table {
-    /// Nobody waits for a deadline as early as this.
+    /// Whether `deadline` is earlier than the one being waited for.
     fn is_earliest(&self, deadline: Instant) -> bool {
         self.watched.is_none_or(|watched| deadline < watched)
     }

@@ -1,5 +1,5 @@
-//! Task statuses from all agents, gathered into few commands: what comes in while one
-//! command is being committed makes up the next.
+//! Batches task statuses from all agents into few commands. Reports that arrive while one command is being committed
+//! form the next.
 
 use crate::news::Failures;
 use crate::raft::Replicator;
@@ -14,22 +14,22 @@ use std::sync::Arc;
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
 
-/// Requests answered by one round.
+/// Maximum number of reports handled in one batch.
 const REPORTS_PER_ROUND_MAX: usize = 1000;
-/// Tries before writes that are always overtaken are given up.
+/// Maximum number of attempts for writes that keep losing version conflicts.
 const TRIES_MAX: usize = 16;
 
-/// Statuses of one call.
+/// The statuses from one `UpdateTaskStatus` call.
 pub(crate) struct Report {
     pub(crate) node: NodeId,
     pub(crate) updates: Vec<(String, TaskStatus)>,
-    /// Answered when they are facts.
+    /// Receives the result once the statuses are committed.
     pub(crate) done: oneshot::Sender<Result<(), Error>>,
 }
 
 type Updates = BTreeMap<NodeId, BTreeMap<String, TaskStatus>>;
 
-/// Runs until `stop`.
+/// Commits status reports until `stop` is cancelled.
 pub(crate) async fn run(
     replicator: &Replicator,
     mut reports: mpsc::Receiver<Report>,
@@ -68,7 +68,7 @@ async fn record(replicator: &Replicator, round: Vec<Report>, failures: &mut Fail
         };
         let ended = ended.iter().filter(|task| !dropped.contains(task.id.as_str()));
         ended.for_each(|task| failures.tell(&store, task));
-        // Something else changed these tasks meanwhile: decide for them again.
+        // These tasks were changed concurrently, so rebuild their writes.
         for tasks in updates.values_mut() {
             tasks.retain(|task, _| dropped.contains(task));
         }
@@ -87,7 +87,7 @@ async fn record(replicator: &Replicator, round: Vec<Report>, failures: &mut Fail
     }
 }
 
-/// One status a task: the furthest, and of equal ones the last.
+/// Merges reports into one status per task: the most advanced state, and among equals the latest.
 fn merge(round: &[Report]) -> Updates {
     let mut updates = Updates::new();
     for report in round {
@@ -114,7 +114,8 @@ fn decide(store: &Store, updates: &Updates, failed: &mut BTreeMap<NodeId, Error>
     writes
 }
 
-/// The tasks of which a node says now that they failed: what has ended gets no other status.
+/// Returns the tasks that these writes mark as failed or rejected. Each appears only once, since a terminated task gets
+/// no further status.
 fn ended_badly(writes: &[Write]) -> Vec<Arc<Task>> {
     let tasks = writes.iter().filter_map(|write| match write {
         Write::Put { object: Object::Task(task), .. } => Some(task),
@@ -123,7 +124,7 @@ fn ended_badly(writes: &[Write]) -> Vec<Arc<Task>> {
     tasks.filter(|task| matches!(task.status.state, TaskState::Failed | TaskState::Rejected)).cloned().collect()
 }
 
-/// Answers the ids of the tasks whose write was overtaken.
+/// Proposes the writes, and returns the ids of the tasks whose write lost a version conflict.
 async fn propose(replicator: &Replicator, writes: Vec<Write>) -> Result<BTreeSet<String>, Error> {
     let mut dropped = BTreeSet::new();
     for chunk in writes.chunks(WRITES_PER_COMMAND_MAX) {

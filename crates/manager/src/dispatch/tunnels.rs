@@ -1,6 +1,5 @@
-//! Tunnels from managers to nodes. Nodes accept no connections: the leader asks the node's
-//! agent, which opens a connection of its own for each tunnel, so that one whose reader is
-//! slow holds up nothing else. Followers go through the leader.
+//! Tunnels from managers to nodes. Nodes accept no connections, so the leader asks the node's agent to open one. Each
+//! tunnel has its own connection, so that a slow reader blocks nothing else. Followers relay through the leader.
 
 use crate::raft::{Leadership, Member, Replicator};
 use futures_util::Stream;
@@ -22,18 +21,17 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tonic::{Code, Status, Streaming};
 
-/// Tunnels to one node at a time; each followed log and each open shell is one.
+/// Maximum number of open tunnels per node. Each followed log and each open shell uses one.
 pub(crate) const TUNNELS_PER_NODE_MAX: usize = 128;
-/// Requests that wait for an agent to read them.
+/// Maximum number of tunnel requests queued for an agent.
 pub(crate) const REQUESTS_QUEUED_MAX: usize = 16;
-/// How long a node may take to open a tunnel it was asked for, and a caller to say what it wants.
+/// Timeout for a node to open a requested tunnel, and for a caller to send the tunnel's target.
 const OPEN_MAX: Duration = Duration::from_secs(5);
-/// A follower's call to the leader, which asks the node meanwhile.
+/// Timeout of a follower's call to the leader, which includes the leader's request to the node.
 const FORWARD_MAX: Duration = Duration::from_secs(8);
-/// How long it is waited for a leader, and for a node that is said to be ready. Longer than an election takes
-/// on machines that are busy.
+/// How long to wait for a leader, and for a READY node to connect. Longer than an election takes on busy hosts.
 const REACH_PATIENCE: Duration = Duration::from_secs(5);
-/// Another manager that says that it does not lead is asked again so often.
+/// Retry interval when the presumed leader responds that it is not the leader.
 const ASK_AGAIN_INTERVAL: Duration = Duration::from_millis(100);
 
 type Pieces = mpsc::Sender<Result<TunnelPiece, Status>>;
@@ -48,7 +46,7 @@ pub(crate) struct Tunnels {
 struct Shared {
     replicator: Replicator,
     identity: Identity,
-    /// Nodes whose agent listens for requests here.
+    /// The tunnel request channel of each connected agent.
     listening: watch::Sender<BTreeMap<NodeId, Requests>>,
     state: Mutex<State>,
     carriers: TaskTracker,
@@ -57,9 +55,9 @@ struct Shared {
 
 #[derive(Default)]
 struct State {
-    /// Kept over sessions, since tunnels outlive them.
+    /// Per-node limit on open tunnels. Kept across sessions, since tunnels outlive them.
     slots: BTreeMap<NodeId, Arc<Semaphore>>,
-    /// Asked for and not opened yet, by tunnel id.
+    /// Tunnels that were requested but not opened yet, by tunnel id.
     awaited: BTreeMap<String, Awaited>,
 }
 
@@ -81,11 +79,11 @@ impl Tunnels {
         Self { shared: Arc::new(shared) }
     }
 
-    /// A byte stream to the node's own HTTP service. In a change of leader, it is waited a moment
-    /// for the next one, and there for the nodes that are on their way to it.
+    /// Opens a byte stream to the node's HTTP service. During a leader change, briefly waits for the new leader and for
+    /// the node to reconnect.
     ///
     /// # Errors
-    /// `Unavailable` when there is no leader, the node is not connected or too much is open to it.
+    /// `Unavailable` if there is no leader, or the node is not connected or has too many open tunnels.
     pub(crate) async fn reach(&self, node: &NodeId) -> Result<DuplexStream> {
         let give_up = Instant::now() + REACH_PATIENCE;
         let mut leadership = self.shared.replicator.leadership();
@@ -99,8 +97,8 @@ impl Tunnels {
             if reached.is_ok() || !self.is_ready(node) || Instant::now() >= give_up {
                 return reached;
             }
-            // Whoever was asked may be the last to know that it leads no more. Or it leads again
-            // in a moment, which cannot be seen from here: it is asked once more.
+            // The manager that was asked may not know yet that it lost leadership, or may regain it without a visible
+            // change here, so retry.
             let until = give_up.min(Instant::now() + ASK_AGAIN_INTERVAL);
             if matches!(tokio::time::timeout_at(until, leadership.changed()).await, Ok(Err(_))) {
                 return reached;
@@ -108,14 +106,14 @@ impl Tunnels {
         }
     }
 
-    /// On the leader: has the node open a tunnel for `purpose`, which gets its id here.
+    /// Asks a node to open a tunnel for `purpose`, assigning the tunnel's id. Only works on the leader.
     pub(super) async fn ask(&self, node: &NodeId, purpose: TunnelRequest) -> Result<DuplexStream> {
         let slot = self.slot(node)?;
         let tunnel_id = hex::encode(rand::random::<[u8; 16]>());
         let (opened, answer) = oneshot::channel();
         let requests = self.listener(node).await?;
         self.shared.state().awaited.insert(tunnel_id.clone(), Awaited { node: node.clone(), opened });
-        // Also when the caller goes away meanwhile.
+        // Also cleans up if the caller is cancelled.
         let _forget = Forget { shared: &self.shared, tunnel_id: &tunnel_id };
         let request = TunnelRequest { tunnel_id: tunnel_id.clone(), ..purpose };
         requests.try_send(Ok(request)).map_err(|_| away())?;
@@ -126,7 +124,7 @@ impl Tunnels {
         }
     }
 
-    /// The node's agent, which may be on its way back.
+    /// Returns the request channel of the node's agent, waiting briefly if the agent is reconnecting.
     async fn listener(&self, node: &NodeId) -> Result<Requests> {
         let mut listening = self.shared.listening.subscribe();
         let found = async {
@@ -150,7 +148,7 @@ impl Tunnels {
     fn slot(&self, node: &NodeId) -> Result<OwnedSemaphorePermit> {
         let slots = {
             let mut state = self.shared.state();
-            // Nodes that have gone for good hold no tunnel and are forgotten here.
+            // Drop the entries of nodes without open tunnels, so that removed nodes do not leak.
             state.slots.retain(|_, slots| slots.available_permits() < TUNNELS_PER_NODE_MAX);
             let fresh = || Arc::new(Semaphore::new(TUNNELS_PER_NODE_MAX));
             state.slots.entry(node.clone()).or_insert_with(fresh).clone()
@@ -160,10 +158,10 @@ impl Tunnels {
         })
     }
 
-    /// On a follower: the leader is the one whom nodes are connected to.
+    /// Opens a tunnel from a follower through the leader, to which the nodes are connected.
     async fn ask_leader(&self, leader: &Member, node: &NodeId) -> Result<DuplexStream> {
         let (outgoing, pieces) = mpsc::channel(PIECES_QUEUED_MAX);
-        // The queue is empty.
+        // Cannot fail: the queue is empty.
         let _ = outgoing.try_send(opening(node.as_str()));
         let reached = async {
             let channel = self.shared.identity.connect(&leader.address).await?;
@@ -175,7 +173,7 @@ impl Tunnels {
         Ok(self.carried(answer.into_inner(), outgoing, |piece| piece, None))
     }
 
-    /// On the leader, for a follower: carries between its call and the node.
+    /// Relays a tunnel between a follower's call and the target node. Runs on the leader.
     pub(crate) async fn serve_follower(
         &self,
         mut incoming: Streaming<TunnelPiece>,
@@ -187,7 +185,7 @@ impl Tunnels {
         Ok(ReceiverStream::new(pieces))
     }
 
-    /// An agent opens a tunnel that it was asked for.
+    /// Accepts a tunnel that an agent opens in response to a request.
     pub(crate) async fn opened(
         &self,
         node: &NodeId,
@@ -206,12 +204,12 @@ impl Tunnels {
         Ok(ReceiverStream::new(pieces))
     }
 
-    /// The node's agent listens on `requests`, until [`Tunnels::unlisten`].
+    /// Registers the channel on which a node's agent receives tunnel requests, until [`Tunnels::unlisten`].
     pub(crate) fn listen(&self, node: &NodeId, requests: Requests) {
         self.shared.listening.send_modify(|listening| drop(listening.insert(node.clone(), requests)));
     }
 
-    /// That listening has ended; one that took over goes on.
+    /// Unregisters an agent's request channel, unless a newer one has replaced it.
     pub(crate) fn unlisten(&self, node: &NodeId, requests: &Requests) {
         self.shared.listening.send_if_modified(|listening| {
             let is_it = listening.get(node).is_some_and(|known| known.same_channel(requests));
@@ -260,7 +258,7 @@ impl Shared {
     }
 }
 
-/// Takes an unanswered request out of the table.
+/// A guard that removes a pending tunnel request from the table when dropped.
 struct Forget<'a> {
     shared: &'a Shared,
     tunnel_id: &'a str,
@@ -278,7 +276,7 @@ async fn first_target(incoming: &mut Streaming<TunnelPiece>) -> Result<String, S
     first.map(|piece| piece.target).ok_or_else(|| Status::invalid_argument("an empty tunnel"))
 }
 
-/// The caller names the node.
+/// Returns the error for a disconnected node. The caller adds the node's name.
 fn away() -> Error {
     Error::unavailable("it is not connected to the leader")
 }

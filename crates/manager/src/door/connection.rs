@@ -1,4 +1,4 @@
-//! An accepted connection that knows who is at the other end and when it must end.
+//! An accepted TLS connection with its peer's identity and its lifetime limit.
 
 use super::connections::Entry;
 use super::quota::QuotaPermit;
@@ -16,7 +16,8 @@ use tokio::sync::OwnedSemaphorePermit;
 use tokio_rustls::server::TlsStream;
 use tonic::transport::server::Connected;
 
-/// A joining node asks for the root and for a certificate, which takes a write.
+/// Maximum lifetime of a guest connection. A joining node fetches the root and requests a certificate, which takes a
+/// Raft write.
 const GUEST_STAY_MAX: Duration = Duration::from_secs(30);
 
 /// Resolves when the connection must end.
@@ -38,7 +39,7 @@ impl Limits {
         Self { caller, end, _entry: Some(entry), _guest_permit: None, _permit: None }
     }
 
-    /// A caller that is not in the swarm: without a certificate, or with one that is worth nothing any more.
+    /// Limits for a caller that is not in the swarm, because it has no certificate or was removed.
     pub(super) fn guest(address: SocketAddr, peer: Option<Peer>, permit: QuotaPermit) -> Self {
         let caller = Caller { peer, address };
         let end = Box::pin(tokio::time::sleep(GUEST_STAY_MAX));
@@ -50,7 +51,7 @@ impl Limits {
     }
 }
 
-/// See the module.
+/// A TLS connection that fails once its node is removed or its guest time is up.
 pub(crate) struct Connection {
     stream: TlsStream<TcpStream>,
     limits: Limits,

@@ -1,4 +1,4 @@
-//! Open connections by node, so that those of a removed node can be cut.
+//! Tracks open connections by node, so that those of a removed node can be closed.
 
 use skep_model::id::NodeId;
 use std::collections::BTreeMap;
@@ -17,7 +17,7 @@ struct Table {
     open: BTreeMap<(NodeId, u64), CancellationToken>,
 }
 
-/// One open connection; leaves the table when dropped.
+/// Registration of one open connection, removed from the table when dropped.
 pub(crate) struct Entry {
     connections: Connections,
     key: (NodeId, u64),

@@ -1,7 +1,6 @@
-//! The door of the cluster port. Whoever connects has to finish a TLS handshake in time; how
-//! many may try at once is limited, in all and for each address. So are guests, callers without a
-//! certificate, and how long they may stay. Removed nodes are put out, and come back as guests: all
-//! they hear is why each of their calls is refused.
+//! Admission control for the cluster port. TLS handshakes have a timeout and a concurrency limit, in total and per
+//! address. Guests (callers without a certificate) are limited in number and in connection time. Removed nodes are
+//! disconnected and can reconnect only as guests, whose calls are rejected with the reason.
 
 mod connection;
 mod connections;
@@ -30,16 +29,16 @@ use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-/// Open connections, handshakes included. A swarm of 10,000 nodes keeps one each.
+/// Maximum number of open connections, including handshakes. A swarm of 10,000 nodes keeps one per node.
 const CONNECTIONS_MAX: usize = 12_000;
-/// TLS handshakes at once: each costs a socket, a task and, in the end, a signature.
+/// Maximum number of concurrent TLS handshakes. Each costs a socket, a task and a signature.
 const HANDSHAKES_MAX: usize = 512;
-/// Keeps one address from using up the quota by doing nothing. Nodes that lost their manager together and come from
-/// behind one address try again.
+/// Maximum number of concurrent handshakes per address, so that one idle client cannot use up the quota. Nodes that
+/// reconnect together from behind one NAT address retry.
 const HANDSHAKES_PER_ADDRESS_MAX: usize = 256;
-/// Finished connections of callers outside the swarm: joining nodes, and removed ones.
+/// Maximum number of established connections from non-members: joining and removed nodes.
 const GUESTS_MAX: usize = 256;
-/// Enough for a rack of machines that join together from behind one router.
+/// Maximum number of guests per address, enough for a rack of hosts that join together from behind one router.
 const GUESTS_PER_ADDRESS_MAX: usize = 128;
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Pause after a failed accept (no file descriptors left), so as not to spin.
@@ -62,7 +61,7 @@ impl Door {
         Arc::new(Self { identity, store, refusals, connections: Connections::default(), handshakes, guests })
     }
 
-    /// Accepts until `stop`; handshakes run beside each other.
+    /// Accepts connections until `stop` is cancelled. Handshakes run concurrently.
     pub(crate) async fn accept(
         self: Arc<Self>,
         listener: TcpListener,
@@ -101,7 +100,7 @@ impl Door {
                 let entered = door.let_in(stream, address).await;
                 drop(trying);
                 match entered {
-                    // Refused only when the server has stopped.
+                    // Sending fails only if the server has stopped.
                     Ok((stream, limits)) => {
                         drop(accepted.send(Ok(Connection::new(stream, limits.with_permit(permit)))).await);
                     }
@@ -111,7 +110,7 @@ impl Door {
         }
     }
 
-    /// The handshake, and who may come in after it; the reason if not.
+    /// Performs the TLS handshake and admits the peer as a member or guest. Returns the reason on rejection.
     async fn let_in(
         &self,
         stream: TcpStream,
@@ -126,7 +125,7 @@ impl Door {
         let peer = certificate.map(|der| Peer::from_der(der)).transpose().map_err(|e| e.to_string())?;
         let Some(peer) = peer else { return Ok((stream, Limits::guest(address, None, self.guest(address)?))) };
         let entry = self.connections.enter(&peer.node_id);
-        // Looked up after the entry: a removal from here on finds the connection.
+        // Check after registering the connection, so that any later removal finds it.
         if is_locked_out(&self.store.snapshot(), &peer.node_id) {
             return Ok((stream, Limits::guest(address, Some(peer), self.guest(address)?)));
         }
@@ -137,7 +136,7 @@ impl Door {
         self.guests.take(address.ip()).ok_or_else(|| "too many callers that are no members".to_owned())
     }
 
-    /// Cuts the connections of nodes that are removed, until the store is gone.
+    /// Closes the connections of nodes as they are removed. Never returns.
     pub(crate) async fn put_out_removed(&self) {
         let mut changes = self.store.changes();
         loop {

@@ -1,10 +1,10 @@
-//! A limited number of permits, of which no address gets all.
+//! A counting semaphore with an additional limit per IP address.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// Counts the permits that are taken.
+/// A pool of permits with a total and a per-address limit.
 #[derive(Clone)]
 pub(super) struct Quota {
     max: usize,
@@ -18,7 +18,7 @@ struct Counts {
     by_address: BTreeMap<IpAddr, usize>,
 }
 
-/// Taken until this is dropped.
+/// A permit that is released when dropped.
 pub(super) struct QuotaPermit {
     counts: Arc<Mutex<Counts>>,
     address: IpAddr,
@@ -29,7 +29,7 @@ impl Quota {
         Self { max, max_per_address, counts: Arc::default() }
     }
 
-    /// `None`: too many are taken already.
+    /// Takes a permit, or returns `None` if a limit is reached.
     pub(super) fn take(&self, address: IpAddr) -> Option<QuotaPermit> {
         let mut counts = self.counts.lock().unwrap_or_else(PoisonError::into_inner);
         let of_address = counts.by_address.get(&address).copied().unwrap_or(0);

@@ -1,4 +1,4 @@
-//! Logs refused peers, once a minute and address at most: an attacker must not be able to fill the disk.
+//! Logs rejected peers at most once per minute and address, so that an attacker cannot fill the disk.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -7,10 +7,10 @@ use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 const INTERVAL: Duration = Duration::from_secs(60);
-/// Addresses remembered; the one logged longest ago makes room.
+/// Maximum number of addresses tracked. The least recently logged one is evicted.
 const ADDRESSES_MAX: usize = 1024;
 
-/// Remembers what was logged.
+/// Rate limiter for logging rejected peers.
 #[derive(Default)]
 pub(crate) struct Refusals {
     table: Mutex<BTreeMap<IpAddr, Logged>>,
@@ -18,12 +18,12 @@ pub(crate) struct Refusals {
 
 struct Logged {
     at: Instant,
-    /// Refused since without a line in the log.
+    /// Number of rejections suppressed since the last log line.
     silent: u64,
 }
 
 impl Refusals {
-    /// Logs that a peer was refused, unless that was done a moment ago.
+    /// Logs that a peer was rejected, subject to the rate limit.
     pub(crate) fn note(&self, peer: IpAddr, reason: impl Display) {
         match self.admit(peer, Instant::now()) {
             Some(0) => tracing::warn!(%peer, %reason, "refused a peer on the cluster port"),
@@ -34,7 +34,7 @@ impl Refusals {
         }
     }
 
-    /// Whether to log now, and how many were not logged before.
+    /// Returns the number of suppressed rejections if this one should be logged, otherwise `None`.
     fn admit(&self, peer: IpAddr, now: Instant) -> Option<u64> {
         let mut table = self.table.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(logged) = table.get_mut(&peer) {

@@ -1,12 +1,13 @@
-//! Where the other members are called. openraft keeps a client for as long as it leads, longer than a member
-//! may keep its address.
+//! The current addresses of the other Raft members. openraft keeps a client for a whole leadership term, during which a
+//! member's address may change.
 
 use std::collections::BTreeMap;
 
 struct Address {
-    /// In the membership.
+    /// The address in the Raft membership.
     recorded: String,
-    /// By the member itself. Recording it may take that member's own vote, so it counts before.
+    /// An address that the member announced itself. It takes precedence, since committing it may need that member's own
+    /// vote.
     announced: Option<String>,
 }
 
@@ -18,22 +19,22 @@ impl Addresses {
         self.0.get(&member).map(|address| address.announced.as_ref().unwrap_or(&address.recorded).clone())
     }
 
-    /// Notes what the membership says; only news replace what a member announced.
+    /// Records a member's address from the membership. Only a changed address replaces an announced one.
     pub(super) fn record(&mut self, member: u64, address: &str) {
         if self.0.get(&member).is_none_or(|known| known.recorded != address) {
             self.0.insert(member, Address { recorded: address.to_owned(), announced: None });
         }
     }
 
-    /// Notes what a member says of itself.
+    /// Records an address that a member announced itself.
     pub(super) fn announce(&mut self, member: u64, address: &str) {
         if let Some(known) = self.0.get_mut(&member) {
             known.announced = Some(address.to_owned());
         }
     }
 
-    /// Drops an announced address at which the member cannot be called. One that is back at its recorded
-    /// address has nothing to announce; any other repeats it.
+    /// Drops an announced address after a call to it failed. A member that is back at its recorded address announces
+    /// nothing; any other announces its address again.
     pub(super) fn fail(&mut self, member: u64, address: &str) {
         if let Some(known) = self.0.get_mut(&member) {
             known.announced.take_if(|announced| announced == address);

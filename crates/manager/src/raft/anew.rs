@@ -1,5 +1,5 @@
-//! `--force-new-cluster`: one manager goes on alone with all it has, after the majority was
-//! lost for good. Works on the files of a manager that does not run.
+//! Implements `--force-new-cluster`: one manager continues alone with its state after quorum was lost permanently.
+//! Operates on the files of a stopped manager.
 
 use super::epoch::Epoch;
 use super::former;
@@ -16,14 +16,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::Path;
 
-/// Makes the manager whose Raft folder is `dir` the only member. May be repeated, also after
-/// a crash at any point.
+/// Makes the manager with the Raft directory `dir` the only member. Idempotent, even after a crash at any point.
 ///
-/// Every entry of its log counts, not only what it knows to be committed: the leader that is
-/// lost may have acknowledged the last ones.
+/// All log entries are applied, not only those known to be committed, since the lost leader may have acknowledged the
+/// last ones.
 pub(super) async fn make_anew(dir: &Path, seal: Seal, own: Member) -> io::Result<()> {
     let raft_id = own_raft_id(dir, 0)?;
-    // From here on nobody of the old swarm is listened to.
+    // A new epoch, so that messages from the old swarm are rejected from now on.
     Epoch::open(dir)?.set(rand::random::<u64>().max(super::epoch::FIRST + 1))?;
     let mut log = former::open_log(dir, seal.clone())?;
     let mut closed = log.closed();
@@ -46,11 +45,11 @@ pub(super) async fn make_anew(dir: &Path, seal: Seal, own: Member) -> io::Result
     snapshot.build_snapshot().await?;
     log.purge(first).await?;
     if log.read_vote().await?.is_none() {
-        // The log was lost. As the only member it cannot vote for anybody else.
+        // The log was lost. As the only member, it cannot vote for another.
         log.save_vote(&Vote::new(last.leader_id.term, raft_id)).await?;
     }
     drop(log);
-    // An error says that the files are closed.
+    // An error means that the files are closed.
     let _ = closed.changed().await;
     Ok(())
 }

@@ -1,5 +1,4 @@
-//! Large messages to other managers, sent in parts. No limit is set to the whole: only that each part
-//! arrives.
+//! Chunked transfer of large messages to other managers. Timeouts apply to each chunk, not to the whole message.
 
 use crate::part_size::PartSize;
 use skep_proto::raft::raft_client::RaftClient;
@@ -13,27 +12,28 @@ use tonic::{Code, Response, Status};
 
 pub(super) use skep_proto::raft::carried_part::Purpose;
 
-/// A message up to this size goes at once.
+/// Maximum size of a message that is sent without chunking.
 pub(super) const WHOLE_BYTES_MAX: usize = 32 * 1024;
-/// A small write that was sent on and not answered is sent again after this; its id makes that harmless.
+/// Timeout after which a small forwarded write is sent again. Its id makes the retry safe.
 const PROPOSE_MAX: Duration = Duration::from_secs(5);
-/// The smallest part has this long to arrive; the connection itself says sooner when it is broken.
+/// Timeout for each chunk. A broken connection is detected sooner by the transport.
 const PART_MAX: Duration = Duration::from_secs(30);
-/// After the last part: what has come must be durable there, or be a fact in the swarm.
+/// Timeout for the response after the last chunk, which must first be synced to disk or committed.
 const ANSWER_MAX: Duration = Duration::from_secs(120);
-/// A manager of an older version takes only whole messages; it gets this long for one, and a second more
-/// for so many bytes.
+/// Base timeout for an older manager that accepts only unchunked messages. One second is added per `BYTES_A_SECOND_MIN`
+/// bytes.
 const WHOLE_MAX: Duration = Duration::from_secs(10);
 const BYTES_A_SECOND_MIN: usize = 32 * 1024;
-/// Data in one message to it.
+/// Size of a snapshot chunk sent to an older manager.
 const CHUNK_BYTES: usize = 1024 * 1024;
 
-/// How long so many bytes may be on the way where nobody says how much has arrived.
+/// Returns the extra time allowed for `bytes` when there are no progress acknowledgements.
 pub(super) fn time_for(bytes: usize) -> Duration {
     Duration::from_secs((bytes / BYTES_A_SECOND_MIN) as u64)
 }
 
-/// Waits for `call`, or until nothing has moved for `silence_max`; `moved` says when something did last.
+/// Awaits `call`, and returns `None` after `silence_max` without progress. `moved` returns the time of the last
+/// progress.
 pub(super) async fn while_it_moves<T>(
     silence_max: Duration,
     moved: impl Fn() -> Option<Instant>,
@@ -77,7 +77,7 @@ pub(super) async fn propose(
     }
 }
 
-/// `message` says in its body whose snapshot `data` is.
+/// Sends a snapshot. The body of `message` is the header, and `data` is the snapshot itself.
 pub(super) async fn install_snapshot(
     mut client: RaftClient<Channel>,
     message: RaftMessage,
@@ -98,7 +98,7 @@ async fn within<T>(limit: Duration, call: impl Future<Output = Result<T, Status>
     answer.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer in time")))
 }
 
-/// Sends `data` in the place of the message's body, except for a snapshot, which has both.
+/// Sends `data` in chunks in place of the message's body. A snapshot keeps its body as the header.
 async fn carry(
     mut client: RaftClient<Channel>,
     purpose: Purpose,
@@ -123,7 +123,7 @@ async fn carry(
     };
     let mut answers = within(PART_MAX, call).await?.into_inner();
     loop {
-        // One comes for each part.
+        // Each chunk is acknowledged.
         within(PART_MAX, answers.message()).await?.ok_or_else(closed)?;
         size.arrived(sent_at.elapsed());
         moved();
@@ -145,7 +145,7 @@ fn closed() -> Status {
     Status::unavailable("the other manager stopped listening")
 }
 
-/// A snapshot as managers of an older version take it.
+/// Splits a snapshot into the stream that older managers accept.
 fn chunks(header: Vec<u8>, data: Vec<u8>) -> impl futures_util::Stream<Item = SnapshotChunk> + Send + 'static {
     let first = SnapshotChunk { header, data: Vec::new() };
     let starts = (0..data.len()).step_by(CHUNK_BYTES);
@@ -166,7 +166,7 @@ mod tests {
         const MAX: Duration = Duration::from_millis(100);
         let begin = Instant::now();
         let asked = Cell::new(0);
-        // Something moves three times, each time before the limit.
+        // Progress is made three times, each before the timeout.
         let moved = || {
             asked.set(asked.get() + 1);
             Some(begin + Duration::from_millis(90) * asked.get().min(3))

@@ -1,5 +1,5 @@
-//! Keeps the log short: a snapshot each so many entries, as the swarm's settings say, and the
-//! newest entries before it for followers that lag behind.
+//! Raft log compaction: takes a snapshot at the interval in the swarm's settings, and keeps the newest entries before
+//! it for lagging followers.
 
 use super::Replicator;
 use super::types::TypeConfig;
@@ -14,10 +14,10 @@ use tokio::sync::broadcast;
 use tokio::sync::broadcast::error::RecvError;
 use tokio_util::sync::CancellationToken;
 
-/// A snapshot that takes longer is not waited for; the next round looks again.
+/// How long to wait for a snapshot. The next round checks again.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// How the log is kept, by the swarm's settings.
+/// The log compaction settings of the swarm.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Policy {
     interval: u64,
@@ -26,7 +26,7 @@ struct Policy {
 }
 
 impl Replicator {
-    /// Runs until `stop`, or until Raft fails.
+    /// Takes snapshots and purges the log until `stop` is cancelled or Raft fails.
     pub(crate) async fn tend_log(&self, stop: &CancellationToken) -> Result<(), Error> {
         let mut version = self.store.version();
         let mut changes = self.store.changes();
@@ -86,7 +86,7 @@ async fn settings_change(changes: &mut broadcast::Receiver<Changes>) {
     }
 }
 
-/// The index whose application is the time for the next snapshot; an interval of 0 is never.
+/// Returns the applied index at which the next snapshot is due. An interval of 0 means never.
 fn next_snapshot(interval: u64, last: u64) -> u64 {
     if interval == 0 { u64::MAX } else { last.saturating_add(interval) }
 }

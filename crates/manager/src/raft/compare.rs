@@ -1,7 +1,6 @@
-//! Whether the stores of all managers are the same, which everything else relies on. The leader
-//! now and then commits a command that writes nothing; each manager takes a digest of its store
-//! as it is at that entry, and tells it with its messages. One that differs from its leader gives
-//! its store up and begins anew with the leader's.
+//! Detects diverged stores. The leader periodically commits an empty command; each manager computes a digest of its
+//! store at that entry and includes it in its messages. A manager that differs from the leader discards its store and
+//! rejoins as a new member.
 
 use super::members::CHANGE_TIMEOUT;
 use super::network::Digests;
@@ -22,11 +21,11 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tonic::{Code, Status};
 
-/// Least time from one comparison to the next.
+/// Minimum interval between comparisons.
 const COMPARE_INTERVAL: Duration = Duration::from_secs(if cfg!(test) { 2 } else { 30 });
-/// The digest of a large store takes long: it may cost this share of one core.
+/// Computing digests may use at most 1/N of one CPU core, since it is slow for a large store.
 const COST_SHARE: u32 = 100;
-/// How often what the leader says is looked at.
+/// How often the leader's digest is checked.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The outcome of asking to be removed from Raft.
@@ -34,15 +33,15 @@ const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 enum Release {
     Done,
     Refused,
-    /// Nobody who leads has answered.
+    /// No leader responded.
     Unknown,
 }
 
 impl Replicator {
-    /// Compares until `stop`.
+    /// Runs store comparisons until `stop` is cancelled.
     ///
     /// # Errors
-    /// This manager's store is not the leader's: it has to begin anew.
+    /// This manager's store differs from the leader's, and it must rejoin as a new member.
     pub(crate) async fn tend_comparison(&self, own: Member, stop: &CancellationToken) -> Result<()> {
         let (mut members, mut build) = (self.raft.server_metrics(), None);
         let mut checkpoints = self.store.checkpoints();
@@ -62,7 +61,7 @@ impl Replicator {
                             Some(known) => known,
                             None => *build.insert(build_of_this_program().await?),
                         };
-                        // Reading the program is done once, and says nothing of what the next digest costs.
+                        // Start timing here, since hashing the binary happens only once.
                         let begin = Instant::now();
                         let digest = blocking(move || digest_of(&store, build)).await;
                         self.network.note_own_digest(digest.map_err(|e| Error::internal(e.to_string()))?);
@@ -74,7 +73,7 @@ impl Replicator {
                         due = Instant::now() + COMPARE_INTERVAL;
                         self.begin_comparison().await;
                     }
-                    // Once asked for, it may have been done without an answer, and then nobody leads this one.
+                    // An unanswered request may have succeeded, leaving this manager without a leader, so keep asking.
                     let differs = self.differs_from_leader(&troubles) && !former::began_anew_lately(&self.dir);
                     if differs || release == Release::Unknown {
                         release = self.ask_to_begin_anew(&own).await?;
@@ -87,8 +86,8 @@ impl Replicator {
         }
     }
 
-    /// On the leader: all compare their stores at the next entry, unless nothing was written since
-    /// they did that last.
+    /// Proposes the entry at which all managers compare their stores, unless nothing was written since the last
+    /// comparison. Runs on the leader.
     pub(crate) async fn begin_comparison(&self) {
         let compared = self.network.digests().get(&self.raft_id()).map(|digest| digest.index);
         if compared == Some(self.store.snapshot().index()) {
@@ -99,7 +98,7 @@ impl Replicator {
         }
     }
 
-    /// Whether this manager's store is another one than its leader's.
+    /// Whether this manager's store digest differs from the leader's.
     fn differs_from_leader(&self, troubles: &Recurring) -> bool {
         let Some(leader) = self.leader().filter(|_| !self.is_leader()) else { return false };
         let digests = self.network.digests();
@@ -113,8 +112,8 @@ impl Replicator {
         true
     }
 
-    /// Has the leader, whoever that is by now, take this member out. It is given up before that, so
-    /// that it does not come back as it is, whatever happens meanwhile.
+    /// Asks the current leader to remove this member. The member is marked as retired first, so that it never restarts
+    /// with its diverged store.
     async fn ask_to_begin_anew(&self, own: &Member) -> Result<Release> {
         let failed = |e: io::Error| Error::internal(format!("cannot write in {}: {e}", self.dir.display()));
         former::give_up(&self.dir).map_err(failed)?;
@@ -131,15 +130,15 @@ impl Replicator {
                     tracing::info!(reason = status.message(), "this manager does not begin anew yet");
                     return Ok(Release::Refused);
                 }
-                // It does not lead, or does not answer.
+                // That manager is not the leader, or does not respond.
                 Ok(Err(_)) | Err(_) => {}
             }
         }
         Ok(Release::Unknown)
     }
 
-    /// On the leader: a member whose store differs from this one's is taken out, so that it can come
-    /// back as a new one. When it is this store that differs from most, this manager leads no longer.
+    /// Removes a member whose store differs from the leader's, so that it can rejoin as a new one. If it is the
+    /// leader's store that differs from the majority, transfers leadership instead.
     pub(crate) async fn release(&self, member: u64) -> std::result::Result<(), NotAdmitted> {
         let (members, digests) = (self.members(), self.network.digests());
         if !self.is_leader() {
@@ -179,12 +178,12 @@ enum Verdict {
     Same,
     NotKnown,
     MemberDiffers,
-    /// This one has what most have.
+    /// The leader's store differs from the majority's. Holds a member that agrees with the majority.
     LeaderDiffers(u64),
 }
 
-/// Pure: what most voters of the same program have is right; where there is no majority, what the
-/// leader has.
+/// Decides which store has diverged. The digest shared by a majority of voters running the same binary wins; without a
+/// majority, the leader's does.
 fn judge(leader: u64, member: u64, voters: &[u64], reachable: &BTreeSet<u64>, digests: &Digests) -> Verdict {
     let (Some(ours), Some(theirs)) = (digests.get(&leader), digests.get(&member)) else { return Verdict::NotKnown };
     if ours.index != theirs.index || ours.build != theirs.build {
@@ -207,8 +206,8 @@ fn judge(leader: u64, member: u64, voters: &[u64], reachable: &BTreeSet<u64>, di
     }
 }
 
-/// Whether two stores that should be the same are not. Another program may make something else
-/// of the same log.
+/// Whether two comparable digests differ. They are comparable only at the same index and for the same binary, since
+/// another build may apply the log differently.
 fn differ(a: &StoreDigest, b: &StoreDigest) -> bool {
     a.index == b.index && a.build == b.build && a.digest != b.digest
 }
@@ -222,7 +221,7 @@ async fn build_of_this_program() -> Result<u64> {
     read.map_err(|e| Error::internal(format!("cannot read this program: {e}")))
 }
 
-/// The same for the same file: versions alone say too little of what a program does.
+/// Hashes the running executable, which identifies its behaviour better than a version number.
 fn hash_of_this_program() -> io::Result<u64> {
     let mut hasher = Sha256::new();
     let mut program = std::fs::File::open("/proc/self/exe")?;

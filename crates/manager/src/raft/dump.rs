@@ -1,5 +1,5 @@
-//! Dumps a stopped manager's folder as JSON lines: the snapshot's objects, then the log's entries. Secrets, keys and
-//! tokens are left out. Every record is decrypted, and with that its integrity checked.
+//! Dumps a stopped manager's Raft directory as JSON lines: the snapshot's objects, then the log's entries. Secrets,
+//! keys and tokens are omitted. Every record is decrypted, which also verifies its integrity.
 
 use super::Seal;
 use super::log::LogStore;
@@ -17,7 +17,7 @@ use std::io::Write;
 use std::path::Path;
 use std::sync::Arc;
 
-/// How many records there were.
+/// The number of records found by a dump.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct DumpSummary {
     pub objects: usize,
@@ -26,10 +26,10 @@ pub struct DumpSummary {
     pub damaged: usize,
 }
 
-/// Writes the folder `dir` to `out`, a line each. The manager must not run.
+/// Writes the Raft directory `dir` to `out`, one record per line. The manager must be stopped.
 ///
 /// # Errors
-/// There is nothing, it is in use or locked, or `out` cannot be written.
+/// There is no manager state, it is in use or locked, or `out` cannot be written.
 pub(crate) async fn dump(dir: &Path, vault: &Vault, out: &mut (dyn Write + Send)) -> Result<DumpSummary> {
     let failed = |e: std::io::Error| Error::internal(format!("cannot read the Raft files in {}: {e}", dir.display()));
     if !dir.join("log").exists() || vault.data_key()?.is_none() {
@@ -102,7 +102,7 @@ fn write_line(write: &Change) -> Value {
     }
 }
 
-/// Sizes in the place of data, nothing in the place of keys and tokens.
+/// Converts an object to JSON, replacing secret and config data by its size and removing keys and tokens.
 fn without_secrets(mut object: Object) -> Value {
     // A newer version may have added secrets.
     object.forget_unknown();

@@ -1,5 +1,5 @@
-//! From a decision on the present store to a committed command, tried again when
-//! something else was faster.
+//! Optimistic concurrency for writes: decides on the current store, proposes the result, and retries on a version
+//! conflict.
 
 use super::{ProposeError, Replicator};
 use crate::ids::RandomIds;
@@ -10,12 +10,12 @@ use skep_model::{Error, Result, Timestamp};
 use skep_os::now;
 use std::time::Duration;
 
-/// Tries before a write that is always overtaken is given up.
+/// Maximum number of attempts for a write that keeps losing version conflicts.
 const TRIES_MAX: usize = 16;
-/// How long a follower waits for the change that overtook it to arrive.
+/// How long a follower waits for the conflicting change to be replicated to it.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(200);
 
-/// Decides on the newest store, proposes the writes, answers once they are applied here.
+/// Runs `decide` on the newest store, proposes its writes, and returns once they are applied locally.
 pub(crate) async fn edit<T>(
     replicator: &Replicator,
     mut decide: impl FnMut(&Store, Timestamp, &mut dyn IdSource) -> Result<(T, Vec<Write>)>,
@@ -30,7 +30,7 @@ pub(crate) async fn edit<T>(
         }
         match replicator.propose(writes, false).await {
             Ok(_) => return Ok(answer),
-            // On the leader the change is here already; a follower may have to wait for it.
+            // The leader already has the conflicting change; a follower may have to wait for it.
             Err(ProposeError::Rejected(Rejection::OutOfSequence(key))) => {
                 tracing::debug!(?key, "a write was overtaken, deciding again");
                 let _ = tokio::time::timeout(CATCH_UP_TIMEOUT, version.changed()).await;

@@ -1,6 +1,5 @@
-//! When this manager stands for election, and whom it votes for. openraft knows one fixed distance between
-//! managers: its lease is as long as the most distant ones need, and these rules, which follow [`Pace`], say
-//! when it has ended.
+//! Election timing and voting rules. openraft has fixed timeouts, so its lease is configured for the most distant
+//! managers, and these rules end it earlier according to the latency measured by [`Pace`].
 
 use super::network::Network;
 use super::pace::Pace;
@@ -17,14 +16,14 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The inputs that decide when to stand for election.
+/// The inputs of the election timeout.
 #[derive(Debug, Clone, Copy)]
 struct Silence {
     /// When the leader was last heard.
     heard: Option<Instant>,
-    /// When this manager last voted or stood, or came up.
+    /// When this manager last voted, stood for election or started.
     voted: Instant,
-    /// Chance, from 0 to 1, that keeps two managers from standing at once.
+    /// Random jitter from 0 to 1, which keeps two managers from standing at once.
     dice: f64,
 }
 
@@ -33,7 +32,8 @@ impl Silence {
         Self { heard: None, voted: Instant::now(), dice: rand::random() }
     }
 
-    /// Pure: nobody stands before the leader's lease has ended, nor while votes may be on their way.
+    /// Returns when the election timeout expires: not before the leader's lease has ended, nor while votes may be in
+    /// flight.
     fn ends(&self, pace: &Pace) -> Instant {
         let span = ELECTION_TIMEOUT_MAX.saturating_sub(ELECTION_TIMEOUT_MIN);
         let timeout = pace.stretch(ELECTION_TIMEOUT_MIN + span.mul_f64(self.dice));
@@ -42,18 +42,18 @@ impl Silence {
     }
 }
 
-/// For so long after a word of the leader nobody else gets a vote.
+/// Returns the leader's lease: how long after hearing from it no other candidate gets a vote.
 fn lease(pace: &Pace) -> Duration {
     pace.stretch(ELECTION_TIMEOUT_MAX)
 }
 
-/// A round of pre-votes. They bind nobody, so a candidate that cannot win disturbs no leader.
+/// A round of Raft pre-votes. They are not binding, so a candidate that cannot win does not disrupt the leader.
 #[derive(Default)]
 struct Canvass {
-    /// The question and the leader that it was about.
+    /// The local vote, and with `heard` the last leader contact, for which this round is valid.
     vote: Option<Vote>,
     heard: Option<Instant>,
-    /// Highest term that anybody named.
+    /// Highest term seen in any response.
     term: u64,
     asked: FuturesUnordered<BoxFuture<'static, (u64, Option<VoteResponse<TypeConfig>>)>>,
     pending: BTreeSet<u64>,
@@ -61,7 +61,8 @@ struct Canvass {
 }
 
 impl Canvass {
-    /// Asks everybody who does not owe an answer. One that comes late counts too: on a busy machine all do.
+    /// Sends a pre-vote request to each voter that has none pending. Late responses still count, since on a busy host
+    /// all are late.
     fn ask<'a>(
         &mut self,
         network: &Network,
@@ -88,7 +89,7 @@ impl Canvass {
         }
     }
 
-    /// Whether a majority of each of these sets of voters would vote for `own`.
+    /// Whether `own` has a quorum in each of the voter sets of a joint configuration.
     fn is_won(&self, own: u64, voters: &[BTreeSet<u64>]) -> bool {
         let grants = |id: &&u64| **id == own || self.granted.contains(*id);
         voters.iter().all(|voters| voters.iter().filter(grants).count() > voters.len() / 2)
@@ -96,19 +97,20 @@ impl Canvass {
 }
 
 impl Replicator {
-    /// Whether nobody is to be elected: the leader was heard lately, or is this manager.
+    /// Whether an election is ruled out, because this manager is the leader or the leader's lease has not ended.
     fn has_leader(&self) -> bool {
         self.is_leader() || self.contact.last().is_some_and(|at| at.elapsed() < lease(self.network.pace()))
     }
 
-    /// Answers how this manager would vote, without doing so.
+    /// Responds to a pre-vote request with how this manager would vote.
     pub(super) async fn pre_vote(&self, candidate: VoteRequest<TypeConfig>) -> Result<VoteResponse<TypeConfig>, Error> {
         let (vote, last_log_id, _) = self.log_end().await?;
         let grants = !self.has_leader() && candidate.last_log_id >= last_log_id && candidate.vote >= vote;
         Ok(VoteResponse::new(vote, last_log_id, grants))
     }
 
-    /// openraft looks at its lease unless the leader itself wants the election. Here it has ended, or not.
+    /// Marks a vote request as a leadership transfer if our own lease has ended. That makes openraft skip its longer
+    /// lease check.
     pub(super) fn with_own_lease(&self, candidate: VoteRequest<TypeConfig>) -> VoteRequest<TypeConfig> {
         VoteRequest { leadership_transfer: candidate.leadership_transfer || !self.has_leader(), ..candidate }
     }
@@ -119,7 +121,7 @@ impl Replicator {
         Ok((vote, last_log_id, vote.leader_id.term))
     }
 
-    /// Stands for election each time that the leader was silent for too long. Ends when Raft fails.
+    /// Starts an election whenever the leader has been silent for too long. Returns only if Raft fails.
     pub(super) async fn stand_in_silence(&self) -> Result<(), Error> {
         let mut metrics = self.raft.server_metrics();
         let (mut silence, mut canvass) = (Silence::begin(), Canvass::default());

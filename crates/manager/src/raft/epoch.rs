@@ -1,6 +1,5 @@
-//! Which life of the swarm's Raft a manager belongs to. A swarm that was made anew from one
-//! manager (`--force-new-cluster`) begins another one, so that managers of the old one, who may
-//! still be a majority among themselves, are not heard any more.
+//! The Raft epoch, which identifies an incarnation of the swarm's Raft cluster. `--force-new-cluster` starts a new
+//! epoch, so that managers of the old one, which may still have a quorum among themselves, are ignored.
 
 use super::member_id::damaged;
 use skep_os::AtomicFile;
@@ -10,12 +9,12 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tonic::Status;
 
-/// The first life of a swarm.
+/// The epoch of a newly created swarm.
 pub(crate) const FIRST: u64 = 1;
 /// The epoch of a manager that does not belong to one yet.
 pub(crate) const NONE: u64 = 0;
 
-/// This manager's epoch; cheap to clone.
+/// This manager's persistent Raft epoch. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Epoch {
     path: PathBuf,
@@ -23,7 +22,7 @@ pub(crate) struct Epoch {
 }
 
 impl Epoch {
-    /// Reads what the Raft folder `dir` says.
+    /// Reads the epoch from the Raft directory `dir`.
     pub(crate) fn open(dir: &Path) -> io::Result<Self> {
         let path = dir.join("epoch");
         let value = match fs::read_to_string(&path) {
@@ -34,7 +33,7 @@ impl Epoch {
         Ok(Self { path, value: Arc::new(Mutex::new(value)) })
     }
 
-    /// Durable when it returns.
+    /// Sets the epoch and syncs it to disk.
     pub(crate) fn set(&self, value: u64) -> io::Result<()> {
         let mut present = self.value();
         AtomicFile::new(&self.path).write(value.to_string().as_bytes())?;
@@ -46,8 +45,8 @@ impl Epoch {
         *self.value()
     }
 
-    /// Whether a message of epoch `theirs` is for us. The first leader that a new manager hears
-    /// of decides where it belongs.
+    /// Checks that a message's epoch `theirs` is ours. With `adopt`, a new manager takes the epoch of the first leader
+    /// it hears from.
     pub(crate) fn check(&self, theirs: u64, adopt: bool) -> Result<(), Status> {
         match self.get() {
             NONE if adopt && theirs != NONE => {

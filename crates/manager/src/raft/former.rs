@@ -1,7 +1,6 @@
-//! A member that must not go on as it is: its log and vote are lost, or its store is not what the
-//! others have. Whoever has forgotten what it promised could vote twice in one term, so that two
-//! lead, or lead without what was committed. The node therefore takes part in Raft as a new member,
-//! and what the former one left is kept aside until then.
+//! Retires a Raft member whose log and vote are lost or whose store has diverged. A member that forgot its promises
+//! could vote twice in one term, allowing two leaders, or lead without committed entries. The node therefore rejoins
+//! Raft as a new member, and the retired member's files are kept aside until then.
 
 use super::log::LogStore;
 use super::member_id::{JOINED_FILE, MEMBER_ID_FILE, own_raft_id};
@@ -16,29 +15,30 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
-/// Says that the member is given up. It holds that one's Raft id as soon as its files are aside.
+/// Marker file of a retired member. Holds the member's Raft id once its files have been moved aside.
 const GIVEN_UP_FILE: &str = "given-up";
-/// Where they are then.
+/// Directory to which a retired member's files are moved.
 const ASIDE_DIR: &str = "former";
-/// Its age says when this node last began anew by itself.
+/// File whose modification time records when this node last rejoined on its own.
 const BEGAN_FILE: &str = "began-anew";
-/// The data key is the node's, not the member's, and opens its certificate too. Its temporary file has the
-/// same prefix after a dot.
+/// Prefix of the data key file, which stays in place: it belongs to the node rather than the member, and also decrypts
+/// its certificate's key. Its temporary file has the same prefix after a dot.
 const DATA_KEY_PREFIX: &str = "data.";
-/// A node whose store differs again and again has a fault that beginning anew does not mend.
+/// Minimum interval between automatic rejoins. A store that diverges repeatedly has a fault that rejoining does not
+/// fix.
 const BEGIN_INTERVAL: Duration = Duration::from_secs(3600);
 
-/// Whether the node is to take part as a new member.
+/// Whether the member in `dir` is retired, so that the node must rejoin as a new one.
 pub(crate) fn is_given_up(dir: &Path) -> bool {
     dir.join(GIVEN_UP_FILE).exists()
 }
 
-/// From here on the member of the folder `dir` is not started again.
+/// Marks the member in `dir` as retired, so that it is never started again.
 pub(super) fn give_up(dir: &Path) -> io::Result<()> {
     AtomicFile::new(&dir.join(GIVEN_UP_FILE)).write(b"")
 }
 
-/// It goes on after all.
+/// Removes the retirement marker, so that the member continues.
 pub(super) fn take_back(dir: &Path) -> io::Result<()> {
     fs::remove_file(dir.join(GIVEN_UP_FILE))
 }
@@ -47,15 +47,15 @@ pub(super) fn note_beginning(dir: &Path) -> io::Result<()> {
     AtomicFile::new(&dir.join(BEGAN_FILE)).write(b"")
 }
 
-/// Whether this node began anew so short ago that it should not do so again.
+/// Whether this node rejoined too recently to do so again.
 pub(super) fn began_anew_lately(dir: &Path) -> bool {
     let began = fs::metadata(dir.join(BEGAN_FILE)).and_then(|metadata| metadata.modified());
     let age = |at: SystemTime| SystemTime::now().duration_since(at).unwrap_or_default();
     began.is_ok_and(|at| age(at) < BEGIN_INTERVAL)
 }
 
-/// Makes room for a new member where one was given up, and answers that one's Raft id. May be
-/// repeated, also after a crash at any point.
+/// Moves a retired member's files aside and returns its Raft id, or `None` if it is not retired. Idempotent, even after
+/// a crash at any point.
 pub(crate) fn set_aside(dir: &Path) -> io::Result<Option<u64>> {
     let mark = dir.join(GIVEN_UP_FILE);
     let text = match fs::read_to_string(&mark) {
@@ -71,7 +71,7 @@ pub(crate) fn set_aside(dir: &Path) -> io::Result<Option<u64>> {
     // An interrupted try may have moved it already.
     let holder = if aside.join(MEMBER_ID_FILE).exists() { &aside } else { dir };
     let id = own_raft_id(holder, 0)?;
-    // First: while this is in place, nothing else has been moved.
+    // Move this first, so that its presence means nothing else has been moved.
     if dir.join(JOINED_FILE).exists() {
         fs::rename(dir.join(JOINED_FILE), aside.join(JOINED_FILE))?;
     }
@@ -86,7 +86,7 @@ pub(crate) fn set_aside(dir: &Path) -> io::Result<Option<u64>> {
     Ok(Some(id))
 }
 
-/// The node is a member again: nobody needs what the former one left.
+/// Deletes the retired member's files, once the node is a member again.
 pub(crate) fn forget(dir: &Path) -> io::Result<()> {
     for removed in [fs::remove_file(dir.join(GIVEN_UP_FILE)), fs::remove_dir_all(dir.join(ASIDE_DIR))] {
         if let Err(e) = removed
@@ -98,7 +98,7 @@ pub(crate) fn forget(dir: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Opens the log in the folder `dir`. One that is damaged is put aside, and an empty one is opened.
+/// Opens the Raft log in `dir`. A corrupt log is moved aside and replaced by an empty one.
 pub(super) fn open_log(dir: &Path, seal: Seal) -> io::Result<LogStore> {
     let path = dir.join("log");
     match LogStore::open(&path, seal.clone()) {
@@ -111,8 +111,7 @@ pub(super) fn open_log(dir: &Path, seal: Seal) -> io::Result<LogStore> {
     }
 }
 
-/// Tells why a manager cannot go on that cannot read its snapshot. A damaged one is no better than
-/// none: the member is given up.
+/// Builds the error for an unreadable snapshot. If the snapshot is corrupt, also retires the member.
 pub(super) fn without_snapshot(dir: &Path, error: &io::Error) -> Error {
     let text = format!("cannot read this manager's snapshot: {error}");
     if error.kind() != io::ErrorKind::InvalidData || !dir.join(JOINED_FILE).exists() {
@@ -124,10 +123,10 @@ pub(super) fn without_snapshot(dir: &Path, error: &io::Error) -> Error {
     }
 }
 
-/// Checks that a member remembers what it has promised.
+/// Checks that a member still has its vote and all acknowledged log entries.
 ///
 /// # Errors
-/// Its log or its vote is gone. It is given up then, unless the swarm has no other manager.
+/// The log or vote is lost. The member is then retired, unless the swarm has no other manager.
 pub(super) async fn check_memory(
     dir: &Path,
     log: &LogStore,

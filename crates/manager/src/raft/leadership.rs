@@ -1,5 +1,5 @@
-//! Tracks the leader, as far as this manager can know: Raft's own word, doubted when nothing was heard for a while.
-//! Everything but the proposing itself goes by it.
+//! Tracks the current leader: the one that Raft reports, unless it has been silent for too long. Everything except
+//! proposing itself relies on this view.
 
 use super::Replicator;
 use super::types::Member;
@@ -14,19 +14,18 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-/// A leader that was not heard of for so long is none; one that no majority answered for so
-/// long is none either. Several times the longest election, so that a pause is forgiven;
-/// stretched between distant managers.
+/// A leader that has been silent, or has not heard from a quorum, for this long no longer counts as leader. Several
+/// election timeouts, to tolerate pauses; scaled up for distant managers.
 const SILENCE_MAX: Duration = Duration::from_secs(1);
-/// How often silence is looked for.
+/// How often the leader's silence is checked.
 const LOOK_INTERVAL: Duration = Duration::from_millis(100);
-/// A new leader must have everything that was committed before by then, or is asked again.
+/// Timeout for a new leader to apply all earlier committed entries, after which the check is retried.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The leader, as this manager sees it.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum Leadership {
-    /// This manager; a majority answers it, and all that was committed before is applied here.
+    /// This manager is the leader, a quorum responds to it, and it has applied all earlier committed entries.
     Us,
     Other(Member),
     Nobody {
@@ -34,7 +33,7 @@ pub(crate) enum Leadership {
     },
 }
 
-/// When the leader was last heard of.
+/// When the leader was last heard from.
 #[derive(Clone, Default)]
 pub(crate) struct Contact(Arc<Mutex<Option<Instant>>>);
 
@@ -48,12 +47,12 @@ impl Contact {
     }
 }
 
-/// Since when Raft says that this manager leads.
+/// When Raft first reported this manager as the leader.
 #[derive(Clone, Default)]
 pub(crate) struct Won(Arc<Mutex<Option<Instant>>>);
 
 impl Won {
-    /// Now, if that is new.
+    /// Returns the time of the election, recording the current time if none is set.
     fn since(&self) -> Instant {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert_with(Instant::now)
     }
@@ -62,16 +61,16 @@ impl Won {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = None;
     }
 
-    /// It won less than `age` ago.
+    /// Whether this manager became leader less than `age` ago.
     pub(crate) fn lately(&self, age: Duration) -> bool {
         let won_at = *self.0.lock().unwrap_or_else(PoisonError::into_inner);
         won_at.is_some_and(|at| at.elapsed() < age)
     }
 }
 
-/// Raft's view of the leader, with our doubts.
+/// The leader according to Raft, after applying the silence timeout.
 enum Claim {
-    /// `alone`: there is nobody to hear from.
+    /// This manager is the leader. `alone` means that it is the only member.
     Us {
         alone: bool,
     },
@@ -82,7 +81,7 @@ enum Claim {
 }
 
 impl Replicator {
-    /// Follows who leads.
+    /// Subscribes to leadership changes.
     pub(crate) fn leadership(&self) -> watch::Receiver<Leadership> {
         self.leadership.subscribe()
     }
@@ -91,20 +90,20 @@ impl Replicator {
         *self.leadership.borrow() == Leadership::Us
     }
 
-    /// Waits until this manager has become leader (`true`) or ceased to be (`false`), whichever
-    /// it is not in the eyes of the caller. Fails when Raft stopped.
+    /// Waits until whether this manager is the leader differs from `was_leader`, and returns the new value. Fails if
+    /// Raft has stopped.
     pub(crate) async fn leadership_change(&self, was_leader: bool) -> Result<bool, Error> {
         let mut leadership = self.leadership();
         let changed = leadership.wait_for(|now| (*now == Leadership::Us) != was_leader).await;
         changed.map(|_| !was_leader).map_err(|_| Error::internal("Raft has stopped"))
     }
 
-    /// Keeps [`Self::leadership`] true. Runs until `stop`, or until Raft fails.
+    /// Keeps [`Self::leadership`] up to date until `stop` is cancelled or Raft fails.
     ///
-    /// Stops Raft's clock while this is the only member and leads: it has nobody to send
-    /// heartbeats to and nobody to lose an election to, and an idle node should sleep.
+    /// Pauses Raft's ticks while this manager is the only member and the leader: it needs no heartbeats or elections,
+    /// and an idle node should sleep.
     pub(crate) async fn tend_leadership(&self, stop: &CancellationToken) -> Result<(), Error> {
-        // On the heap: whoever founds a swarm holds them too.
+        // Boxed, because the future that creates a swarm contains these too.
         let (follow, stand) = (Box::pin(self.follow_leadership(stop)), Box::pin(self.stand_in_silence()));
         tokio::select! {
             followed = follow => followed,
@@ -164,7 +163,7 @@ impl Replicator {
         }
         let membership = metrics.membership_config.membership();
         if membership.nodes().all(|(id, _)| *id == self.raft_id()) {
-            // Nobody was asked for anything until the first one comes, who then has time to answer.
+            // Reset the timer, so that the first member to join has time to respond.
             self.won.forget();
             return Claim::Us { alone: true };
         }
@@ -175,19 +174,19 @@ impl Replicator {
         if silence < silence_max {
             return Claim::Us { alone: false };
         }
-        // The silence that it took to notice counts: a leader without a majority refuses soon.
+        // Backdate by the detection time, so that a leader without quorum rejects writes soon.
         let now = Instant::now();
         Claim::Nobody { since: now.checked_sub(silence_max).unwrap_or(now) }
     }
 
-    /// Whether there was a word of a leader, whom this manager then believes to be there.
+    /// Whether a leader was heard from recently enough to be presumed alive.
     pub(super) fn was_heard_lately(&self) -> bool {
         self.contact.last().is_some_and(|at| at.elapsed() < self.network.pace().stretch(SILENCE_MAX))
     }
 
     fn publish(&self, leadership: Leadership) {
         self.leadership.send_if_modified(|present| {
-            // Nobody stays nobody since the beginning.
+            // Keep the original `since` while there is still no leader.
             let is_same = match (&*present, &leadership) {
                 (Leadership::Nobody { .. }, Leadership::Nobody { .. }) => true,
                 (present, new) => present == new,
@@ -209,8 +208,8 @@ impl Replicator {
         }
     }
 
-    /// The members that answer, this one included: on the leader by its heartbeats, without a
-    /// leader by what was asked for votes. `None` where the leader knows better.
+    /// Returns the reachable members, including this one: on the leader from heartbeats, and without a leader from vote
+    /// requests. Returns `None` on a follower, since the leader knows better.
     pub(crate) fn reachable_here(&self) -> Option<BTreeSet<u64>> {
         let leadership = self.leadership.borrow().clone();
         match leadership {

@@ -1,5 +1,5 @@
-//! Connections to the other members, kept from call to call: an election that had to connect and
-//! to shake hands first would be over before its votes came.
+//! Persistent connections to the other members. An election that first had to connect and handshake would time out
+//! before its votes arrived.
 
 use super::pace::Pace;
 use super::types::Member;
@@ -11,11 +11,11 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tonic::transport::Channel;
 
-/// A connection that was silent for so long is made anew: after a partition, TCP may wait much
-/// longer before it tries again.
+/// A connection that is silent for this long is replaced, since after a partition TCP may take much longer to
+/// retransmit.
 pub(super) const SILENCE_MAX: Duration = Duration::from_secs(1);
-/// The same for one that never answered yet. The handshake is part of it, and on a busy machine
-/// one that is given up too early is all that ever happens.
+/// Silence limit for a connection that has never responded. Longer because it includes the handshake, which on a busy
+/// host would otherwise never complete.
 const FIRST_SILENCE_MAX: Duration = Duration::from_secs(3);
 
 /// The kind of traffic on a connection: heartbeats and votes do not wait behind a large batch of entries.
@@ -28,7 +28,7 @@ pub(super) enum Lane {
 struct Link {
     address: String,
     client: RaftClient<Channel>,
-    /// Since when this connection owes an answer.
+    /// When the oldest unanswered call on this connection was made.
     waits_since: Option<Instant>,
     has_answered: bool,
 }
@@ -51,8 +51,8 @@ impl Links {
         Self { links: Arc::default(), pace }
     }
 
-    /// The client for a call to `member` at `address`, which is expected to be answered. Also gives how long
-    /// the connection may take for that beside the call itself.
+    /// Returns a client for a call to `member` at `address`, and the extra time to allow for connecting. The connection
+    /// counts as waiting until `note_answer`.
     pub(super) fn call(
         &self,
         (member, lane): (u64, Lane),
@@ -78,18 +78,18 @@ impl Links {
         Ok((client, FIRST_SILENCE_MAX))
     }
 
-    /// An answer has come, that long after the question.
+    /// Records a response that arrived after `took`.
     pub(super) fn note_answer(&self, member: u64, lane: Lane, took: Duration) {
         let mut links = self.lock();
         let Some(link) = links.get_mut(&(member, lane)) else { return };
         link.waits_since = None;
-        // The first call had to connect, and how long contents take says nothing of the distance.
+        // Measure latency only on established control connections; connecting and bulk data would distort it.
         if std::mem::replace(&mut link.has_answered, true) && lane == Lane::Signs {
             self.pace.answer(member, took);
         }
     }
 
-    /// Closes the connections to those who are members no longer.
+    /// Closes the connections to nodes that are no longer members.
     pub(super) fn retain<'a>(&self, members: impl Iterator<Item = (&'a u64, &'a Member)>) {
         let members: std::collections::BTreeSet<u64> = members.map(|(id, _)| *id).collect();
         self.lock().retain(|(id, _), _| members.contains(id));

@@ -1,10 +1,9 @@
-//! The Raft log and vote on disk, sealed.
+//! The encrypted Raft log and vote on disk.
 //!
-//! sled puts a page that outgrows a quarter of a segment into a file of its own which it
-//! never syncs. Records are therefore cut into chunks small enough that no page can.
+//! sled puts a page that outgrows a quarter of a segment into a separate file, which it never syncs. Records are
+//! therefore split into chunks small enough that no page can.
 //!
-//! The first chunk of an entry is written last and removed first, so that an entry that a crash
-//! cut has none.
+//! The first chunk of an entry is written last and removed first, so an entry torn by a crash lacks its first chunk.
 
 use super::seal::Seal;
 use super::types::{Entry, LogId, TypeConfig, Vote};
@@ -23,23 +22,23 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::watch;
 
-/// A sled leaf holds 17 items at most, so pages stay below 48 KiB of the 64 KiB allowed.
+/// Maximum chunk size. A sled leaf holds at most 17 items, so pages stay below 48 KiB of the 64 KiB allowed.
 const CHUNK_BYTES_MAX: usize = 2048;
-/// Neighbouring chunks: with the pages that they split or merge, half a segment at most.
+/// Changes per flush. This many adjacent chunks, with the pages they split or merge, fill at most half a segment.
 const CHANGES_A_FLUSH: usize = 16;
 const SEGMENT_BYTES: usize = 256 * 1024;
-/// Pages kept in memory; the log is read from disk only at start and for slow followers.
+/// Size of sled's page cache. The log is read from disk only at startup and for slow followers.
 const SLED_CACHE_BYTES: u64 = 4 * 1024 * 1024;
-/// Newest entries kept decoded: they are applied and sent right after they are written.
+/// Size of the cache of newest decoded entries, which are applied and sent right after being written.
 const RECENT_BYTES_MAX: usize = 1024 * 1024;
 /// Typical size of a write, without the contents of secrets and configs.
 const WRITE_BYTES: usize = 1024;
-/// Encoded entries in one message to a follower, unless a single one is larger.
+/// Maximum size of the entries in one message to a follower, unless a single entry is larger.
 const BATCH_BYTES_MAX: usize = 1024 * 1024;
-/// Entries decoded on a worker thread. More would hold up the heartbeats that are queued on it.
+/// Maximum size of entries decoded directly on an async worker thread. More would delay the heartbeats queued on it.
 const INLINE_BYTES_MAX: usize = 32 * 1024;
-/// Chunks of purged entries that go with each write, besides twice as many as it adds: a log of
-/// any length is purged without anybody waiting for it.
+/// Number of purged chunks deleted with each write, in addition to twice as many as it adds. This purges a log of any
+/// length without blocking.
 const PURGED_CHUNKS_A_WRITE: usize = 32;
 
 const ENTRIES: usize = 0;
@@ -47,7 +46,7 @@ const META: usize = 1;
 const VOTE: &[u8] = b"vote";
 const COMMITTED: &[u8] = b"committed";
 const PURGED: &[u8] = b"purged";
-/// Id of the entry that was appended last, by which a log is found that has lost its end.
+/// Key of the last appended entry's id, used to detect a log that has lost its tail.
 const LAST: &[u8] = b"last";
 
 /// Handle to the log; cheap to clone.
@@ -57,7 +56,7 @@ pub(crate) struct LogStore {
 }
 
 struct Inner {
-    /// Entries by index and chunk number, both big-endian, each a chunk of the sealed entry.
+    /// Chunks of the encrypted entries, keyed by big-endian index and chunk number.
     records: Records,
     seal: Seal,
     recent: Mutex<Recent>,
@@ -70,7 +69,7 @@ struct Recent {
 }
 
 impl LogStore {
-    /// Opens or creates the log in the folder `path`.
+    /// Opens or creates the log in the directory `path`.
     pub(crate) fn open(path: &Path, seal: Seal) -> Result<Self, OpenError> {
         let settings = Settings {
             tables: &["entries", "meta"],
@@ -86,13 +85,13 @@ impl LogStore {
         Ok(Self { inner: Arc::new(Inner { records, seal, recent: Mutex::default() }) })
     }
 
-    /// Shows every entry, with its index, that is on disk and not purged; one that cannot be read as an error.
-    /// Ends with the first error of `show`.
+    /// Calls `show` with the index of every unpurged entry on disk, and the entry or its read error. Stops at the first
+    /// error that `show` returns.
     pub(crate) async fn each<E>(
         &self,
         mut show: impl FnMut(u64, io::Result<Entry>) -> Result<(), E>,
     ) -> io::Result<Result<(), E>> {
-        // Of an entry that was purged, a part may be gone already.
+        // Skip purged entries, which may be partly deleted.
         let mut next = self.inner.get_meta::<LogId>(PURGED).await?.map_or(0, |id| id.index.saturating_add(1));
         loop {
             let records = self.inner.on_disk(next, u64::MAX, BATCH_BYTES_MAX).await?;
@@ -106,13 +105,13 @@ impl LogStore {
         }
     }
 
-    /// Shows the entries from `start` on, up to the first that is missing or cannot be read.
+    /// Calls `show` with each entry from `start` on, stopping at the first that is missing or unreadable.
     pub(crate) async fn each_from(&self, start: u64, mut show: impl FnMut(Entry)) -> io::Result<()> {
         let mut next = start;
         loop {
             let entries = match self.inner.read(next, u64::MAX, BATCH_BYTES_MAX).await {
                 Err(error) if error.kind() == io::ErrorKind::InvalidData => {
-                    // One of the batch: they are read one by one up to it.
+                    // An entry in the batch is corrupt, so read one at a time up to it.
                     match self.inner.read(next, next.saturating_add(1), BATCH_BYTES_MAX).await {
                         Err(error) if error.kind() == io::ErrorKind::InvalidData => return Ok(()),
                         one => one?,
@@ -133,7 +132,7 @@ impl LogStore {
         }
     }
 
-    /// Whether all is there that was acknowledged: a vote, and each entry up to the last.
+    /// Whether everything that was acknowledged is still there: the vote, and every entry up to the last.
     pub(crate) async fn is_whole(&self) -> io::Result<bool> {
         let purged = self.inner.get_meta::<LogId>(PURGED).await?;
         let first = self.inner.records.read(move |view| first_index(view, purged)).await?;
@@ -145,7 +144,7 @@ impl LogStore {
         Ok(has_vote && newest.is_some() && newest >= appended && newest.map(|id| id.index) >= on_disk)
     }
 
-    /// Its `changed` fails once the last handle is dropped and the files are closed.
+    /// Returns a receiver whose `changed` fails once the last handle is dropped and the files are closed.
     pub(crate) fn closed(&self) -> watch::Receiver<()> {
         self.inner.records.closed()
     }
@@ -196,7 +195,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         self.inner.records.write(move |_| Ok(vec![change])).await
     }
 
-    /// Nobody waits for the disk: losing it only means that a restart applies a little later.
+    /// Does not wait for the disk. Losing this value only delays applying entries after a restart.
     async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
         let change = self.inner.meta(COMMITTED, &committed)?;
         self.inner.records.submit(move |_| Ok(vec![change]), None).await;
@@ -215,7 +214,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         let entries: Vec<Entry> = entries.into_iter().collect();
         entries.iter().for_each(|entry| self.inner.recent().insert(entry.clone()));
         let seal = self.inner.seal.clone();
-        // Sealing a large entry takes its time, in which Raft itself must go on with its heartbeats.
+        // Encrypt inside the closure, off this task: a large entry takes long, and Raft must keep sending heartbeats.
         let plan = move |view: &View<'_>| {
             let mut changes = changes_of(&seal, &entries)?;
             let old = purged_chunks(view, &seal, 2 * changes.len() + PURGED_CHUNKS_A_WRITE)?;
@@ -241,7 +240,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         self.inner.records.write(move |view| Ok([vec![last], chunks_from(view, first)?].concat())).await
     }
 
-    /// Notes what was purged, which hides it. Its chunks go with the next writes.
+    /// Records the purge point, which hides the entries. Their chunks are deleted by later writes.
     async fn purge(&mut self, log_id: LogId) -> io::Result<()> {
         self.inner.recent().remove(0, log_id.index.saturating_add(1));
         let change = self.inner.meta(PURGED, &log_id)?;
@@ -251,7 +250,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 }
 
 impl Inner {
-    /// Entries of a range, at least one if there is one, then as many as fit into `bytes_max`.
+    /// Reads a range of entries, limited to about `bytes_max` but including at least one if any exists.
     async fn read(&self, start: u64, end: u64, bytes_max: usize) -> io::Result<Vec<Entry>> {
         if let Some(entries) = self.recent().get(start, end, bytes_max) {
             return Ok(entries);
@@ -264,7 +263,7 @@ impl Inner {
         if is_large { blocking(decode).await.map_err(io::Error::other)? } else { decode() }
     }
 
-    /// Sealed entries of a range with their index, limited as above.
+    /// Reads a range of encrypted entries with their indices, limited like `read`.
     async fn on_disk(&self, start: u64, end: u64, bytes_max: usize) -> io::Result<Vec<(u64, Vec<u8>)>> {
         let look = move |view: &View<'_>| {
             let mut records: Vec<(u64, Vec<u8>)> = Vec::new();
@@ -303,7 +302,7 @@ fn entry_of(seal: &Seal, index: u64, record: &[u8]) -> io::Result<Entry> {
     skep_proto::codec::decode(&bytes).map_err(|e| io::Error::new(io::ErrorKind::InvalidData, e))
 }
 
-/// The chunks of new entries, and the id of the last one.
+/// Builds the changes that store new entries as chunks and record the last entry's id.
 fn changes_of(seal: &Seal, entries: &[Entry]) -> io::Result<Vec<Change>> {
     let mut changes = Vec::new();
     for entry in entries {
@@ -345,7 +344,7 @@ fn last_index(view: &View<'_>) -> io::Result<Option<u64>> {
     last.map(|(key, _)| index_of(&key)).transpose()
 }
 
-/// Removes all chunks of the newest entries that lack their first one.
+/// Removes the chunks of torn entries at the end of the log, which lack their first chunk.
 fn cut_entries(view: &View<'_>) -> io::Result<Vec<Change>> {
     let mut end = chunk_key(u64::MAX, 0);
     let mut changes = Vec::new();
@@ -380,12 +379,12 @@ fn purged_chunks(view: &View<'_>, seal: &Seal, count: usize) -> io::Result<Vec<C
     old.map(|item| Ok(Change::Remove { table: ENTRIES, key: item?.0 })).collect()
 }
 
-/// About as many bytes as entries have in their encoded form.
+/// Estimates the encoded size of entries.
 pub(super) fn weight_of(entries: &[Entry]) -> usize {
     entries.iter().map(weight).sum()
 }
 
-/// About as many bytes as an entry has in its encoded form, which takes long to make.
+/// Estimates an entry's encoded size without the cost of encoding it.
 fn weight(entry: &Entry) -> usize {
     let EntryPayload::Normal(proposal) = &entry.payload else { return WRITE_BYTES };
     let contents = proposal.0.writes.iter().map(|write| match write {
@@ -403,7 +402,7 @@ impl Recent {
         if let Some((_, replaced)) = self.entries.insert(entry.log_id.index, (entry, bytes)) {
             self.bytes -= replaced;
         }
-        // The newest one is wanted by every follower, however large it is.
+        // Always keep the newest entry, however large, since every follower needs it.
         while self.bytes > RECENT_BYTES_MAX && self.entries.len() > 1 {
             let Some((_, (_, oldest))) = self.entries.pop_first() else { return };
             self.bytes -= oldest;
@@ -419,7 +418,7 @@ impl Recent {
         }
     }
 
-    /// `None` unless the whole range is here.
+    /// Returns cached entries, or `None` unless the whole range is cached.
     fn get(&self, start: u64, end: u64, bytes_max: usize) -> Option<Vec<Entry>> {
         let length = usize::try_from(end.saturating_sub(start)).ok()?;
         if start >= end || self.entries.range(start..end).count() != length {

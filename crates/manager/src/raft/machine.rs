@@ -11,7 +11,7 @@ use skep_cluster::Store;
 use std::io;
 use std::sync::Arc;
 
-/// Openraft, running our state machine.
+/// An openraft instance with skep's state machine.
 pub(crate) type RaftHandle = openraft::Raft<TypeConfig, Machine>;
 
 /// Applies entries to the store.
@@ -102,7 +102,7 @@ impl RaftStateMachine<TypeConfig> for Machine {
     }
 }
 
-/// Writes one snapshot of the store while the machine goes on.
+/// Writes a snapshot of the store while the state machine keeps running.
 pub(crate) struct Builder {
     meta: SnapshotMeta,
     store: Arc<Store>,
@@ -110,7 +110,7 @@ pub(crate) struct Builder {
 }
 
 impl Builder {
-    /// The snapshot is to be one of a later entry, with other members than there were.
+    /// Moves the snapshot to the later log id `at` and replaces its membership, for `--force-new-cluster`.
     pub(super) fn begin_anew(&mut self, at: LogId, membership: Membership) {
         self.meta = SnapshotMeta { last_log_id: Some(at), last_membership: membership };
         Arc::make_mut(&mut self.store).skip_to(at.index);

@@ -10,11 +10,11 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long a manager waits for what the leader records of the members at once.
+/// How long a follower waits for the leader to record the voters.
 const RECORD_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Brings the managers' status up to date before a decision that depends on it: the leader records it, another
-/// manager waits until the leader has recorded who votes, which follows a change of the members.
+/// Brings the managers' status up to date before a decision that depends on it. The leader records it; a follower waits
+/// until the leader has recorded the current voters.
 pub(crate) async fn refresh(replicator: &Replicator) {
     if replicator.is_leader() {
         return record(replicator, &replicator.members(), &Recurring::default()).await;
@@ -31,7 +31,7 @@ pub(crate) async fn refresh(replicator: &Replicator) {
             }
         }
     };
-    // Without a leader nobody records them, and the decision cannot be committed either.
+    // Without a leader this times out, but then the decision cannot be committed either.
     let _ = tokio::time::timeout(RECORD_TIMEOUT, recorded).await;
 }
 
@@ -43,7 +43,7 @@ fn votes_are_recorded(store: &Store, members: &Members) -> bool {
     members.voters.values().all(votes)
 }
 
-/// On the leader: writes the members' status to their nodes.
+/// Writes the members' status to their node objects. Runs on the leader.
 pub(crate) async fn record(replicator: &Replicator, members: &Members, troubles: &Recurring) {
     let reachable = replicator.reachable();
     let recorded = edit(replicator, |store, _, _| Ok(((), outdated(store, members, &reachable))));
@@ -54,7 +54,7 @@ pub(crate) async fn record(replicator: &Replicator, members: &Members, troubles:
     }
 }
 
-/// The nodes whose manager status is not what it should be, corrected.
+/// Returns the writes that correct outdated manager statuses.
 fn outdated(store: &Store, members: &Members, reachable: &BTreeSet<u64>) -> Vec<Write> {
     let status_of = |node: &Node| {
         let (id, member) = members.all().find(|(_, member)| member.node_id == node.id)?;
@@ -69,7 +69,7 @@ fn outdated(store: &Store, members: &Members, reachable: &BTreeSet<u64>) -> Vec<
     };
     let mut writes = Vec::new();
     for node in store.nodes() {
-        // One that was let in but is no member yet keeps its place; it cannot answer.
+        // A node that was admitted but is not a member yet keeps its status, as an unreachable learner.
         let comes =
             |known: &ManagerStatus| ManagerStatus { leader: false, reachable: false, learner: true, ..known.clone() };
         let waits = node.manager_status.as_ref().filter(|_| node.spec.role == Role::Manager).map(comes);

@@ -17,17 +17,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tonic::Status;
 
-/// A new member must have the whole log by then, counted from what reached it last.
+/// Timeout for a new member to catch up on the log, measured from its last progress.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(60);
-/// A member whose last answer is older is shown as unreachable.
+/// A member that has not responded for this long is shown as unreachable.
 const REACHABLE_WITHIN: Duration = Duration::from_secs(2);
-/// Leadership goes only to one that is surely there.
+/// Leadership is only transferred to a member that responded within this time.
 const HEIR_ANSWERED_WITHIN: Duration = Duration::from_millis(300);
-/// How long a change of the members may take to be committed.
+/// Timeout for committing a membership change.
 pub(super) const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long another manager may take to come forward as leader.
+/// How long to wait for another manager to become leader.
 const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long a new manager may be known to nobody who can admit it, counted from the leader's last word.
+/// Timeout of a join request, measured from the last contact with the leader.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// Body of the `Join`, `Leave` and `BeginAnew` calls.
@@ -35,17 +35,17 @@ const JOIN_TIMEOUT: Duration = Duration::from_secs(90);
 pub(crate) struct Join {
     pub(crate) raft_id: u64,
     pub(crate) member: Member,
-    /// Sent on by a follower, which is done once.
+    /// Whether a follower has forwarded the request, which happens at most once.
     pub(crate) forwarded: bool,
-    /// The member that the same node was before, and gave up.
+    /// The Raft id of the retired member that this node was before.
     #[serde(default)]
     pub(crate) replaces: Option<u64>,
-    /// Said by the call, not by its body.
+    /// Whether this is a request to leave. Set from the RPC method, not from the body.
     #[serde(skip)]
     pub(crate) leaves: bool,
 }
 
-/// Raft's answer to a membership change.
+/// Raft's response to a membership change.
 type Changed = Result<ClientWriteResponse<TypeConfig>, RaftError<TypeConfig, ClientWriteError<TypeConfig>>>;
 
 pub(crate) enum NotAdmitted {
@@ -73,12 +73,12 @@ impl Replicator {
         known.map_or(ANYBODY, |(id, _)| *id)
     }
 
-    /// Calls to the members go to where they are now.
+    /// Updates the addresses used for calls to the members.
     pub(crate) fn follow_addresses(&self, members: &Members) {
         self.network.follow(members);
     }
 
-    /// Waits until the members are not as `seen`. Fails when Raft stopped.
+    /// Waits until the membership differs from `seen`. Fails if Raft has stopped.
     pub(crate) async fn members_change(&self, seen: &Members) -> Result<(), Error> {
         let mut metrics = self.raft.server_metrics();
         loop {
@@ -90,8 +90,8 @@ impl Replicator {
         }
     }
 
-    /// On the leader: the members that answered lately, itself included. A new leader has not
-    /// heard of anybody yet and does not call them lost at once.
+    /// Returns the members that responded to this leader recently, including itself. A new leader also counts members
+    /// it has not heard from yet.
     pub(crate) fn reachable(&self) -> BTreeSet<u64> {
         let within = self.network.pace().stretch(REACHABLE_WITHIN);
         let mut reachable = self.answered_within(within);
@@ -104,7 +104,7 @@ impl Replicator {
         reachable
     }
 
-    /// On the leader: whom each member hears that does not hear this one.
+    /// Returns, for each member, the peers that it hears but that do not hear this leader.
     pub(crate) fn heard_by(&self) -> BTreeMap<u64, Vec<u64>> {
         self.network.heard_by()
     }
@@ -117,8 +117,8 @@ impl Replicator {
         lately.map(|(id, _)| *id).chain([self.raft_id()]).collect()
     }
 
-    /// Asks the manager `target` at `address`, or anybody there, to make this one a member under `own`,
-    /// in the place of what it was before.
+    /// Asks the manager `target` at `address` (any manager if `ANYBODY`) to add this one to Raft as `own`, replacing
+    /// the retired member `former`.
     pub(crate) async fn join(&self, target: u64, address: &str, own: Member, former: Option<u64>) -> Result<(), Error> {
         let mut client = self.network.client(address)?;
         let join = Join { replaces: former, ..self.own_change(own) };
@@ -131,11 +131,10 @@ impl Replicator {
         answer.map(drop).map_err(failed)
     }
 
-    /// Ceases to be a manager: hands leadership over if need be, then has the leader demote
-    /// this node and take it out of Raft.
+    /// Leaves Raft: transfers leadership if needed, then asks the leader to demote and remove this node.
     ///
     /// # Errors
-    /// There is no leader, or the others would be no majority.
+    /// There is no leader, or the other managers would have no quorum.
     pub(crate) async fn leave(&self, own: Member) -> Result<(), Error> {
         let refused = |status: Status| Error::unavailable(status.message());
         if self.is_leader() {
@@ -155,7 +154,7 @@ impl Replicator {
         Join { raft_id: self.raft_id(), member: own, forwarded: false, replaces: None, leaves: false }
     }
 
-    /// On the leader: tells all members this one's address.
+    /// Commits the leader's own new address to the membership.
     pub(crate) async fn set_own_address(&self, own: Member) -> Result<(), Error> {
         let join = Join { forwarded: true, ..self.own_change(own) };
         match self.admit(&join).await {
@@ -164,7 +163,7 @@ impl Replicator {
         }
     }
 
-    /// The voter that answers, is to stay a manager, and has most of the log.
+    /// Picks the target of a leadership transfer: the reachable voter with the longest log that is not being demoted.
     pub(crate) fn heir(&self) -> Option<u64> {
         let (reachable, store) =
             (self.answered_within(self.network.pace().stretch(HEIR_ANSWERED_WITHIN)), self.store.snapshot());
@@ -180,7 +179,7 @@ impl Replicator {
         others.filter(stays).max_by_key(matched)
     }
 
-    /// On the leader: lets another voter lead. Returns when it does.
+    /// Transfers leadership to the voter `heir`, and waits until another manager is the leader.
     pub(crate) async fn hand_over(&self, heir: u64) -> Result<(), Error> {
         if let Some((_, member)) = self.members().all().find(|(id, _)| **id == heir) {
             let heir = name_of(&self.store.snapshot(), &member.node_id);
@@ -192,7 +191,7 @@ impl Replicator {
         taken.map(drop).ok_or_else(|| Error::unavailable("nobody took leadership over"))
     }
 
-    /// Waits a moment until another manager leads.
+    /// Briefly waits until another manager is the leader, and returns it.
     async fn other_leader(&self) -> Option<Member> {
         let mut leadership = self.leadership();
         let other = async {
@@ -205,8 +204,8 @@ impl Replicator {
         tokio::time::timeout(self.network.pace().stretch(HAND_OVER_TIMEOUT), other).await.ok().flatten()
     }
 
-    /// On the leader: makes a node a voter once it has caught up, or notes its new address.
-    /// The store is asked first: a node that is not to be a manager (any more) does not get in.
+    /// Adds a node as a voter once it has caught up, or records its new address. Rejects nodes whose desired role in
+    /// the store is not manager. Runs on the leader.
     pub(crate) async fn admit(&self, join: &Join) -> Result<(), NotAdmitted> {
         self.check_leads().await?;
         let membership = self.raft.server_metrics().borrow_watched().membership_config.membership().clone();
@@ -221,7 +220,7 @@ impl Replicator {
         let is_voter = membership.voter_ids().any(|id| id == join.raft_id);
         let Member { node_id, address } = &join.member;
         if !is_voter {
-            // One that cannot be called would be a vote less.
+            // An unreachable voter would only weaken the quorum.
             self.network.dial(address).await.map_err(|error| {
                 refused(&format!(
                     "the leader {error}. Managers call each other: open that port in the firewall, or advertise \
@@ -254,7 +253,7 @@ impl Replicator {
         changed(tokio::time::timeout(CHANGE_TIMEOUT, added).await.map_err(|_| late())?)
     }
 
-    /// Waits until a learner has all that is in the log now.
+    /// Waits until a learner has all entries that are currently in the log.
     async fn wait_caught_up(&self, learner: u64) -> Result<(), NotAdmitted> {
         let goal = self.raft.metrics().borrow_watched().last_log_index;
         let progress = |m: &RaftMetrics<TypeConfig>| {
@@ -269,7 +268,7 @@ impl Replicator {
         progress(&seen).map(drop).ok_or(NotAdmitted::NotLeader(None))
     }
 
-    /// On the leader: demotes a node by its own wish and takes it out of Raft.
+    /// Demotes a node at its own request and waits until it is removed from Raft. Runs on the leader.
     pub(crate) async fn dismiss(&self, leave: &Join) -> Result<(), NotAdmitted> {
         self.check_leads().await?;
         super::manager_status::refresh(self).await;
@@ -280,13 +279,13 @@ impl Replicator {
             Ok(((), decide::update_node(store, id, node.meta.version, spec)?))
         });
         demoted.await.map_err(|error| NotAdmitted::Refused(status_of(error)))?;
-        // The leader's loop sees the demotion and takes it out.
+        // The membership loop sees the demotion and removes the member.
         let waiting = self.raft.wait(Some(CHANGE_TIMEOUT));
         let is_gone = |m: &RaftMetrics<TypeConfig>| m.membership_config.membership().get_node(&leave.raft_id).is_none();
         waiting.metrics(is_gone, "the manager is out").await.map(drop).map_err(|_| late())
     }
 
-    /// On the leader: a member is none any more.
+    /// Removes a voter or learner from Raft. Runs on the leader.
     pub(crate) async fn remove_member(&self, id: u64) -> Result<(), NotAdmitted> {
         let members = self.members();
         if members.voters.contains_key(&id) {
@@ -301,7 +300,7 @@ impl Replicator {
         Ok(())
     }
 
-    /// On the leader: ends a change of the members that a former leader left half-way.
+    /// Completes a joint-consensus membership change that a previous leader left unfinished.
     pub(crate) async fn finish_change(&self) -> Result<(), NotAdmitted> {
         let half_way = self.raft.server_metrics().borrow_watched().membership_config.get_joint_config().len() > 1;
         if half_way && self.changing.try_lock().is_ok() {
@@ -310,7 +309,7 @@ impl Replicator {
         Ok(())
     }
 
-    /// Between two leaders it waits a moment for the next one, who may be this manager.
+    /// Fails unless this manager is the leader. During an election, briefly waits for the result.
     async fn check_leads(&self) -> Result<(), NotAdmitted> {
         let mut leadership = self.leadership();
         let somebody = leadership.wait_for(|now| !matches!(now, Leadership::Nobody { .. }));
@@ -329,8 +328,8 @@ impl Replicator {
         changed(tokio::time::timeout(CHANGE_TIMEOUT, made).await.map_err(|_| late())?)
     }
 
-    /// Asks again while Raft says that there is no leader, and this manager leads: its lease ends before
-    /// distant managers have answered the next heartbeat.
+    /// Retries `change` while Raft reports no leader although this manager leads. That happens when its lease expires
+    /// before distant managers have responded to the next heartbeat.
     async fn while_leading<F: Future<Output = Changed>>(&self, change: impl Fn() -> F) -> Changed {
         loop {
             match change().await {

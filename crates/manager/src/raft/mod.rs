@@ -69,36 +69,36 @@ pub(crate) use service::RaftService;
 pub use state::RaftState;
 pub(crate) use types::{Member, Members};
 
-/// Election and heartbeat for managers in one data centre: a new leader within a second. The
-/// longest timeout is also the leader's lease, before which nobody stands for election; the
-/// wide range keeps two from standing at once. Between distant managers [`pace`] stretches them.
+/// Heartbeat and election timeouts for managers in one data centre, which give a new leader within a second. The
+/// longest timeout is also the leader's lease, during which no election starts; the wide range avoids split votes.
+/// [`pace`] scales them for distant managers.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(60);
 const ELECTION_TIMEOUT_MIN: Duration = Duration::from_millis(100);
 const ELECTION_TIMEOUT_MAX: Duration = Duration::from_millis(350);
-/// Time to send a whole snapshot.
+/// Timeout for sending a whole snapshot.
 const SNAPSHOT_TIMEOUT_MS: u64 = 60_000;
-/// Openraft purges nothing by itself: [`compact`] does, by the swarm's settings.
+/// Disables openraft's own purging; [`compact`] does it according to the swarm's settings.
 const PURGE_NOTHING: u64 = u64::MAX;
-/// Entries in one message; their bytes are limited by the log reader.
+/// Maximum number of entries per message. The log reader limits their size.
 const APPEND_ENTRIES_MAX: u64 = 300;
-/// Requests waiting inside openraft.
+/// Capacity of openraft's request queue.
 const API_QUEUE_MAX: u64 = 1024;
-/// How long a write may take.
+/// Timeout for a write.
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(20);
-/// For so long after a leader was lost, writes wait for the next one; then they are refused at
-/// once. An election takes less than a second, on a busy machine a little more.
+/// How long after losing the leader writes wait for a new one. Later writes fail immediately. An election takes under a
+/// second, or slightly more on a busy host.
 const NO_LEADER_PATIENCE: Duration = Duration::from_secs(2);
-/// A write that a leader did not take is offered again after this at the latest.
+/// Maximum delay before retrying a write that the leader did not accept.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
-/// How long the parts of a stopped Raft may hold on to the log.
+/// How long to wait for a stopped Raft's tasks to close the log.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Largest command in its encoded form.
+/// Maximum encoded size of a command.
 const COMMAND_BYTES_MAX: usize = 4 * 1024 * 1024;
-/// Clients match this text.
+/// Docker's error message for a swarm without a leader, which clients match on.
 pub(crate) const NO_LEADER: &str = "rpc error: code = Unknown desc = The swarm does not have a leader. It's possible that too \
                          few managers are online. Make sure more than half of the managers are online.";
 
-/// Why a command did not become a fact.
+/// Why a command was not committed and applied.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ProposeError {
     #[error(transparent)]
@@ -134,21 +134,20 @@ pub(crate) struct Replicator {
     contact: Contact,
     won: Won,
     leadership: watch::Sender<Leadership>,
-    /// Held while the members change: Raft takes one change at a time.
+    /// Held during a membership change, since Raft allows only one at a time.
     changing: Arc<Mutex<()>>,
     snapshot_file: SnapshotFile,
     log_closed: watch::Receiver<()>,
 }
 
 impl Replicator {
-    /// Opens the folder `dir` (made if missing) and starts Raft, as member `new_raft_id` if the
-    /// folder is new.
+    /// Opens or creates the Raft directory `dir` and starts Raft. A new directory gets the member id `new_raft_id`.
     pub(crate) async fn open(dir: &Path, vault: &Vault, new_raft_id: u64, identity: Identity) -> Result<Self, Error> {
         let failed = |e: std::io::Error| Error::internal(format!("cannot open the Raft log in {}: {e}", dir.display()));
         std::fs::DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(failed)?;
         let seal = Seal::of(vault)?;
         let mut log = former::open_log(dir, seal.clone()).map_err(failed)?;
-        // With another data key nothing here can be read, though nothing is damaged.
+        // Fail early on a wrong data key, which would otherwise look like corruption.
         log.read_vote().await.map_err(failed)?;
         let log_closed = log.closed();
         let raft_id = member_id::own_raft_id(dir, new_raft_id).map_err(failed)?;
@@ -167,13 +166,13 @@ impl Replicator {
         Ok(Self { raft, dir, store, network, contact, won, leadership, changing, snapshot_file, log_closed })
     }
 
-    /// Makes the manager of the folder `dir`, which does not run, the only member of its swarm.
+    /// Makes the stopped manager in `dir` the only member of its swarm.
     pub(crate) async fn make_anew(dir: &Path, vault: &Vault, own: Member) -> Result<(), Error> {
         let failed = |e: std::io::Error| Error::internal(format!("cannot make the swarm anew: {e}"));
         anew::make_anew(dir, Seal::of(vault)?, own).await.map_err(failed)
     }
 
-    /// Makes this the first and only member.
+    /// Initialises Raft with this manager as the only member.
     pub(crate) async fn initialize(&self, node_id: NodeId, address: String) -> Result<(), Error> {
         let recorded = self.network.epoch().set(epoch::FIRST);
         recorded.map_err(|e| Error::internal(format!("cannot record the epoch: {e}")))?;
@@ -183,12 +182,12 @@ impl Replicator {
 
     /// Returns the voters according to this manager's own log.
     pub(crate) async fn voters(&self) -> Result<Vec<u64>, Error> {
-        // Metrics have them a moment after the start.
+        // Read the state directly, since the metrics lag right after startup.
         let voters = self.raft.with_raft_state(|state| state.membership_state.effective().voter_ids().collect()).await;
         voters.map_err(|e| Error::internal(format!("Raft has stopped: {e}")))
     }
 
-    /// A single manager need not wait for anybody.
+    /// Starts an election immediately if this manager is the only voter.
     pub(crate) async fn elect_if_alone(&self) -> Result<(), Error> {
         if self.voters().await? == [self.raft_id()] && !self.raft.is_leader() {
             let result = self.raft.trigger().elect(false).await;
@@ -205,12 +204,12 @@ impl Replicator {
         self.network.node_id()
     }
 
-    /// Whether a member cannot be called since a certificate, here or there, does not hold.
+    /// Whether a member is unreachable because its certificate or this manager's is not valid.
     pub(crate) fn is_refused_by_time(&self) -> bool {
         self.network.is_refused_by_time()
     }
 
-    /// Why a member could not be called last.
+    /// Returns the error of the last failed call to a member.
     pub(crate) fn failure_of(&self, member: u64) -> Option<String> {
         self.network.failure_of(member)
     }
@@ -263,7 +262,7 @@ impl Replicator {
         })
     }
 
-    /// Offers a command to one leader after the other; its id makes a second try harmless.
+    /// Proposes a command to successive leaders until one responds. The command's id makes retries safe.
     async fn propose_until_answered(&self, command: &Arc<Command>) -> Result<Outcome, ProposeError> {
         let mut leadership = self.leadership();
         let stopped = || ProposeError::Stopped("has stopped".into());
@@ -284,7 +283,7 @@ impl Replicator {
                 outcome = outcome => if let Some(outcome) = outcome? {
                     return Ok(outcome);
                 },
-                // Who was asked leads no more and may never answer.
+                // The leader has changed, and the old one may never respond.
                 changed = leadership.changed() => {
                     changed.map_err(|_| stopped())?;
                     continue;
@@ -297,7 +296,7 @@ impl Replicator {
         }
     }
 
-    /// `None`: Raft does not take it at present.
+    /// Proposes a command to the local Raft. Returns `None` if Raft does not accept it at present.
     async fn propose_here(&self, command: &Arc<Command>) -> Result<Option<Outcome>, ProposeError> {
         match self.raft.client_write(Proposal(command.clone())).await {
             Ok(written) => Ok(Some(written.data)),
@@ -308,7 +307,7 @@ impl Replicator {
         }
     }
 
-    /// `None`: it did not take it, or did not answer.
+    /// Forwards a command to the leader. Returns `None` if the leader rejects it or does not respond.
     async fn forward(&self, leader: &Member, command: &Arc<Command>) -> Option<Outcome> {
         let client = raft_client(self.network.leader_channel(&leader.address).ok()?);
         #[cfg(skep_simulated)]
@@ -327,7 +326,7 @@ impl Replicator {
         Some(proposed.outcome)
     }
 
-    /// Index of the newest snapshot and of the last entry that is gone from the log.
+    /// Returns the index of the newest snapshot and of the last purged entry.
     #[cfg(test)]
     pub(crate) fn log_bounds(&self) -> (u64, u64) {
         use openraft::async_runtime::WatchReceiver;
@@ -337,13 +336,13 @@ impl Replicator {
         (index(&metrics.snapshot), index(&metrics.purged))
     }
 
-    /// As if no cable was plugged in: nothing reaches the other managers or comes from them.
+    /// Simulates a network partition between this manager and all others.
     #[cfg(test)]
     pub(crate) fn cut(&self, cut: bool) {
         self.network.cut(cut);
     }
 
-    /// As if the cable between this manager and another one was cut, on this side.
+    /// Simulates a one-way partition from this manager to `other`.
     #[cfg(test)]
     pub(crate) fn cut_to(&self, other: &Self) {
         self.network.cut_to(other.raft_id());
@@ -390,7 +389,7 @@ fn config() -> Config {
         cluster_name: "swarm".into(),
         heartbeat_interval: millis(HEARTBEAT_INTERVAL),
         election_timeout_min: millis(ELECTION_TIMEOUT_MIN),
-        // The lease of a leader: [`election`] ends it earlier.
+        // This is the leader's maximum lease; [`election`] ends it earlier.
         election_timeout_max: millis(ELECTION_TIMEOUT_MAX * pace::STRETCH_MAX),
         install_snapshot_timeout: SNAPSHOT_TIMEOUT_MS,
         snapshot_policy: SnapshotPolicy::Never,
@@ -398,10 +397,10 @@ fn config() -> Config {
         max_payload_entries: APPEND_ENTRIES_MAX,
         api_channel_size: Some(API_QUEUE_MAX),
         enable_pre_vote: Some(true),
-        // `election` does.
+        // Elections are started by the `election` module.
         enable_elect: false,
-        // A leader may have committed, by the others' disks, what its own had not got when it died.
-        // Leading on in its term without that it would make another entry in its place.
+        // A leader may have committed entries on the followers' disks that its own had not synced when it crashed.
+        // Resuming its term without them would write different entries at the same indices.
         enable_leader_restore: Some(false),
         ..Config::default()
     }

@@ -1,4 +1,4 @@
-//! This manager's calls to the others.
+//! The client side of the Raft RPCs to other managers.
 
 use super::addresses::Addresses;
 use super::carry;
@@ -33,16 +33,15 @@ use tonic::{Response, Status};
 /// Largest message between managers: a batch of entries, one of which may be large.
 pub(crate) const RAFT_MESSAGE_BYTES_MAX: usize = 16 * 1024 * 1024;
 
-/// How long a member may take to answer anything but a snapshot. Entries must be durable there
-/// first, and openraft's own limits, one heartbeat and the shortest election, are too short for
-/// distant managers, slow disks and busy machines.
+/// Timeout for any response except to a snapshot. Entries must be synced to disk first, and openraft's own timeouts
+/// (one heartbeat, the shortest election) are too short for distant managers, slow disks and busy hosts.
 const ANSWER_TIMEOUT: Duration = links::SILENCE_MAX;
-/// A limit to what is sent in parts, each of which has a limit of its own.
+/// Overall timeout of a chunked transfer. Each chunk has its own, shorter timeout.
 const CARRY_MAX: Duration = Duration::from_secs(24 * 3600);
-/// A member that answered within this time is there.
+/// A member that responded within this time counts as reachable.
 const ANSWERED_WITHIN: Duration = Duration::from_secs(2);
 
-/// Target of what any manager may answer, and sender where none is named.
+/// Wildcard member id: as a target, any manager may respond; as a sender, none is specified.
 pub(crate) const ANYBODY: u64 = 0;
 
 /// The header in the first chunk of a snapshot stream.
@@ -51,7 +50,7 @@ pub(crate) struct SnapshotHeader {
     pub(crate) vote: Vote,
     pub(crate) meta: SnapshotMeta,
     pub(crate) epoch: u64,
-    /// As in a `RaftMessage`.
+    /// Raft id of the intended receiver, as in a `RaftMessage`.
     #[serde(default)]
     pub(crate) target: u64,
 }
@@ -59,27 +58,27 @@ pub(crate) struct SnapshotHeader {
 /// The store digest that each member reported last.
 pub(super) type Digests = BTreeMap<u64, StoreDigest>;
 
-/// A client and the address it is for.
+/// A cached channel and its address.
 type Kept = (String, Channel);
 
-/// Makes connections to members.
+/// The Raft network layer, which holds the connections to other members and tracks their responses.
 #[derive(Clone)]
 pub(crate) struct Network {
     identity: Identity,
     /// This manager's Raft id.
     own: u64,
-    /// Connection for what is sent on to the leader, with its address.
+    /// Cached connection for requests forwarded to the leader.
     to_leader: Arc<Mutex<Option<Kept>>>,
     addresses: Arc<Mutex<Addresses>>,
     links: Links,
     pace: Pace,
-    /// Each member's last answer.
+    /// Each member's last response.
     answers: Arc<Mutex<BTreeMap<u64, Answer>>>,
-    /// When a part of something large arrived at a member last.
+    /// When each member last acknowledged a chunk of a large transfer.
     moved: Arc<Mutex<BTreeMap<u64, Instant>>>,
-    /// Why members could not be called last.
+    /// The error of the last failed call to each member.
     failures: Arc<Mutex<BTreeMap<u64, String>>>,
-    /// Members that asked for a vote, and when, while this one heard the leader.
+    /// When each member last requested a vote while this manager could hear the leader.
     cut_off: Arc<Mutex<BTreeMap<u64, Instant>>>,
     epoch: Epoch,
     /// Store digests, this manager's included.
@@ -92,7 +91,7 @@ pub(crate) struct Network {
     round_trip: Arc<Mutex<Duration>>,
 }
 
-/// When a member last answered, and whom it hears that does not hear the leader.
+/// When a member last responded, and the peers it hears that do not hear the leader.
 struct Answer {
     at: Instant,
     cut_off: Vec<u64>,
@@ -128,13 +127,13 @@ impl Network {
         self.cut.store(cut, std::sync::atomic::Ordering::Relaxed);
     }
 
-    /// As if the cable to one member was cut, on this side.
+    /// Simulates a one-way partition from this manager to `member`.
     #[cfg(test)]
     pub(crate) fn cut_to(&self, member: u64) {
         self.cut_to.lock().unwrap().insert(member);
     }
 
-    /// As if the other managers were that far away.
+    /// Simulates a round-trip time to the other managers.
     #[cfg(test)]
     pub(crate) fn set_round_trip(&self, time: Duration) {
         *self.round_trip.lock().unwrap() = time;
@@ -147,7 +146,7 @@ impl Network {
         self.passes()
     }
 
-    /// Messages pass, in both directions; tests may cut them off.
+    /// Whether messages can be sent and received. Always true except in partition tests.
     pub(crate) fn passes(&self) -> bool {
         #[cfg(test)]
         return !self.cut.load(std::sync::atomic::Ordering::Relaxed);
@@ -167,7 +166,7 @@ impl Network {
         &self.epoch
     }
 
-    /// A message to the member `target`, or an answer to anybody.
+    /// Builds a request for the member `target`, or a response if `target` is `ANYBODY`.
     pub(crate) fn message<T: Serialize>(&self, target: u64, value: &T) -> RaftMessage {
         self.message_of(target, skep_proto::codec::encode(value))
     }
@@ -194,25 +193,25 @@ impl Network {
         self.note_digest(self.own, Some(digest));
     }
 
-    /// Notes what a message said of its sender's store.
+    /// Records the store digest from a member's message.
     pub(crate) fn note_digest(&self, sender: u64, digest: Option<StoreDigest>) {
         if let Some(digest) = digest.filter(|_| sender != ANYBODY) {
             self.digests.lock().unwrap_or_else(PoisonError::into_inner).insert(sender, digest);
         }
     }
 
-    /// Whether what is for the member `target` is for this manager. Managers know each other by their
-    /// addresses, and one that has another's address by now must not vote or answer in its place.
+    /// Whether a message for the member `target` is meant for this manager. A manager that has taken over another's
+    /// address must not vote or respond in its place.
     pub(crate) fn is_for_us(&self, target: u64) -> bool {
         target == ANYBODY || target == self.own
     }
 
-    /// Calls a member where it is at present, or else where the membership says.
+    /// Returns a client that calls a member at its current address, falling back to the one in the membership.
     pub(super) fn member(&self, target: u64, member: &Member) -> MemberClient {
         MemberClient { network: self.clone(), target, address: member.address.clone() }
     }
 
-    /// Fails when there is no manager at `address`, or no way there.
+    /// Checks that a manager is reachable at `address`.
     pub(crate) async fn dial(&self, address: &str) -> Result<(), skep_identity::IdentityError> {
         self.identity.connect(address).await.map(drop)
     }
@@ -234,7 +233,7 @@ impl Network {
         self.addresses().announce(member, address);
     }
 
-    /// Follows the members to where they are, and forgets who is none.
+    /// Updates the members' addresses, and drops the state of former members.
     pub(crate) fn follow(&self, members: &Members) {
         for (id, member) in members.all() {
             self.addresses().record(*id, &member.address);
@@ -243,20 +242,20 @@ impl Network {
         self.pace.retain(|id| members.all().any(|(member, _)| *member == id));
     }
 
-    /// Members that answered a call of ours lately.
+    /// Returns the members that responded to this manager recently.
     pub(crate) fn answered_lately(&self) -> BTreeSet<u64> {
         let answers = self.answers.lock().unwrap_or_else(PoisonError::into_inner);
         let within = self.pace.stretch(ANSWERED_WITHIN);
         answers.iter().filter(|(_, answer)| answer.at.elapsed() < within).map(|(id, _)| *id).collect()
     }
 
-    /// Returns for each member the peers that it hears and that do not hear the leader, by its last answer.
+    /// Returns for each member the peers that it hears and that do not hear the leader, according to its last response.
     pub(crate) fn heard_by(&self) -> BTreeMap<u64, Vec<u64>> {
         let answers = self.answers.lock().unwrap_or_else(PoisonError::into_inner);
         answers.iter().map(|(id, answer)| (*id, answer.cut_off.clone())).collect()
     }
 
-    /// Why a member could not be called last.
+    /// Returns the error of the last failed call to a member.
     pub(crate) fn failure_of(&self, member: u64) -> Option<String> {
         self.failures.lock().unwrap_or_else(PoisonError::into_inner).get(&member).cloned()
     }
@@ -264,7 +263,7 @@ impl Network {
     pub(crate) fn is_refused_by_time(&self) -> bool {
         let answered = self.answered_lately();
         let failures = self.failures.lock().unwrap_or_else(PoisonError::into_inner);
-        // The one side names what is wrong with it, the other one the alert that it got.
+        // One side reports the certificate problem and the other the TLS alert; both mention "certificate".
         let mut present = failures.iter().filter(|(id, _)| !answered.contains(id));
         present.any(|(_, reason)| reason.to_lowercase().contains("certificate"))
     }
@@ -273,7 +272,7 @@ impl Network {
         self.moved.lock().unwrap_or_else(PoisonError::into_inner).insert(member, Instant::now());
     }
 
-    /// When a part of something large arrived at a member last.
+    /// Returns when a member last acknowledged a chunk of a large transfer.
     pub(crate) fn moved(&self, member: u64) -> Option<Instant> {
         self.moved.lock().unwrap_or_else(PoisonError::into_inner).get(&member).copied()
     }
@@ -287,7 +286,7 @@ impl Network {
         self.answers.lock().unwrap_or_else(PoisonError::into_inner).insert(member, answer);
     }
 
-    /// A member does not hear the leader that this one hears.
+    /// Records that `member` cannot hear the leader that this manager hears.
     pub(crate) fn note_cut_off(&self, member: u64) {
         self.cut_off.lock().unwrap_or_else(PoisonError::into_inner).insert(member, Instant::now());
     }
@@ -296,7 +295,7 @@ impl Network {
         self.addresses.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns the connection for what is sent on to the leader, kept while that is at `address`.
+    /// Returns the connection for forwarding to the leader, cached while the leader is at `address`.
     pub(crate) fn leader_channel(&self, address: &str) -> Result<Channel, skep_identity::IdentityError> {
         let mut kept = self.to_leader.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some((_, channel)) = kept.as_ref().filter(|(known, _)| known == address) {
@@ -307,7 +306,7 @@ impl Network {
         Ok(channel)
     }
 
-    /// Makes the next forwarded call open a new connection: the old one may be dead without anybody having noticed.
+    /// Makes the next forwarded call open a new connection, in case the old one died silently.
     pub(crate) fn drop_leader_channel(&self) {
         *self.to_leader.lock().unwrap_or_else(PoisonError::into_inner) = None;
     }
@@ -322,7 +321,7 @@ impl RaftNetworkFactory<TypeConfig> for Network {
     }
 }
 
-/// Calls one member.
+/// The Raft RPC client for one member.
 pub(crate) struct MemberClient {
     network: Network,
     target: u64,
@@ -330,7 +329,7 @@ pub(crate) struct MemberClient {
 }
 
 impl MemberClient {
-    /// Calls the member where it is at present.
+    /// Calls the member at its current address.
     async fn call<T, E, F>(
         &self,
         lane: Lane,
@@ -381,7 +380,7 @@ impl RaftNetworkV2<TypeConfig> for MemberClient {
         _option: RPCOption,
     ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
         let lane = if rpc.entries.is_empty() { Lane::Signs } else { Lane::Data };
-        // Heartbeats are not to wait for a processor that encodes a large content.
+        // Encode large entries on a blocking thread, so that heartbeats are not delayed.
         let request = if weight_of(&rpc.entries) > carry::WHOLE_BYTES_MAX {
             let body = blocking(move || skep_proto::codec::encode(&rpc)).await.map_err(unreachable)?;
             self.network.message_of(self.target, body)
@@ -441,10 +440,10 @@ impl RaftNetworkV2<TypeConfig> for MemberClient {
     }
 }
 
-/// An answer of the member `target`.
+/// Unwraps a response from the member `target`.
 ///
 /// # Errors
-/// Another one answers: its word must not count for the one that was asked.
+/// A different member responded, whose response must not count for `target`.
 pub(crate) fn answer_of(target: u64, answer: Response<RaftMessage>) -> Result<RaftMessage, Status> {
     let answer = answer.into_inner();
     if [answer.sender, target].contains(&ANYBODY) || answer.sender == target {
@@ -453,7 +452,7 @@ pub(crate) fn answer_of(target: u64, answer: Response<RaftMessage>) -> Result<Ra
     Err(Status::failed_precondition("another manager answers at its address"))
 }
 
-/// A connection that broke says why at the bottom, for example that the certificate has expired.
+/// Returns the innermost cause of a status, which says why a connection broke, such as an expired certificate.
 fn innermost(status: &Status) -> String {
     std::error::Error::source(status).map_or_else(|| status.message().to_owned(), innermost_text)
 }

@@ -1,35 +1,35 @@
-//! How fast the managers talk to each other. Raft's time limits are made for one data centre and
-//! stretched by it, so that managers on several continents keep a leader too.
+//! Adaptive Raft timeouts. The base timeouts suit one data centre and are scaled by the measured latency, so that
+//! managers on several continents also keep a leader.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Heartbeats that come this often, or answers this quick, stretch nothing. An election begins 450 ms
-/// after the last heartbeat at the earliest; so four may be missed, or one lost and sent again by TCP.
+/// Heartbeat gaps and round trips up to this long do not scale the timeouts. An election starts no earlier than 450 ms
+/// after the last heartbeat, which tolerates four missed heartbeats or one TCP retransmission.
 const EXCHANGE_MAX: Duration = Duration::from_millis(130);
-/// An exchange of more than a second is a fault, and no distance.
+/// Maximum scale factor. A round trip of more than a second is a fault, not distance.
 pub(super) const STRETCH_MAX: u32 = 10;
-/// A pause of a busy machine, or a frame that was lost, counts no more than so many usual gaps.
+/// A heartbeat gap is capped at this multiple of the mean, so that a pause or a lost packet has limited effect.
 const OUTLIER: f64 = 3.0;
-/// Older measurements are ignored.
+/// Maximum age of a measurement that is still used.
 const AGE_MAX: Duration = Duration::from_secs(10);
 
-/// Handle to what was measured; cheap to clone.
+/// Handle to the latency measurements that scale the timeouts. Cheap to clone.
 #[derive(Clone, Default)]
 pub(crate) struct Pace(Arc<Mutex<Measured>>);
 
 #[derive(Default)]
 struct Measured {
-    /// Between two heartbeats of one leader, by its term. A leader sends the next one when the last was
-    /// answered, so that the distance is in it.
+    /// The leader's term, its last heartbeat, and the smoothed gap between heartbeats. The gap includes the latency,
+    /// since a leader sends the next heartbeat only after the response to the last.
     heartbeats: Option<(u64, Instant, Option<Smoothed>)>,
     /// Round-trip time to each other member.
     round_trips: BTreeMap<u64, Smoothed>,
 }
 
-/// A mean and how far single values are from it, as TCP keeps them (RFC 6298).
+/// A smoothed mean and deviation, as in TCP's round-trip estimator (RFC 6298).
 #[derive(Debug, Clone, Copy)]
 struct Smoothed {
     mean: f64,
@@ -57,19 +57,19 @@ impl Smoothed {
 }
 
 impl Pace {
-    /// A heartbeat of the leader of `term` has come.
+    /// Records a heartbeat from the leader of `term`.
     pub(super) fn heartbeat(&self, term: u64) {
         self.lock().heartbeat(term, Instant::now());
     }
 
-    /// A call to a member took so long, without the time to connect.
+    /// Records the duration of a call to a member, excluding the time to connect.
     pub(super) fn answer(&self, member: u64, took: Duration) {
         let mut measured = self.lock();
         let known = measured.round_trips.get(&member).copied();
         measured.round_trips.insert(member, Smoothed::with(known, took, Instant::now()));
     }
 
-    /// Forgets who is no member.
+    /// Drops the measurements of former members.
     pub(super) fn retain(&self, is_member: impl Fn(u64) -> bool) {
         self.lock().round_trips.retain(|id, _| is_member(*id));
     }
@@ -79,13 +79,13 @@ impl Pace {
         stretched(limit, self.lock().exchange(Instant::now()))
     }
 
-    /// The same between this manager and one other.
+    /// Scales a timeout to the latency between this manager and one member.
     pub(super) fn stretch_to(&self, member: u64, limit: Duration) -> Duration {
         let usual = self.lock().round_trips.get(&member).and_then(|known| known.usual_max(Instant::now()));
         stretched(limit, usual.unwrap_or_default())
     }
 
-    /// Until a majority has answered a question, usually.
+    /// Returns the typical time for a quorum to respond.
     pub(super) fn round_trip(&self) -> Duration {
         self.lock().round_trip(Instant::now())
     }
@@ -103,7 +103,8 @@ impl Measured {
                 let gap_max = usual.clamp(EXCHANGE_MAX * 2, EXCHANGE_MAX * STRETCH_MAX);
                 Some(Smoothed::with(gaps, now.duration_since(last).min(gap_max), now))
             }
-            // The time without a leader is no distance; how far the last one was may be true of this one.
+            // The gap between two leaders is not latency. Keep the previous estimate, which may also fit the new
+            // leader.
             Some((_, _, gaps)) => gaps,
             None => None,
         };
@@ -118,7 +119,7 @@ impl Measured {
     fn round_trip(&self, now: Instant) -> Duration {
         let mut known: Vec<Duration> = self.round_trips.values().filter_map(|known| known.usual_max(now)).collect();
         known.sort();
-        // With this manager itself, so many others are a majority.
+        // Number of other members that form a quorum with this manager.
         let others = known.len().div_ceil(2);
         others.checked_sub(1).map_or(Duration::ZERO, |last| known[last])
     }
@@ -154,7 +155,7 @@ mod tests {
         assert!((1900..2000).contains(&far.as_millis()), "{far:?}");
         assert!(limit_after(&[250, 250, 250, 700]) > far, "what was lost once may be lost again");
         assert_eq!(limit_after(&[100_000; 50]), LIMIT * STRETCH_MAX);
-        // A machine that was busy for a moment has limits as before a second and a half later.
+        // After a brief pause, the timeouts are back to normal within a second and a half.
         let after_a_pause: Vec<u64> = std::iter::once(1000).chain([60; 25]).collect();
         assert_eq!(limit_after(&after_a_pause), LIMIT);
     }

@@ -1,20 +1,19 @@
-//! Runtime that openraft runs on: tokio, but for the time that a member has to answer.
+//! The async runtime for openraft: tokio, with longer RPC timeouts.
 
 use super::{ELECTION_TIMEOUT_MIN, HEARTBEAT_INTERVAL};
 use openraft::AsyncRuntime;
 use openraft::impls::TokioRuntime;
 use std::time::Duration;
 
-/// Longer than any call of [`super::network::MemberClient`] takes, which have limits of their own.
+/// Replacement RPC timeout, longer than any call of [`super::network::MemberClient`], which has its own timeouts.
 const CALL_MAX: Duration = Duration::from_secs(15);
 
 type Base<T> = <TokioRuntime as AsyncRuntime>::Mutex<T>;
 
-/// Lets calls to members end.
+/// A tokio runtime that lets RPCs to members run to completion.
 ///
-/// Openraft drops a heartbeat after one interval and a vote after the shortest election. Between
-/// distant managers, or on a busy machine, every answer takes longer: nobody would ever lead, though
-/// all are there.
+/// openraft cancels a heartbeat after one interval and a vote after the shortest election timeout. Between distant
+/// managers, or on a busy host, every response takes longer, so no leader would ever be elected.
 #[derive(Debug)]
 pub(crate) struct Runtime(TokioRuntime);
 

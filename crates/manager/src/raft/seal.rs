@@ -1,32 +1,32 @@
-//! Encryption at rest: whoever copies the state folder without the data key learns nothing.
+//! Encryption at rest, so that a copy of the state directory is useless without the data key.
 //!
-//! Every record is sealed on its own with a random 24-byte nonce, and bound to the place
-//! it was written to, so that records cannot be swapped.
+//! Each record is encrypted separately with a random 24-byte nonce. Its location is the associated data, so that
+//! records cannot be swapped.
 
 use skep_identity::{Vault, open_sealed, seal};
 use std::io;
 use std::sync::Arc;
 use zeroize::Zeroizing;
 
-/// Seals and opens records with this manager's data key.
+/// Encrypts and decrypts records with this manager's data key.
 #[derive(Clone)]
 pub(crate) struct Seal {
     key: Arc<Zeroizing<[u8; 32]>>,
 }
 
 impl Seal {
-    /// With the vault's data key, which is made if there is none. A damaged key file is an
-    /// error, never replaced: everything written so far would be lost.
+    /// Uses the vault's data key, creating it if there is none. A corrupt key file is an error and is never replaced,
+    /// since all existing data would be lost.
     pub(crate) fn of(vault: &Vault) -> Result<Self, skep_identity::IdentityError> {
         Ok(Self { key: Arc::new(vault.data_key_or_create()?) })
     }
 
-    /// Nonce and ciphertext of `plain`, readable only with the same `place`.
+    /// Encrypts `plain` with `place` as associated data, and returns the nonce and ciphertext.
     pub(crate) fn seal(&self, place: &[u8], plain: &[u8]) -> io::Result<Vec<u8>> {
         seal(&self.key, place, plain).map_err(io::Error::other)
     }
 
-    /// Decrypts a record that was sealed at `place`.
+    /// Decrypts a record that was encrypted with the associated data `place`.
     pub(crate) fn open(&self, place: &[u8], record: &[u8]) -> io::Result<Vec<u8>> {
         let damaged = || io::Error::new(io::ErrorKind::InvalidData, "record is damaged or of another data key");
         open_sealed(&self.key, place, record).map_err(|_| damaged())

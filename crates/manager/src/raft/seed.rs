@@ -1,4 +1,4 @@
-//! The files of a manager that begins with a store that is there already.
+//! Creates the Raft files of a manager that starts from an existing store.
 
 use super::epoch::{Epoch, FIRST};
 use super::snapshot::SnapshotFile;
@@ -14,14 +14,13 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 
 impl Replicator {
-    /// Fills the folder `dir`, which must be empty or missing, so that it can be opened as the
-    /// only member, with `store` applied.
+    /// Initialises the empty or missing directory `dir` as a single-member Raft cluster with `store` applied.
     pub(crate) fn seed(dir: &Path, vault: &Vault, raft_id: u64, own: Member, mut store: Store) -> Result<(), Error> {
         let failed =
             |e: std::io::Error| Error::internal(format!("cannot write the Raft files in {}: {e}", dir.display()));
         std::fs::DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(failed)?;
         member_id::own_raft_id(dir, raft_id).map_err(failed)?;
-        // Managers of the swarm that the store is of are not listened to.
+        // A new epoch, so that the managers of the store's original swarm are ignored.
         Epoch::open(dir).and_then(|epoch| epoch.set(rand::random::<u64>().max(FIRST + 1))).map_err(failed)?;
         let seal = Seal::of(vault)?;
         store.skip_to(index_of_new_life(store.index(), now()));
@@ -34,9 +33,9 @@ impl Replicator {
     }
 }
 
-/// Where a log goes on of which others may have seen more than is here, up to `last`. Nodes refuse
-/// what is older than what they were told, so this must be beyond all that any former life of the
-/// swarm wrote: the time in milliseconds is, for no log grows by a thousand entries a second for long.
+/// Returns the log index at which a recovered swarm continues after `last`. Nodes reject generations older than they
+/// have seen, so it must exceed every index of any earlier epoch. The Unix time in milliseconds does, since no log
+/// sustains a thousand entries per second.
 pub(super) fn index_of_new_life(last: u64, now: Timestamp) -> u64 {
     let millis = u64::try_from(now.0 / 1_000_000).unwrap_or(0);
     millis.max(last.saturating_add(1))
@@ -54,7 +53,7 @@ mod tests {
         assert!(first > 1_000_000_000);
         // The same backup again, after a minute in which much was written.
         assert!(index_of_new_life(backup, at(60)) > first + 50_000);
-        // A clock that is wrong makes it go on, not back.
+        // Even with a wrong clock, the index never decreases.
         assert_eq!(index_of_new_life(first, Timestamp(0)), first + 1);
     }
 }
