@@ -1,6 +1,5 @@
-//! A new swarm of one manager, made of a backup: same cluster, same root certificate, same
-//! services and secrets. The managers of before are gone; workers that still run find their
-//! way back if the new manager is where an old one was.
+//! Restores a backup as a new single-manager swarm with the same cluster id, root certificate, services and secrets.
+//! The previous managers are removed. Running workers reconnect if the new manager has the address of an old one.
 
 use crate::backup;
 use crate::blocking::blocking;
@@ -26,12 +25,12 @@ use skep_model::{Error, Result};
 use std::sync::Arc;
 
 impl Manager {
-    /// Makes a swarm of `backup`, with this node as its only manager. Of `init`, only what is
-    /// about this node is used.
+    /// Creates a swarm from `backup`, with this node as its only manager. Only the node's own settings in `init` are
+    /// used.
     ///
     /// # Errors
-    /// The backup cannot be opened with `secret`, this node has an identity already, or a
-    /// folder or port cannot be used.
+    /// The backup cannot be decrypted with `secret`, this node already has an identity, or the directory or port cannot
+    /// be used.
     pub fn restore(
         config: ManagerConfig,
         init: SwarmInit,
@@ -72,7 +71,7 @@ impl Manager {
                 edit(&manager.replicator, |store, now, ids| Ok(((), adopt_volumes(store, now, ids)))).await?;
                 edit(&manager.replicator, |store, now, _| Ok(((), replace_managers(store, &node, now)))).await
             };
-            // Last: a node with an identity has a swarm.
+            // Saved last, since having an identity implies having a swarm.
             match changed.await.and_then(|()| Ok(certificates.save(&stored)?)) {
                 Ok(()) => Ok(manager),
                 Err(error) => {
@@ -84,7 +83,7 @@ impl Manager {
     }
 }
 
-/// Managers of before have a Raft of their own: were one to come back, it must not be heard.
+/// Returns the writes that add this node, and remove and block the backup's managers, which have their own Raft log.
 fn replace_managers(store: &Store, own: &Node, now: skep_model::Timestamp) -> Vec<Write> {
     let is_former = |node: &Node| node.role == Role::Manager || node.spec.role == Role::Manager;
     let former: Vec<&Node> = store.nodes().map(AsRef::as_ref).filter(|node| is_former(node)).collect();

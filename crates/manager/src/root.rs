@@ -1,4 +1,4 @@
-//! A root certificate that is to be the swarm's: made here, or the user's own.
+//! A root certificate for the swarm, either generated or supplied by the user.
 
 use skep_identity::{CertificateAuthority, JoinToken, RootDigest, check_root};
 use skep_model::cluster::ExternalCa;
@@ -6,7 +6,7 @@ use skep_model::{Error, Result, Timestamp};
 
 pub(crate) enum Root {
     Here(Box<CertificateAuthority>),
-    /// External CAs have the key.
+    /// A root certificate whose key is held by external CAs.
     Outside(String),
 }
 
@@ -15,10 +15,10 @@ impl Root {
         Ok(Self::Here(Box::new(CertificateAuthority::create(now)?)))
     }
 
-    /// The user's own, with its key or `signed_outside`.
+    /// Loads a user-supplied root, which needs either its key or an external CA (`signed_outside`).
     ///
     /// # Errors
-    /// It is unusable, or nobody could sign for it.
+    /// The root is unusable, or nothing could sign for it.
     pub(crate) fn given(cert_pem: &str, key_pem: &str, signed_outside: bool, now: Timestamp) -> Result<Self> {
         if !key_pem.is_empty() {
             return Ok(Self::Here(Box::new(CertificateAuthority::adopt(cert_pem, key_pem, now)?)));
@@ -37,7 +37,7 @@ impl Root {
         }
     }
 
-    /// Empty if it is not here.
+    /// Returns the root's private key, or an empty string if external CAs hold it.
     pub(crate) fn key_pem(&self) -> &str {
         match self {
             Self::Here(authority) => authority.key_pem(),
@@ -50,12 +50,12 @@ impl Root {
     }
 }
 
-/// A key without a certificate is none of anything.
+/// Returns the error for a signing key given without its certificate.
 pub(crate) fn stray_key() -> Error {
     Error::invalid("a signing CA key was given without its certificate")
 }
 
-/// A token for the swarm of this root.
+/// Creates a new join token for this root.
 pub(crate) fn fresh_token(root_pem: &str) -> Result<String> {
     let digest = RootDigest::of_pem(root_pem)?;
     Ok(JoinToken::create(digest)?.to_text())

@@ -1,7 +1,5 @@
-//! Replaces the swarm's root certificate. From the moment it is decided, certificates are
-//! signed by the new root, and everybody is told to trust both; the leader asks nodes for a
-//! renewal, a few at a time; when all have moved, the old root goes, and with it the join
-//! tokens that name it.
+//! Root certificate rotation. Once it starts, the new root signs all certificates and nodes trust both roots. The
+//! leader asks nodes to renew, a few at a time. When all have, the old root and its join tokens are dropped.
 
 use crate::raft::{Replicator, edit};
 use crate::root::{Root, fresh_token, of_root, stray_key};
@@ -19,16 +17,16 @@ use std::time::Duration;
 use tokio::sync::broadcast::error::RecvError;
 use tokio_util::sync::CancellationToken;
 
-/// Nodes that are asked for a renewal at the same time.
+/// Maximum number of nodes asked to renew at the same time.
 const RENEWALS_AT_ONCE: usize = 30;
-/// How often the leader looks how far the nodes are, at most.
+/// Interval at which the leader checks the progress of a rotation.
 const LOOK_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Begins what a changed spec asks for: a root of the user's own, or a fresh one; `vouched` is one
-/// for which external CAs have vouched already.
+/// Starts the rotation that a changed spec requests, to a user-supplied or a new root. `vouched` is a rotation that
+/// external CAs have already cross-signed.
 ///
 /// # Errors
-/// The user's root is unusable or comes without its key.
+/// The user's root is unusable or lacks its key.
 pub(crate) fn begin(
     cluster: &mut Cluster,
     key_pem: &str,
@@ -41,7 +39,7 @@ pub(crate) fn begin(
         None => {
             let Some(wanted) = wanted(root_ca, spec, key_pem, now)? else { return Ok(()) };
             let digest = wanted.digest()?;
-            // Back to the root that is still there: nodes that moved already will move back.
+            // Rotating back to the still-trusted root: nodes that already moved will move back.
             if digest == root_ca.digest { None } else { Some(towards(root_ca, &wanted, digest, now)?) }
         }
     };
@@ -54,10 +52,10 @@ pub(crate) fn begin(
     Ok(())
 }
 
-/// The root that `spec` asks for, if that is another than the one that signs.
+/// Returns the root that `spec` requests, if it differs from the signing root.
 ///
 /// # Errors
-/// The user's root is unusable or comes without its key.
+/// The user's root is unusable or lacks its key.
 pub(crate) fn wanted(root_ca: &RootCa, spec: &ClusterSpec, key_pem: &str, now: Timestamp) -> Result<Option<Root>> {
     let is_forced = spec.ca_force_rotate != root_ca.last_forced_rotation;
     match digest_of(&spec.signing_ca_cert)? {
@@ -120,7 +118,7 @@ async fn concerns_roots(changes: &mut tokio::sync::broadcast::Receiver<Changes>)
     }
 }
 
-/// One step; answers whether there will be another.
+/// Performs one rotation step, and returns whether more steps are needed.
 async fn drive(replicator: &Replicator, troubles: &Recurring) -> bool {
     let decided = edit(replicator, |store, _, _| {
         let step = step(store)?;
@@ -137,7 +135,7 @@ async fn drive(replicator: &Replicator, troubles: &Recurring) -> bool {
 #[derive(Debug, Default, PartialEq)]
 struct Step {
     writes: Vec<Write>,
-    /// Nodes are on the way.
+    /// Whether the rotation is still waiting for nodes.
     busy: bool,
 }
 
@@ -167,7 +165,7 @@ fn is_certified_by(node: &Node, issuer: &Issuer) -> bool {
     told.cert_issuer_public_key_der == issuer.public_key_der && told.cert_issuer_subject_der == issuer.subject_der
 }
 
-/// Asks the next nodes that can answer; those that were asked and have not renewed yet count.
+/// Asks more ready nodes to renew, up to the limit. Nodes that were asked but have not renewed count towards it.
 fn ask(behind: &[&Node], signing_digest: &str) -> Vec<Write> {
     let awaited = |node: &&&Node| {
         let is_old = !node.certificate.issuer.is_empty() && node.certificate.issuer != signing_digest;
@@ -184,11 +182,12 @@ fn ask(behind: &[&Node], signing_digest: &str) -> Vec<Write> {
     asking.collect()
 }
 
-/// The new root is the only one from now on. Tokens name the root, so they are new too.
+/// Completes a rotation: the new root becomes the only one. Join tokens contain the root's digest, so they are replaced
+/// too.
 fn finish(cluster: &Cluster, rotation: &RootRotation) -> Result<Write> {
     tracing::info!("every node has a certificate of the new root: the rotation is finished");
     let mut cluster = cluster.clone();
-    // An external CA that was given without a root signs for the one that goes, and for no other.
+    // An external CA configured without a certificate signs only for the outgoing root.
     for external in cluster.spec.external_cas.iter_mut().filter(|external| external.ca_cert.trim().is_empty()) {
         external.ca_cert.clone_from(&cluster.root_ca.cert_pem);
     }

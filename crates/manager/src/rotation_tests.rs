@@ -17,7 +17,7 @@ fn cluster() -> Cluster {
     Cluster { id: "c".into(), root_ca, ..Cluster::default() }
 }
 
-/// A node that says it has a certificate of `root_pem` and trusts what the swarm says.
+/// A node that reports a certificate issued by `root_pem`, and trusts the swarm's roots.
 fn node(id: &str, root_pem: &str, root_ca: &RootCa) -> Node {
     let mut node = Node { id: id.into(), ..Node::default() };
     node.status.state = NodeState::Ready;
@@ -29,7 +29,7 @@ fn node(id: &str, root_pem: &str, root_ca: &RootCa) -> Node {
     node
 }
 
-/// Puts objects as they are, whatever was there.
+/// Stores objects unconditionally.
 fn put(store: &mut Store, objects: Vec<Object>) {
     let index = store.index() + 1;
     let writes = objects
@@ -114,7 +114,7 @@ fn a_rotation_goes_from_the_first_node_to_the_last() {
     assert!(after.worker_token.contains(digest.as_str()) && after.manager_token.contains(digest.as_str()));
     let externals = &store.cluster().unwrap().spec.external_cas;
     assert_eq!(externals[0].ca_cert, old_pem, "it is not asked to sign for the new root");
-    // Nobody is asked to renew again; that they trust both roots still is told to them in the session.
+    // No node is asked to renew again; the session still tells them to trust both roots.
     assert_eq!(step(&store).unwrap(), Step::default());
 }
 
@@ -129,7 +129,7 @@ fn the_user_may_bring_a_root_and_go_back() {
     begin(&mut cluster, own.key_pem(), None, NOW).unwrap();
     assert_eq!(cluster.root_ca.rotation.as_ref().unwrap().cert_pem, own.cert_pem());
 
-    // The same spec again, as `swarm update` sends it: nothing begins anew.
+    // The same spec again, as `swarm update` sends it, starts no new rotation.
     let before = cluster.clone();
     begin(&mut cluster, "", None, NOW).unwrap();
     assert_eq!(cluster, before);

@@ -1,4 +1,4 @@
-//! Bugs that the simulation plants, to see whether it finds them. Not in the product.
+//! Deliberate bugs that the simulation injects to check that it detects them. Not part of the product.
 
 use crate::ids::RandomIds;
 use skep_cluster::Command;
@@ -6,24 +6,24 @@ use skep_cluster::ids::IdSource;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
 
-/// A bug that shows now and then shows once in so many times.
+/// An intermittent bug triggers once in this many times.
 const STRIKES_EVERY: u32 = 200;
 
-/// None, or the number of the planted bug.
+/// The number of the injected bug, or `u8::MAX` for none.
 static PLANTED: AtomicU8 = AtomicU8::new(u8::MAX);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Sabotage {
-    /// The log says that entries are durable before they are.
+    /// The log acknowledges entries before they are durable.
     AnswerEarly,
-    /// A vote is remembered in memory only.
+    /// A vote is not persisted.
     ForgetVote,
-    /// A write that is sent on again counts as a new one.
+    /// A forwarded write gets a new id on each retry.
     ForgetIds,
-    /// A manager now and then does not apply what was committed.
+    /// A manager occasionally skips a committed entry.
     SkipEntry,
-    /// The content of a snapshot from another manager is not taken.
+    /// The content of a snapshot from another manager is ignored.
     IgnoreSnapshot,
 }
 
@@ -31,7 +31,7 @@ impl Sabotage {
     pub const ALL: [Self; 5] =
         [Self::AnswerEarly, Self::ForgetVote, Self::ForgetIds, Self::SkipEntry, Self::IgnoreSnapshot];
 
-    /// From here on this process has the bug.
+    /// Enables the bug in this process.
     pub fn plant(self) {
         PLANTED.store(self as u8, Ordering::Relaxed);
     }
@@ -40,12 +40,12 @@ impl Sabotage {
         PLANTED.load(Ordering::Relaxed) == self as u8
     }
 
-    /// It is planted, and shows this time.
+    /// Whether the bug is enabled and triggers this time.
     pub(crate) fn strikes(self) -> bool {
         self.is_planted() && rand::random_ratio(1, STRIKES_EVERY)
     }
 
-    /// The command as it is sent on: under another id if that bug is planted.
+    /// Returns the command to forward, with a new id if `ForgetIds` is enabled.
     pub(crate) fn rename(command: &Arc<Command>) -> Arc<Command> {
         if !Self::ForgetIds.is_planted() {
             return command.clone();

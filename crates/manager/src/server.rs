@@ -1,4 +1,4 @@
-//! The one listener of a manager: TLS with the node's identity, all gRPC services behind it.
+//! The manager's gRPC server, which serves all services on one TLS listener.
 
 use crate::access::AccessLayer;
 use crate::ca::CaService;
@@ -20,18 +20,18 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 use tonic::transport::Server;
 
-/// Finished handshakes that wait for the server.
+/// Maximum number of accepted connections waiting for the server.
 const ACCEPTED_QUEUE_MAX: usize = 16;
 const STREAMS_PER_CONNECTION_MAX: u32 = 64;
-/// Names and values of one request's headers together.
+/// Maximum total size of one request's headers.
 const HEADER_BYTES_MAX: u32 = 16 * 1024;
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Open calls get this long to end at shutdown.
+/// How long open calls get to finish at shutdown.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
-/// A batch of status reports.
+/// Maximum size of a dispatcher message, such as a batch of status reports.
 const DISPATCHER_MESSAGE_BYTES_MAX: usize = 4 * 1024 * 1024;
-/// A certificate request and a token, from anyone.
+/// Maximum size of a CA request, which may come from an unauthenticated caller.
 const CA_MESSAGE_BYTES_MAX: usize = 64 * 1024;
 
 /// The gRPC services of the cluster port.

@@ -1,5 +1,4 @@
-//! The replicated store as the rest of the manager sees it: snapshots that cost a
-//! reference count, a version to wait on and a stream of what changed.
+//! Shared access to the replicated store: cheap snapshots, a version to wait on, and a stream of changes.
 
 use skep_cluster::audience::{Audience, Before};
 use skep_cluster::command::{Command, Key};
@@ -7,13 +6,13 @@ use skep_cluster::store::{Applied, Rejection, Store};
 use std::sync::{Arc, PoisonError, RwLock};
 use tokio::sync::{broadcast, watch};
 
-/// Changes a slow listener may lag behind; beyond that it is told that anything may have changed.
+/// How many changes a slow subscriber may lag behind. Beyond that it must assume that anything changed.
 const CHANGES_KEPT_MAX: usize = 256;
 
 /// The changes made by applying an entry.
 #[derive(Debug, Clone)]
 pub(crate) enum Changes {
-    /// The Raft index, what changed at it, which may be nothing, and whom that concerns.
+    /// The Raft index, the keys that changed at it (possibly none), and the affected nodes.
     Keys(u64, Arc<[Key]>, Arc<Audience>),
     /// The whole store was replaced.
     All,
@@ -29,7 +28,7 @@ struct Inner {
     current: RwLock<Arc<Store>>,
     version: watch::Sender<u64>,
     changes: broadcast::Sender<Changes>,
-    /// The store at the last command that wrote nothing, until somebody takes it.
+    /// The store as of the last empty command, until it is taken.
     checkpoint: watch::Sender<Option<Arc<Store>>>,
 }
 
@@ -41,12 +40,12 @@ impl StoreHandle {
         Self { inner: Arc::new(Inner { current: RwLock::new(Arc::new(store)), version, changes, checkpoint }) }
     }
 
-    /// The store as it is now; never changes under its holder.
+    /// Returns an immutable snapshot of the current store.
     pub(crate) fn snapshot(&self) -> Arc<Store> {
         self.inner.current.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Raft index of the newest change.
+    /// Subscribes to the Raft index of the last applied entry.
     pub(crate) fn version(&self) -> watch::Receiver<u64> {
         self.inner.version.subscribe()
     }
@@ -55,12 +54,13 @@ impl StoreHandle {
         self.inner.changes.subscribe()
     }
 
-    /// Tells of each command that writes nothing: at such a one all managers compare their stores.
+    /// Subscribes to checkpoints: the empty commands at which all managers compare their stores.
     pub(crate) fn checkpoints(&self) -> watch::Receiver<Option<Arc<Store>>> {
         self.inner.checkpoint.subscribe()
     }
 
-    /// The store as it was at the last of them, once: what is held makes changes dearer.
+    /// Takes the store as of the last checkpoint. It is not kept, since holding a snapshot makes changes more
+    /// expensive.
     pub(crate) fn take_checkpoint(&self) -> Option<Arc<Store>> {
         let mut taken = None;
         self.inner.checkpoint.send_if_modified(|store| {
@@ -76,7 +76,7 @@ impl StoreHandle {
         let _ = self.version().wait_for(|version| *version >= index).await;
     }
 
-    /// Applies in place when no snapshot is held, else on a copy of what it touches.
+    /// Applies a command and notifies subscribers. Parts shared with a snapshot are copied on write.
     pub(crate) fn apply(&self, index: u64, command: &Command) -> Result<Applied, Rejection> {
         let (result, audience) = {
             let mut current = self.inner.current.write().unwrap_or_else(PoisonError::into_inner);
@@ -89,19 +89,19 @@ impl StoreHandle {
         };
         self.inner.version.send_replace(index);
         let changed = result.as_ref().map(|applied| applied.changed.as_slice()).unwrap_or_default();
-        // Without listeners there is nobody to tell.
+        // Sending fails only if there are no subscribers.
         let _ = self.inner.changes.send(Changes::Keys(index, changed.into(), Arc::new(audience)));
         result
     }
 
-    /// A snapshot from another manager, at log index `index`.
+    /// Replaces the store with a snapshot from another manager at log index `index`.
     pub(crate) fn replace(&self, store: Store, index: u64) {
         *self.inner.current.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(store);
         self.inner.version.send_replace(index);
         let _ = self.inner.changes.send(Changes::All);
     }
 
-    /// An entry without a command was applied.
+    /// Advances the version for an entry without a command.
     pub(crate) fn advance(&self, index: u64) {
         self.inner.version.send_replace(index);
     }

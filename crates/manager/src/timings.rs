@@ -3,9 +3,9 @@
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
-/// Writes to the Raft log, each until it is on the disk.
+/// Time from each Raft log write until it is synced to disk.
 pub static LOG_SYNCS: Timing = Timing::new();
-/// Rounds of the planner.
+/// Time spent in planner rounds.
 pub static PLANS: Timing = Timing::new();
 
 #[derive(Debug)]
@@ -24,7 +24,7 @@ impl Timing {
         self.sum_us.fetch_add(u64::try_from(took.as_micros()).unwrap_or(0), Relaxed);
     }
 
-    /// Returns how often it was done, and how long all of that took.
+    /// Returns the number of operations and their total duration.
     pub fn read(&self) -> (u64, Duration) {
         (self.count.load(Relaxed), Duration::from_micros(self.sum_us.load(Relaxed)))
     }

@@ -1,5 +1,5 @@
-//! Any message of a worker gets an answer or an error, never a panic, and the manager goes on. A process of its own,
-//! for it counts the process's panics.
+//! Any message from a worker gets a response or an error, never a panic, and the manager keeps running. Runs in its own
+//! process because it counts panics.
 
 #![allow(clippy::unwrap_used)]
 
@@ -94,7 +94,7 @@ async fn send(channel: &Channel, method: &'static str, body: Vec<u8>) -> Code {
     let path = http::uri::PathAndQuery::from_static(method);
     let calling = async {
         grpc.ready().await.map_err(|e| Status::unavailable(e.to_string()))?;
-        // Only the first message of an answer: a session that does open is dropped again.
+        // Read only the first response message, so that a session that does open is dropped again.
         let mut answer = grpc.server_streaming(Request::new(body), path, Raw).await?.into_inner();
         answer.message().await
     };
@@ -102,7 +102,7 @@ async fn send(channel: &Channel, method: &'static str, body: Vec<u8>) -> Code {
     answer.err().map_or(Code::Ok, |status| status.code())
 }
 
-/// A value's encoding, a part of it, or it with foreign bytes in the fields that hold other encodings.
+/// Generates encoded messages: valid, truncated, or with arbitrary bytes in the fields that hold nested encodings.
 fn messages(session_id: String) -> impl Strategy<Value = (usize, Vec<u8>)> {
     let bytes = || proptest::collection::vec(any::<u8>(), 0..200);
     let text = || "\\PC{0,60}";
@@ -170,7 +170,7 @@ async fn a_worker_may_send_what_it_likes() {
         assert!(!broken || is_decoding, "case {case}: {} answered {code:?} to {body:?}", METHODS[method]);
     }
 
-    // What is another node's: its assignments with all they hold, and its tasks.
+    // Try to access another node's assignments and tasks.
     let session_id = honest.session_id.clone();
     let stolen = hostile.client.assignments(AssignmentsRequest { session_id, ..Default::default() }).await;
     assert_eq!(stolen.err().map(|status| status.code()), Some(Code::NotFound));

@@ -1,5 +1,5 @@
-//! Hostile traffic to the cluster port leaves nothing behind: no socket, no task, no node, no memory. A process of
-//! its own, for it counts the process's resources.
+//! Hostile traffic to the cluster port leaks no socket, task, node or memory. Runs in its own process because it counts
+//! the process's resources.
 
 #![allow(clippy::unwrap_used, clippy::print_stderr)]
 
@@ -18,17 +18,17 @@ use tokio::net::TcpStream;
 use tonic::Code;
 use tonic::transport::Channel;
 
-/// Tries of each kind; `SKEP_TEST_TRIES=2000` makes more than 10,000 of all.
+/// Number of attempts of each kind; `SKEP_TEST_TRIES=2000` gives more than 10,000 in total.
 const TRIES: usize = 60;
 /// Connections that stay silent at the same time.
 const SILENT: usize = 80;
-/// Pages that the allocator may keep.
+/// Allowed memory growth, for pages that the allocator keeps.
 const GROWTH_BYTES_MAX: u64 = 24 * 1024 * 1024;
 
 struct Target {
     address: String,
     worker_token: String,
-    /// A certificate request that made a node already.
+    /// A certificate request that was already used to create a node.
     used_csr: String,
     stranger: Identity,
     expired: Identity,
@@ -50,7 +50,7 @@ impl Target {
             let subject = NodeSubject { node_id: "x".into(), role: Role::Manager, cluster_id: cluster.clone() };
             let request = CertificateRequest::create().unwrap();
             let chain_pem = foreign.sign(request.pem(), &subject, at, Duration::from_secs(3600)).unwrap();
-            // It takes us for its own swarm; we must not return the favour.
+            // The foreign node trusts our root, but we must not trust it.
             let root_pem = manager.control().cluster().unwrap().root_ca.cert_pem.clone();
             Identity::new(&StoredIdentity { root_pem, chain_pem, key_pem: request.key_pem().to_owned().into() })
                 .unwrap()
@@ -70,7 +70,7 @@ impl Target {
         assert!(ends(&mut stream).await);
         drop(TcpStream::connect(&self.address).await.unwrap());
 
-        // Somebody else's certificate, one that is over, and one of a node that was removed.
+        // A certificate of another swarm, an expired one, and one of a removed node.
         for outsider in [&self.stranger, &self.expired, &self.removed] {
             let refused = match outsider.connect(&self.address).await {
                 // The client's half of the handshake may be over before the refusal comes.

@@ -1,7 +1,7 @@
-//! Measures the cost of an endpoint change on a node that knows many endpoints: one line a size.
+//! Measures the cost of an endpoint change on a node that knows many endpoints. Prints one line per size.
 //!
-//! `cargo run --release -p skep-netd --example endpoint_table -- PROGRAM [--json] [SERVICES ...]`, as
-//! root and in namespaces of its own (`unshare --net --mount`), for it starts `PROGRAM netd` there.
+//! `cargo run --release -p skep-netd --example endpoint_table -- PROGRAM [--json] [SERVICES ...]`. Run as root and in
+//! new namespaces (`unshare --net --mount`), because it starts `PROGRAM netd` there.
 
 #![allow(clippy::unwrap_used, clippy::print_stdout, reason = "a measurement, for people")]
 #![allow(clippy::disallowed_types, clippy::disallowed_methods, reason = "it reads the clock to measure")]
@@ -27,15 +27,15 @@ use tonic::transport::{Channel, Endpoint};
 const SIZES: [u32; 2] = [100, 1_000];
 const TASKS_PER_SERVICE: u32 = 10;
 const NODES: u32 = 1_000;
-/// Each is of other services.
+/// Number of changes measured, each on different services.
 const CHANGES: u32 = 100;
-/// Tasks that move in one change, where they are many.
+/// Number of tasks that move in one bulk change.
 const AT_ONCE: u32 = 10;
 const OWN_ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 99, 255, 1);
 /// First address of tasks and of services on the overlay, 10.0.0.0/15.
 const TASKS: u32 = 0x0a00_0100;
 const SERVICES: u32 = 0x0a01_0100;
-/// Number of the last task that never moved, at most.
+/// Upper bound on the numbers of tasks that never moved.
 const FREE: u32 = 0x8000;
 const MESSAGE_BYTES_MAX: usize = 64 * 1024 * 1024;
 const START_DEADLINE: Duration = Duration::from_secs(10);
@@ -55,14 +55,14 @@ fn main() {
 struct Measured {
     services: u32,
     loaded: Duration,
-    /// Median, from the call to netd's answer, which comes when the kernel has it.
+    /// Median time from the call until netd responds, which it does once the kernel is updated.
     changed: Duration,
-    /// The same where [`AT_ONCE`] tasks move.
+    /// Median time for a change that moves [`AT_ONCE`] tasks.
     many_changed: Duration,
     table_bytes: usize,
     /// Size of one change, as sent from manager to agent and on to netd.
     change_bytes: usize,
-    /// Proportional memory of netd.
+    /// netd's proportional set size (PSS).
     pss_kib: u64,
 }
 
@@ -113,7 +113,7 @@ async fn measure(program: &Path, services: u32) -> Measured {
     Measured { services, loaded, changed, many_changed, table_bytes, change_bytes, pss_kib: netd.pss_kib() }
 }
 
-/// So many tasks move in each of [`CHANGES`]: the median time, and the bytes of the last.
+/// Applies [`CHANGES`] changes that each move `tasks` tasks. Returns the median time and the size of the last.
 async fn change(client: &mut NetdClient<Channel>, state: &mut ClusterNetState, tasks: u32) -> (Duration, usize) {
     let (mut times, mut bytes) = (Vec::new(), 0);
     for number in 0..CHANGES {
@@ -175,7 +175,7 @@ fn table(services: u32) -> ClusterNetState {
 fn move_task(next: &mut ClusterNetState, service: usize) {
     let remotes = next.remotes.values_mut().next().unwrap();
     let old = next.services[service].backends.remove(0);
-    // Above all that were given before: nobody comes back to an address here.
+    // Pick a number above all earlier ones, so that no address is reused.
     let highest = remotes.iter().filter_map(|remote| task_number(remote.addresses[0])).max().unwrap();
     let free = highest.max(FREE) + 1;
     let moved = Backend { task: TaskId(format!("moved{free:020}")), address: address(TASKS + free), ..old.clone() };
@@ -209,7 +209,7 @@ fn address(number: u32) -> IpAddr {
     Ipv4Addr::from(number).into()
 }
 
-/// A netd of its own, gone with its directory at the end.
+/// A private netd process, which is stopped and cleaned up on drop.
 struct Netd {
     process: Child,
     directory: PathBuf,
@@ -219,7 +219,7 @@ impl Netd {
     fn start(program: &Path) -> Self {
         let directory = std::env::temp_dir().join(format!("skep-endpoint-table-{}", std::process::id()));
         std::fs::create_dir_all(&directory).unwrap();
-        // As /run is on every machine.
+        // Use a tmpfs, like /run on a real host.
         let (kind, no_text) = (Some("tmpfs"), None::<&str>);
         nix::mount::mount(kind, &directory, kind, nix::mount::MsFlags::empty(), no_text).unwrap();
         let link = format!("ip link set lo up && ip address replace {OWN_ADDRESS}/16 dev lo");

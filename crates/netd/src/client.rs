@@ -1,4 +1,4 @@
-//! The daemon's side of netd's socket.
+//! The daemon's client for netd's gRPC socket.
 
 use hyper_util::rt::TokioIo;
 use skep_model::id::{ContainerId, EndpointId, NetworkId};
@@ -18,15 +18,15 @@ use tokio::time::Instant;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status};
 
-/// A call that takes longer has failed.
+/// Timeout for a single call.
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
-/// netd is started again by its supervisor; calls wait for that long.
+/// How long a call keeps retrying while netd is being restarted by its supervisor.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const RECONNECT_PAUSE: Duration = Duration::from_millis(50);
-/// The largest state that netd takes or gives.
+/// Maximum size of a message to or from netd.
 pub(crate) const MESSAGE_BYTES_MAX: usize = 64 * 1024 * 1024;
 
-/// Speaks to netd; reconnects by itself, with a deadline on every call. Cheap to clone.
+/// A client for netd that reconnects automatically and has a timeout on every call. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct NetdClient {
     inner: Arc<Inner>,
@@ -36,7 +36,7 @@ pub struct NetdClient {
 struct Inner {
     path: PathBuf,
     channel: OnceLock<Channel>,
-    /// The swarm's section as netd last took it.
+    /// The cluster state that netd last accepted, used as the base for deltas.
     cluster: Mutex<Option<ClusterNetState>>,
 }
 
@@ -106,8 +106,8 @@ impl NetdClient {
         .await
     }
 
-    /// Replaces the swarm's section; answers once the kernel has it. Only what differs from the
-    /// last one is sent and looked at, where netd has that.
+    /// Replaces the cluster state, and returns once the kernel has it. Sends only a delta if netd has the previous
+    /// state.
     pub async fn set_cluster(&self, mut state: ClusterNetState) -> Result<()> {
         state.sort();
         let known = self.known_cluster().take();
@@ -151,8 +151,8 @@ impl NetdClient {
         self.call(|mut rpc| async move { rpc.clear_cluster(Empty {}).await.map(|_| ()) }).await
     }
 
-    /// Says whether managers have been silent for a while. There may be names then that nobody told
-    /// this node, and containers are not told that they do not exist.
+    /// Sets whether the managers have been unreachable for a while. This node may then be missing names, so the
+    /// resolvers do not return NXDOMAIN for them.
     pub async fn set_silence(&self, managers_are_silent: bool) -> Result<()> {
         self.call(|mut rpc| async move { rpc.set_silence(Silence { managers_are_silent }).await.map(|_| ()) }).await
     }
@@ -163,13 +163,13 @@ impl NetdClient {
         codec::decode(&answer.into_inner().body).map_err(|error| Error::internal(error.to_string()))
     }
 
-    /// Desired against actual, a line a difference.
+    /// Compares the desired state with the kernel, and returns one line per difference.
     pub async fn verify(&self) -> Result<Vec<String>> {
         let answer = self.call(|mut rpc| async move { rpc.verify(Empty {}).await }).await?;
         Ok(answer.into_inner().lines)
     }
 
-    /// The path of a service's packets on this node; the service by its id or name.
+    /// Traces the path of a service's packets on this node. `service` is an id or name.
     pub async fn trace(&self, service: &str) -> Result<ServiceTrace> {
         let answer = self
             .call(|mut rpc| {
@@ -180,8 +180,7 @@ impl NetdClient {
         codec::decode(&answer.into_inner().body).map_err(|error| Error::internal(error.to_string()))
     }
 
-    /// Every call may be repeated: netd's operations are idempotent, so a call whose
-    /// answer was lost with the process is simply made again.
+    /// Makes a call, retrying if the connection is lost. This is safe because netd's operations are idempotent.
     async fn call<T, F>(&self, attempt: impl Fn(Rpc<Channel>) -> F) -> Result<T>
     where
         F: Future<Output = Result<T, Status>>,
@@ -209,7 +208,7 @@ impl NetdClient {
     fn channel(&self) -> Channel {
         let connect = || {
             let path = self.inner.path.clone();
-            // The address is never looked at: the connector knows the path.
+            // The URI is unused; the connector opens the socket path.
             Endpoint::from_static("http://netd").connect_with_connector_lazy(tower::service_fn(move |_| {
                 let path = path.clone();
                 async move { Ok::<_, std::io::Error>(TokioIo::new(UnixStream::connect(path).await?)) }
@@ -219,7 +218,7 @@ impl NetdClient {
     }
 }
 
-/// Whether the connection failed, as opposed to netd having answered.
+/// Whether the error is a connection failure rather than a response from netd.
 fn is_connection_loss(status: &Status) -> bool {
     use std::error::Error as _;
     status.source().is_some() && matches!(status.code(), Code::Unavailable | Code::Unknown | Code::Cancelled)
@@ -240,7 +239,7 @@ fn error_of(status: &Status) -> Error {
     Error::new(kind, status.message())
 }
 
-/// The status that [`error_of`] turns back.
+/// Converts an error to a gRPC status; the inverse of [`error_of`].
 pub(crate) fn status_of(error: &Error) -> Status {
     let code = match error.kind {
         ErrorKind::NotFound => Code::NotFound,

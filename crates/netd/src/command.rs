@@ -1,4 +1,4 @@
-//! The worker's commands.
+//! Commands for netd's worker thread.
 
 use skep_model::error::Result;
 use skep_model::id::{ContainerId, EndpointId, NetworkId};
@@ -9,7 +9,7 @@ use tokio::sync::oneshot;
 
 type Reply<T> = oneshot::Sender<Result<T>>;
 
-/// A request from the socket.
+/// A request received on netd's socket, with the channel for its reply.
 pub enum Command {
     SyncLocal(LocalNetState, Reply<()>),
     PutNetwork(DesiredNetwork, Reply<()>),
@@ -21,7 +21,7 @@ pub enum Command {
     SetCluster(ClusterNetState, Reply<()>),
     ChangeCluster(ClusterNetChange, Reply<()>),
     ClearCluster(Reply<()>),
-    /// Whether no manager has been heard of for a while.
+    /// Sets whether the managers have been unreachable for a while.
     SetSilence(bool, Reply<()>),
     Status {
         /// The caller is of a version before 0.4.
@@ -29,11 +29,11 @@ pub enum Command {
         reply: Reply<NetdStatus>,
     },
     Verify(Reply<Vec<String>>),
-    /// By a service's id or name.
+    /// Traces a service, given by id or name.
     Trace(String, Reply<ServiceTrace>),
 }
 
-/// Everything that makes the worker move, besides time.
+/// An event that wakes the worker, other than a timer.
 pub enum Input {
     Command(Box<Command>),
     KernelChanged,

@@ -34,8 +34,8 @@ pub fn confined(desired: &Desired) -> Vec<Confined<'_>> {
     confined.map(|endpoint| Confined { endpoint, bridge }).collect()
 }
 
-/// Returns the confined endpoints that get no default route. The others belong to services with a port in the
-/// routing mesh, and need the route to reply to its clients.
+/// Returns the confined endpoints that get no default route. The others belong to services with a port in the routing
+/// mesh, and need the route to reply to its clients.
 pub fn without_default_route(desired: &Desired) -> BTreeSet<EndpointId> {
     let is_published = |endpoint: &DesiredEndpoint| {
         desired.cluster.ingress.iter().any(|port| Some(&port.service) == endpoint.service.as_ref())

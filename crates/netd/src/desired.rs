@@ -1,5 +1,5 @@
-//! The desired state: two sections with one owner each, edited, checked and kept in
-//! files, so that a killed netd goes on by itself.
+//! netd's desired state: the engine's local section and the agent's cluster section. It is validated and persisted, so
+//! that netd can resume on its own after being killed.
 
 use crate::nft::expression::Family;
 use crate::plan::Changes;
@@ -19,47 +19,45 @@ use std::path::{Path, PathBuf};
 pub mod file;
 
 const INTERFACE_NAME_LENGTH_MAX: usize = 15;
-/// More than any machine runs; keeps a mad caller from filling the memory.
+/// Maximum number of endpoints. More than any host runs; keeps a faulty caller from exhausting memory.
 const ENDPOINTS_MAX: usize = 10_000;
 
-/// Everything netd was told, and the ports its resolvers took.
+/// The network state requested by the engine and the agent, plus the ports that the resolvers use.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Desired {
     pub local: LocalNetState,
-    /// Has a file of its own.
+    /// The cluster section, which is stored in a separate file.
     #[serde(skip_serializing)]
     pub cluster: ClusterNetState,
-    /// For a while now: the swarm's section may lack what is new.
+    /// Whether the managers have been unreachable for a while, so that the cluster section may be outdated.
     pub managers_are_silent: bool,
-    /// Encryption keys of the swarm's section; never on a disk. Until the daemon has said them again, a restarted
-    /// netd leaves the kernel's as they are.
+    /// Encryption keys of the cluster section, never written to disk. A restarted netd leaves the kernel's keys
+    /// untouched until the daemon sends them again.
     #[serde(skip)]
     pub keys: Option<PeerKeys>,
-    /// How many endpoints each tunnel leads to. Counted along with the changes: to look at all
-    /// endpoints at each would cost what the table is.
+    /// Number of remote endpoints behind each tunnel peer. Maintained incrementally, so that a change does not scan all
+    /// endpoints.
     #[serde(skip)]
     pub tunnels: BTreeMap<IpAddr, usize>,
-    /// Where each namespace's resolver listens: a restarted netd takes the same port,
-    /// and the rules in the namespace stay as they are.
+    /// The port of each namespace's resolver. A restarted netd reuses it, so that the namespace's rules stay valid.
     pub resolver_ports: BTreeMap<PathBuf, u16>,
-    /// Which namespace each path led to when it was connected.
+    /// The inode of the namespace that each path referred to when it was connected.
     pub namespaces: BTreeMap<PathBuf, u64>,
-    /// Sysctls of the host that we changed, each with all that changed by it.
+    /// Host sysctls that netd changed, each with all values that changed as a result.
     pub changed_sysctls: BTreeMap<String, Changes>,
-    /// Internal networks that had endpoints when the swarm's section last changed. The swarm may withdraw a network
+    /// Internal networks that had endpoints when the cluster section last changed. The swarm may withdraw a network
     /// before its tasks have stopped, and they must stay confined.
     pub internal_networks: BTreeSet<NetworkId>,
 }
 
 impl Desired {
-    /// A network of either section.
+    /// Finds a network in the local or cluster section.
     pub fn network(&self, id: &NetworkId) -> Option<&DesiredNetwork> {
         self.networks().find(|network| network.id == *id)
     }
 
-    /// Whether names are to be answered in a namespace: a resolver was asked for and
-    /// one of the networks there has names.
+    /// Whether a namespace needs a DNS resolver: one was requested, and one of its networks has DNS enabled.
     pub fn wants_resolver(&self, namespace: &Path) -> bool {
         self.local.resolvers.contains_key(namespace)
             && self.local.endpoints.iter().any(|endpoint| {
@@ -67,8 +65,8 @@ impl Desired {
             })
     }
 
-    /// Links from which the host led packets on before we had it do so everywhere; `None` where it
-    /// was a router before us or is allowed to be one, and leads on between all of its links.
+    /// Returns the interfaces that already forwarded packets before netd enabled forwarding globally. Returns `None` if
+    /// the host was already a router or is allowed to be one, and so forwards between all interfaces.
     pub fn routed_links(&self, family: Family) -> Option<BTreeSet<&str>> {
         if self.local.forwards_all {
             return None;
@@ -111,7 +109,7 @@ impl Desired {
     /// Adds or replaces a local network.
     ///
     /// # Errors
-    /// When it could not exist in a kernel or steals another's bridge.
+    /// The network is malformed, or its bridge belongs to another network.
     pub fn put_network(&mut self, network: DesiredNetwork) -> Result<()> {
         check_network(&network)?;
         if let NetworkKind::Bridge { bridge, .. } = &network.kind {
@@ -128,10 +126,10 @@ impl Desired {
         Ok(())
     }
 
-    /// Removes a local network; an unknown one is fine.
+    /// Removes a local network, if it exists.
     ///
     /// # Errors
-    /// While endpoints are on it.
+    /// The network still has endpoints.
     pub fn remove_network(&mut self, id: &NetworkId) -> Result<()> {
         if self.local.endpoints.iter().any(|endpoint| endpoint.network == *id) {
             return Err(Error::forbidden(format!("network {id} has active endpoints")));
@@ -140,11 +138,11 @@ impl Desired {
         Ok(())
     }
 
-    /// Adds a container's endpoints, replacing those with the same ids. One with the default route takes that route
-    /// and the published ports from the container's other endpoints.
+    /// Adds a container's endpoints, replacing those with the same ids. An endpoint with the default route takes over
+    /// that route and the published ports from the container's other endpoints.
     ///
     /// # Errors
-    /// When an endpoint is malformed or its network unknown; nothing was changed then.
+    /// An endpoint is malformed or its network is unknown. Nothing is changed then.
     pub fn connect(&mut self, request: &ConnectRequest) -> Result<()> {
         if self.local.endpoints.len() + request.endpoints.len() > ENDPOINTS_MAX {
             return Err(Error::unavailable(format!("more than {ENDPOINTS_MAX} endpoints on one node")));
@@ -171,8 +169,7 @@ impl Desired {
         Ok(())
     }
 
-    /// Removes the endpoints that `gone` names and returns them; a namespace that has
-    /// none left has no resolver either.
+    /// Removes and returns the endpoints for which `gone` holds. Namespaces left without endpoints lose their resolver.
     pub fn disconnect(&mut self, gone: impl Fn(&DesiredEndpoint) -> bool) -> Vec<DesiredEndpoint> {
         let (removed, kept) =
             std::mem::take(&mut self.local.endpoints).into_iter().partition(|endpoint| gone(endpoint));
@@ -189,10 +186,10 @@ impl Desired {
         self.namespaces.retain(|path, _| in_use(path));
     }
 
-    /// Replaces the swarm's section.
+    /// Replaces the cluster section.
     ///
     /// # Errors
-    /// An older generation, or a malformed network.
+    /// The generation is older than the current one, or a network is malformed.
     pub fn set_cluster(&mut self, mut state: ClusterNetState) -> Result<()> {
         let present = self.cluster.generation;
         if state.generation < present {
@@ -208,10 +205,10 @@ impl Desired {
         Ok(())
     }
 
-    /// Changes the swarm's section.
+    /// Applies a delta to the cluster section.
     ///
     /// # Errors
-    /// A change of another generation, or a malformed network.
+    /// The delta is for another generation, or a network is malformed.
     pub fn change_cluster(&mut self, change: &ClusterNetChange) -> Result<()> {
         change.frame.iter().flat_map(|frame| &frame.networks).try_for_each(check_network)?;
         let present = |cluster: &ClusterNetState| -> Vec<IpAddr> {
@@ -237,7 +234,7 @@ impl Desired {
         Ok(())
     }
 
-    /// Forgets the swarm's section.
+    /// Clears the cluster section.
     pub fn clear_cluster(&mut self) {
         self.note_internal_networks();
         self.cluster = ClusterNetState::default();
@@ -246,10 +243,10 @@ impl Desired {
         self.tunnels.clear();
     }
 
-    /// Replaces the engine's section.
+    /// Replaces the local section.
     ///
     /// # Errors
-    /// A malformed network or endpoint.
+    /// A network or endpoint is malformed.
     pub fn sync_local(&mut self, state: LocalNetState) -> Result<()> {
         state.networks.iter().try_for_each(check_network)?;
         state.endpoints.iter().try_for_each(check_endpoint)?;

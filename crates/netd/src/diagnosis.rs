@@ -1,4 +1,4 @@
-//! Conflicts between the host's own network setup and ours, for the doctor. Pure.
+//! Finds conflicts between the host's own network setup and skep's, for `skep doctor`. Does no IO.
 
 use crate::desired::Desired;
 use crate::firewall::packet::{LinkId, Packet};
@@ -12,9 +12,9 @@ use crate::wanted::{self, Circumstances};
 use skep_model::netstate::{GATEWAY_NETWORK, HostFinding, NetworkKind, Severity};
 use std::collections::BTreeSet;
 
-/// Nodes, and published ports, whose packets are evaluated against the host's rules.
+/// Maximum number of nodes, and of published ports, whose packets are evaluated against the host's rules.
 const PROBES_MAX: usize = 32;
-/// Pairs of links that one finding names.
+/// Maximum number of interface pairs listed in one finding.
 const PAIRS_MAX: usize = 8;
 
 pub(crate) fn findings(
@@ -27,7 +27,7 @@ pub(crate) fn findings(
     found.extend(closed_tunnel_port(desired, circumstances, host, ruleset));
     let mut families =
         [Family::V4, Family::V6].into_iter().filter(|family| *family == Family::V4 || circumstances.has_ipv6);
-    // A rule that drops both families is named once.
+    // A rule that drops both families is reported once.
     found.extend(families.find_map(|family| broken_mesh(desired, family, host, ruleset)));
     found.extend(taken_vnis(desired, circumstances));
     found.extend(blocked_links(desired, host));
@@ -77,7 +77,8 @@ fn closed_tunnel_port(
     })
 }
 
-/// Evaluates a client's packet that another node passes on, and the reply that comes back from another node.
+/// Checks whether the host's rules drop routing mesh traffic: a client's packet relayed by another node, or the reply
+/// from another node.
 fn broken_mesh(desired: &Desired, family: Family, host: &SeenPlace, ruleset: &Ruleset) -> Option<HostFinding> {
     let mesh = Mesh::of(desired)?;
     let request = Packet {
@@ -143,7 +144,7 @@ fn taken_vnis(desired: &Desired, circumstances: &Circumstances<'_>) -> Vec<HostF
     conflicts.collect()
 }
 
-/// Names the links between which the guard against becoming a router drops packets.
+/// Reports the interfaces between which skep drops packets to keep the host from becoming a router.
 fn blocked_links(desired: &Desired, host: &SeenPlace) -> Option<HostFinding> {
     let is_ours = |name: &str| {
         let is_it = |kind: &NetworkKind| matches!(kind, NetworkKind::Bridge { bridge, .. } if bridge == name);

@@ -1,5 +1,5 @@
-//! The pure difference between wanted and seen, as operations in an order in which
-//! they can succeed: removals, namespaces, links, addresses, sysctls, routes, rules.
+//! Computes the difference between the desired and observed kernel state, as operations in dependency order: removals,
+//! namespaces, links, addresses, sysctls, routes, rules. Does no IO.
 
 use crate::encryption;
 use crate::ingress_port::is_mesh;
@@ -14,7 +14,7 @@ use skep_model::id::NetworkId;
 use std::collections::BTreeSet;
 use std::fmt;
 
-/// One change of the kernel.
+/// One operation on the kernel's network state.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Op {
     CreateNamespace(NetworkId),
@@ -77,7 +77,7 @@ pub enum Op {
         place: PlaceId,
         route: TableRoute,
     },
-    /// It goes with its link.
+    /// Adds the route to ::1 on a link. The route is removed along with the link.
     SetLoopbackRoute {
         place: PlaceId,
         link: String,
@@ -91,12 +91,12 @@ pub enum Op {
         place: PlaceId,
         changes: Vec<ipvs::Change>,
     },
-    /// On the host.
+    /// Changes the host's IPsec state.
     Encrypt(Vec<encryption::Change>),
 }
 
 impl Op {
-    /// The namespace that changes.
+    /// Returns the network namespace that the operation changes.
     pub fn place(&self) -> Option<&PlaceId> {
         match self {
             Self::CreateNamespace(_) | Self::RemoveNamespace(_) => None,
@@ -164,8 +164,8 @@ impl fmt::Display for Op {
     }
 }
 
-/// Returns the ops that turn `seen` into `wanted`; empty when the kernel is as wanted. Container namespaces that
-/// are gone are left alone: their links died with them.
+/// Returns the operations that turn `seen` into `wanted`. Container namespaces that no longer exist are skipped, since
+/// their links are gone too.
 pub fn difference(wanted: &Wanted, seen: &Seen) -> Vec<Op> {
     let mut ops = Vec::new();
     removals(wanted, seen, &mut ops);
@@ -190,8 +190,8 @@ pub fn change(before: &Wanted, after: &Wanted) -> Vec<Op> {
     difference(after, &Seen { places: places.collect(), unreadable: Vec::new() })
 }
 
-/// Returns the ops that connect containers: their ports where the containers lack the interface, and everything
-/// inside the containers. The places of the ports were not looked at.
+/// Returns the operations that connect containers: veth ports for missing interfaces, and everything inside the
+/// containers. The namespaces on the ports' side need not have been observed.
 pub fn connection(wanted: &Wanted, seen: &Seen) -> Vec<Op> {
     let mut ops = Vec::new();
     for (place, want) in &wanted.places {
@@ -239,11 +239,11 @@ fn removals(wanted: &Wanted, seen: &Seen, ops: &mut Vec<Op>) {
 }
 
 fn stale_routing(place: &PlaceId, want: &WantedPlace, have: &SeenPlace, ops: &mut Vec<Op>) {
-    // The kernel tells rules apart by what they say, so a stale one goes before a new one comes.
+    // The kernel identifies rules by their content, so remove a stale one before adding a new one.
     for rule in have.policy_rules.difference(&want.policy_rules) {
         ops.push(Op::RemovePolicyRule { place: place.clone(), rule: rule.clone() });
     }
-    // A route goes with its link, and setting another in its table replaces it.
+    // A route is removed along with its link, and replaced by another in the same table.
     let is_replaced = |route: &TableRoute| {
         let same =
             |other: &&TableRoute| other.table == route.table && other.gateway.is_ipv4() == route.gateway.is_ipv4();
@@ -254,8 +254,7 @@ fn stale_routing(place: &PlaceId, want: &WantedPlace, have: &SeenPlace, ops: &mu
     }
 }
 
-/// A link that netd made and that nobody wants: marked as ours, or anything that is
-/// plugged into an overlay's bridge.
+/// Whether a link is no longer wanted and is netd's to delete: marked as ours, or attached to an overlay's bridge.
 fn is_leftover(place: &PlaceId, name: &str, link: &SeenLink, want: &WantedPlace) -> bool {
     if want.links.contains_key(name) {
         return false;
@@ -263,8 +262,8 @@ fn is_leftover(place: &PlaceId, name: &str, link: &SeenLink, want: &WantedPlace)
     link.is_ours() || (matches!(place, PlaceId::Overlay(_)) && !link.bridge.is_empty())
 }
 
-/// Ports whose other end is not the wanted interface of the container any more, and
-/// tunnels that lead elsewhere.
+/// Lists the links that must be recreated: veth ports whose peer interface is missing from the container, and tunnels
+/// with wrong settings.
 fn broken_links(want: &WantedPlace, have: &SeenPlace, seen: &Seen) -> Vec<String> {
     let is_broken = |name: &String, link: &Link| {
         let Some(present) = have.links.get(name) else { return false };
@@ -286,7 +285,7 @@ fn broken_links(want: &WantedPlace, have: &SeenPlace, seen: &Seen) -> Vec<String
 
 fn place_difference(place: &PlaceId, want: &WantedPlace, have: &SeenPlace, seen: &Seen, ops: &mut Vec<Op>) {
     let broken = broken_links(want, have, seen);
-    // A new port may send at once.
+    // Apply the bridge rules first, since a new port may send immediately.
     let changes = table::difference(want.guard.as_ref(), have.guard.as_ref());
     if !changes.is_empty() {
         ops.push(Op::Rules { place: place.clone(), family: TableFamily::Bridge, changes });
@@ -297,7 +296,7 @@ fn place_difference(place: &PlaceId, want: &WantedPlace, have: &SeenPlace, seen:
     for (key, value) in want.sysctls.iter().filter(|(key, value)| have.sysctls.get(*key) != Some(value)) {
         ops.push(Op::SetSysctl { place: place.clone(), key: key.clone(), value: value.clone(), optional: false });
     }
-    // `net/ipv6/conf/LINK/KEY` comes with its link.
+    // `net/ipv6/conf/LINK/KEY` exists only once its link does.
     let link_is_new = |key: &str| key.split('/').nth(3).is_some_and(|link| !have.links.contains_key(link));
     let is_due = |key: &String, value: &String| {
         let may_come = is_new || link_is_new(key);
@@ -323,7 +322,7 @@ fn place_difference(place: &PlaceId, want: &WantedPlace, have: &SeenPlace, seen:
         ops.push(Op::AddPolicyRule { place: place.clone(), rule: rule.clone() });
     }
     encrypt(want, have, ops);
-    // Marked packets must find their service: it comes before the marking and goes after it.
+    // Marked packets must find their IPVS service, so add services before the marking rules and delete them after.
     balance(place, want, have, ops, |change| !matches!(change, ipvs::Change::DeleteService(_)));
     let changes = table::difference(want.table.as_ref(), have.table.as_ref());
     if !changes.is_empty() {
@@ -346,7 +345,8 @@ pub fn balancing(place: &PlaceId, want: &WantedPlace, have: &SeenPlace) -> Vec<O
     ops
 }
 
-/// On the host others may balance as well, so that only services of ours are taken away.
+/// Adds the IPVS changes selected by `take`. On the host, only skep's own services are removed, since other software
+/// may use IPVS too.
 fn balance(
     place: &PlaceId,
     want: &WantedPlace,
@@ -364,11 +364,12 @@ fn balance(
     }
 }
 
-/// On a tunnel every fixed entry is ours; a new link has none.
+/// Adds the operations for static forwarding entries. All static entries on a tunnel are netd's, and a new link has
+/// none.
 fn forwarding(place: &PlaceId, want: &WantedPlace, have: &SeenPlace, broken: &[String], ops: &mut Vec<Op>) {
     let is_tunnel = |name: &str| want.links.get(name).is_some_and(|link| matches!(link.kind, LinkKind::Vxlan(_)));
     let is_new = |entry: &Forwarding| broken.iter().any(|name| name == entry.link());
-    // An entry that takes another's place replaces it without a gap.
+    // An entry with the same key replaces the old one without a gap.
     let places: BTreeSet<_> = want.forwarding.iter().map(Forwarding::place).collect();
     let stale = have.forwarding.difference(&want.forwarding).filter(|entry| !places.contains(&entry.place()));
     for entry in stale.filter(|entry| is_tunnel(entry.link()) && !is_new(entry)) {
@@ -380,7 +381,7 @@ fn forwarding(place: &PlaceId, want: &WantedPlace, have: &SeenPlace, broken: &[S
 }
 
 fn addresses(place: &PlaceId, want: &WantedPlace, have: &SeenPlace, broken: &[String], ops: &mut Vec<Op>) {
-    // Of a bridge or tunnel that we made every address is ours; elsewhere others may add some.
+    // All addresses on a bridge or tunnel that netd created are netd's. Other links may have foreign addresses.
     let is_ours = |link: &String| {
         want.links.get(link).is_some_and(|wanted| matches!(wanted.kind, LinkKind::Bridge { .. } | LinkKind::Vxlan(_)))
             && have.links.get(link).is_some_and(SeenLink::is_ours)
@@ -388,7 +389,7 @@ fn addresses(place: &PlaceId, want: &WantedPlace, have: &SeenPlace, broken: &[St
     let extra = have.addresses.difference(&want.addresses).filter(|(link, _)| is_ours(link) && !broken.contains(link));
     let mut disturbed = BTreeSet::new();
     for (link, address) in extra {
-        // The first address of a subnet takes the others with it.
+        // Removing a subnet's primary address also removes its secondary ones.
         if address.prefix_len() < address.max_prefix_len() {
             disturbed.insert(link);
         }
@@ -403,7 +404,7 @@ fn addresses(place: &PlaceId, want: &WantedPlace, have: &SeenPlace, broken: &[St
 }
 
 fn links(place: &PlaceId, want: &WantedPlace, have: &SeenPlace, seen: &Seen, broken: &[String], ops: &mut Vec<Op>) {
-    // Bridges come before what is plugged into them.
+    // Bridges must exist before the links attached to them.
     let rank = |link: &Link| u8::from(!matches!(link.kind, LinkKind::Bridge { .. }));
     let mut ordered: Vec<_> = want.links.iter().collect();
     ordered.sort_by_key(|(_, link)| rank(link));
@@ -413,7 +414,7 @@ fn links(place: &PlaceId, want: &WantedPlace, have: &SeenPlace, seen: &Seen, bro
             (LinkKind::Port(port), None) if !seen.places.contains_key(&PlaceId::Container(port.namespace.clone())) => {
                 continue;
             }
-            // A leg comes with its port, but down; loopback cannot be made.
+            // A container interface is created with its veth port, but is down. Loopback cannot be created.
             (LinkKind::Leg { .. }, None) => {
                 Op::UpdateLink { place: place.clone(), name: name.clone(), link: link.clone() }
             }
@@ -434,7 +435,7 @@ fn is_as_wanted(link: &Link, present: &SeenLink) -> bool {
     let mac_fits = match link.kind {
         LinkKind::Leg { mac } => present.mac == mac,
         LinkKind::Direct { mode, mac, .. } => !mode.has_own_mac() || present.mac == mac,
-        // Of one that existed before us the address is not ours to choose.
+        // The MAC address of a pre-existing bridge is not ours to change.
         LinkKind::Bridge { mac } => present.mac == mac || !present.is_ours(),
         _ => true,
     };
@@ -444,7 +445,7 @@ fn is_as_wanted(link: &Link, present: &SeenLink) -> bool {
             && present.isolated == port.isolated
             && present.learning == port.learning
     });
-    // A bridge that existed before us is used, never marked as ours.
+    // A pre-existing bridge is used but never marked as ours.
     let alias_fits = matches!(link.kind, LinkKind::Bridge { .. }) || present.alias == link.alias;
     let mtu_fits = link.mtu == 0 || present.mtu == link.mtu;
     present.up && mac_fits && port_fits && alias_fits && mtu_fits

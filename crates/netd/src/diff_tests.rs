@@ -41,7 +41,7 @@ fn seen_link(kind: &str, alias: &str, bridge: &str) -> SeenLink {
     }
 }
 
-/// The kernel when everything is as wanted.
+/// The observed state that matches `wanted`.
 fn seen() -> Seen {
     let mut seen = Seen::default();
     let host = seen.places.entry(PlaceId::Host).or_default();

@@ -1,9 +1,9 @@
-//! Encrypted overlays: IPsec in transport mode between the nodes' ends of the tunnels.
+//! Encrypted overlays: IPsec in transport mode between the nodes' tunnel endpoints.
 //!
-//! The host's rules mark what leaves by the tunnel of an encrypted network. A policy for each
-//! peer has what is so marked encrypted, and one for all others has it dropped, so that it never
-//! leaves in clear; what comes in clear is dropped too. Each direction of each pair of nodes has a
-//! key of its own, made of the swarm's: no two senders ever use one key.
+//! The host's rules mark outgoing tunnel packets of encrypted networks. One XFRM policy per peer encrypts marked
+//! packets, and a catch-all policy drops the rest, so that they never leave unencrypted. Unencrypted incoming packets
+//! are dropped too. Each direction between two nodes has its own key, derived from the swarm's, so that no two senders
+//! share a key.
 
 use ring::hmac;
 use skep_model::cluster::SecretBytes;
@@ -15,35 +15,35 @@ use std::net::IpAddr;
 /// The mark of packets that must leave encrypted.
 pub const MARK: u32 = 0x5ce4_0000;
 
-/// AES-128 and the salt that RFC 4106 wants.
+/// Key length: an AES-128 key plus the salt required by RFC 4106.
 const KEY_BYTES: usize = 20;
-/// Lower ones are reserved.
+/// Lowest usable SPI; lower values are reserved.
 const SPI_MIN: u32 = 256;
 /// Bytes that ESP adds to a packet: header 8, initialisation vector 8, trailer 2, check value 16.
 const OVERHEAD: u32 = 34;
-/// Packets are padded to whole ones of these.
+/// ESP pads packets to a multiple of this size.
 const BLOCK_BYTES: u32 = 4;
 
-/// The largest packet inside of a tunnel whose clear ones may be of `mtu`.
+/// Returns the MTU of an encrypted tunnel whose unencrypted MTU would be `mtu`.
 pub fn inner_mtu(mtu: u32) -> u32 {
     mtu.saturating_sub(OVERHEAD) / BLOCK_BYTES * BLOCK_BYTES
 }
 
-/// One direction between two nodes under one of the swarm's keys.
+/// An IPsec security association: one direction between two nodes, under one of the swarm's keys.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Association {
     pub source: IpAddr,
     pub destination: IpAddr,
-    /// By which the receiver finds it.
+    /// The security parameter index, by which the receiver finds the association.
     pub spi: u32,
 }
 
 /// An XFRM policy for marked packets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Policy {
-    /// Tunnel packets to a peer leave by this association.
+    /// Encrypts tunnel packets to a peer with this association.
     Encrypt { by: Association, port: u16 },
-    /// All others do not leave.
+    /// Drops all other marked packets.
     Drop { ipv6: bool },
 }
 
@@ -68,23 +68,24 @@ pub struct Encryption {
 pub enum Wish {
     #[default]
     Nothing,
-    /// The keys are not known yet, or again: what there is goes on, and nothing leaves in clear.
+    /// The keys are not known, e.g. after a restart. Keep the existing state, and only ensure that nothing leaves
+    /// unencrypted.
     AsItIs,
     This(Encryption),
 }
 
-/// Our associations and policies in the kernel.
+/// skep's IPsec associations and policies as observed in the kernel.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct SeenEncryption {
     pub associations: BTreeSet<Association>,
     pub policies: BTreeSet<Policy>,
 }
 
-/// One step; keys are never shown.
+/// One change to the IPsec state. Keys are never displayed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Change {
     AddAssociation(Association, SecretBytes),
-    /// Also replaces the one in its place.
+    /// Adds a policy, replacing any with the same selector.
     SetPolicy(Policy),
     RemovePolicy(Policy),
     RemoveAssociation(Association),
@@ -104,11 +105,11 @@ impl fmt::Display for Change {
     }
 }
 
-/// With each peer of `keys`. All keys are accepted, since nodes learn of a new one at different times;
-/// packets leave by the last but one, which everybody has.
+/// Builds the IPsec state for all peers in `keys`. All keys are accepted, since nodes learn of a new one at different
+/// times; packets are sent with the second-newest, which every node has.
 ///
-/// `own` is the address that others know this node by, and `local` the one that its packets have here:
-/// between the two may be a translation.
+/// `own` is the address that other nodes know this node by, and `local` is the source address of its packets. They
+/// differ behind NAT.
 pub fn between(own: IpAddr, local: IpAddr, port: u16, keys: &PeerKeys) -> Encryption {
     let mut encryption = Encryption { policies: drops(), ..Encryption::default() };
     for (peer, keys) in keys.iter().filter(|(peer, _)| peer.is_ipv4() == own.is_ipv4()) {
@@ -126,7 +127,7 @@ pub fn between(own: IpAddr, local: IpAddr, port: u16, keys: &PeerKeys) -> Encryp
     encryption
 }
 
-/// For all peers without a key.
+/// Returns the policies that drop marked packets to peers without a key.
 pub fn drops() -> BTreeSet<Policy> {
     [false, true].map(|ipv6| Policy::Drop { ipv6 }).into()
 }
@@ -139,7 +140,8 @@ fn derive(key: &SecretBytes, source: IpAddr, destination: IpAddr) -> (Associatio
     (Association { source, destination, spi }, SecretBytes(key.to_vec()))
 }
 
-/// In an order in which nothing leaves in clear or by an association that is not there.
+/// Returns the changes from `have` to `want`, ordered so that no packet leaves unencrypted or needs a missing
+/// association.
 pub fn difference(want: &Wish, have: &SeenEncryption) -> Vec<Change> {
     let nothing = Encryption::default();
     let want = match want {

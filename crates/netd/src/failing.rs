@@ -1,4 +1,4 @@
-//! Current failures, for `status` and for the retry.
+//! Current reconciliation failures, used for `status` and to schedule retries.
 
 use crate::ports::HostPort;
 use std::collections::BTreeMap;
@@ -6,20 +6,20 @@ use std::collections::BTreeMap;
 /// Failures by their source.
 #[derive(Debug, Default)]
 pub(crate) struct Failing {
-    /// The difference that is still there, and the reason.
+    /// Failed operations, each with its error.
     pub(crate) ops: BTreeMap<String, String>,
     pub(crate) ports: BTreeMap<HostPort, String>,
     pub(crate) resolvers: Vec<String>,
     pub(crate) impossible: Vec<String>,
     pub(crate) unreadable: Vec<String>,
-    /// Packet filters of the host that refuse what is ours, and what its owner can do.
+    /// Host packet filters that block skep's traffic, with advice for the administrator.
     pub(crate) filters: Vec<String>,
-    /// The reason why the last convergence left the kernel alone.
+    /// Why the last reconciliation left the kernel untouched.
     pub(crate) hold: Option<&'static str>,
 }
 
 impl Failing {
-    /// For `status`.
+    /// Returns one line per failure, for `status`.
     pub(crate) fn lines(&self) -> Vec<String> {
         let ops = self.ops.iter().map(|(op, reason)| format!("{op}: {reason}"));
         ops.chain(self.ports.values().cloned())
@@ -31,7 +31,7 @@ impl Failing {
             .collect()
     }
 
-    /// Whether nothing is worth a retry soon.
+    /// Whether there is no failure that warrants an early retry.
     pub(crate) fn is_empty(&self) -> bool {
         self.ops.is_empty() && self.ports.is_empty() && self.resolvers.is_empty() && self.hold.is_none()
     }

@@ -1,7 +1,6 @@
-//! The host's own packet filters. What one of them drops no rule in a table of ours can accept: rules
-//! for our packets must stand where the drop is. They are few, in chains of their own that the host's
-//! chains jump to, and everything else there stays as it is. Whether a packet may pass is still decided
-//! in our own table, which it passes as well.
+//! Integration with the host's own packet filters. A packet that one of them drops cannot be accepted by skep's table,
+//! so accept rules must be added to that filter's table. They are few, in separate chains that the host's chains jump
+//! to, and everything else stays untouched. skep's own table still decides whether a packet may pass.
 
 mod extensions;
 pub mod packet;
@@ -19,36 +18,37 @@ use skep_model::netstate::{DesiredNetwork, NetworkKind};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-/// Where operators put rules for containers' packets: what Docker calls before its own.
+/// The chain for operators' rules on container traffic, which Docker evaluates before its own.
 const USER_RULES: &str = "DOCKER-USER";
-/// The gates' rules use only names that iptables accepts, so that its listings go on working.
+/// skep's chains for the forward and input hooks. Their rules use only names that iptables accepts, so that its
+/// listings keep working.
 const GATES: [Gate; 2] = [
     Gate { hook: HOOK_FORWARD, user: "SKEP-USER", accept: "SKEP-FORWARD" },
     Gate { hook: HOOK_INPUT, user: "SKEP-INPUT-USER", accept: "SKEP-INPUT" },
 ];
-/// The kernel allows no deeper jumps.
+/// The kernel's maximum jump depth.
 const JUMPS_MAX: usize = 16;
 
 /// Our chains for one hook.
 struct Gate {
     hook: u32,
-    /// Leads packets of ours to [`USER_RULES`].
+    /// Name of the chain that sends skep's packets to [`USER_RULES`].
     user: &'static str,
     accept: &'static str,
 }
 
-/// Packets that are ours to judge.
+/// The traffic that the host's filters must let through to skep's own rules.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Passage {
     /// Links from and to which forwarded packets must pass.
     pub links: BTreeSet<String>,
-    /// Incoming packets with a mark of the mesh's ports must pass, for IPVS.
+    /// Whether incoming packets with a routing mesh mark must pass, for IPVS.
     pub marked: bool,
 }
 
 impl Passage {
-    /// Returns the passage that the networks need; `None` without any, and where the host's filters are left to its
-    /// owner.
+    /// Returns the traffic that the networks need to pass. `None` if there are no such networks, or if the host's
+    /// filters are left to the administrator.
     pub fn of(desired: &Desired, balances_mesh: bool) -> Option<Self> {
         let link = |network: &DesiredNetwork| match &network.kind {
             NetworkKind::Bridge { bridge, .. } => Some(bridge.clone()),
@@ -61,10 +61,10 @@ impl Passage {
     }
 }
 
-/// Names a table of somebody else's.
+/// Identifies an nftables table that is not skep's.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct TableId {
-    /// `NFPROTO_*`
+    /// The table's family, as an `NFPROTO_*` value.
     pub family: u8,
     pub name: String,
 }
@@ -81,13 +81,13 @@ impl fmt::Display for TableId {
     }
 }
 
-/// A chain as the kernel has it.
+/// An nftables chain as observed in the kernel.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct SeenChain {
     pub hook: Option<Hook>,
     /// The chain's policy is `drop`.
     pub drops: bool,
-    /// With the kernel's handles.
+    /// The chain's rules with their kernel handles.
     pub rules: Vec<(u64, Rule)>,
 }
 
@@ -106,7 +106,7 @@ pub enum Change {
         chain: String,
         handle: u64,
     },
-    /// Before the rule with that handle, or behind all.
+    /// Inserts a rule before the one with handle `before`, or at the end.
     InsertRule {
         chain: String,
         before: Option<u64>,
@@ -115,7 +115,7 @@ pub enum Change {
     DeleteChain(String),
 }
 
-/// Whether a chain may decide about packets of ours, or is ours.
+/// Whether a chain is skep's, or may filter skep's packets.
 pub fn is_of_interest(name: &str, hook: Option<&Hook>) -> bool {
     let is_filter = |hook: &Hook| hook.chain_type == "filter" && GATES.iter().any(|gate| gate.hook == hook.hook);
     is_ours(name) || hook.is_some_and(is_filter)
@@ -125,7 +125,7 @@ fn is_ours(chain: &str) -> bool {
     GATES.iter().any(|gate| [gate.user, gate.accept].contains(&chain))
 }
 
-/// Returns the changes that let our packets through a table; with `None` nothing of ours stays there.
+/// Returns the changes that let skep's packets through a table. With `None`, removes all of skep's rules from it.
 pub fn difference(passage: Option<&Passage>, table: &SeenTable) -> Vec<Change> {
     let mut wanted: BTreeMap<&str, Vec<Rule>> = BTreeMap::new();
     let mut jumps = Vec::new();
@@ -157,9 +157,9 @@ fn is_same(rules: &[Rule], present: &SeenChain) -> bool {
         && rules.iter().zip(&present.rules).all(|(ours, (_, theirs))| covers(&ours.0, &theirs.0))
 }
 
-/// A jump out of a chain of the host's.
+/// A jump from one of the host's chains to one of skep's.
 struct Jump {
-    /// So many of the others' rules come before it.
+    /// Number of foreign rules that precede the jump.
     position: usize,
     target: &'static str,
     /// The rules of the target chain.
@@ -190,7 +190,7 @@ impl Gate {
         user.into_iter().chain(accept).collect()
     }
 
-    /// Matches of the packets that are ours.
+    /// Returns the rules that match skep's packets at this hook.
     fn packets(&self, passage: &Passage) -> Vec<Rule> {
         if self.hook == HOOK_INPUT {
             return passage.marked.then(|| Rule::new().mark_is(MARK, MARK_MASK)).into_iter().collect();
@@ -199,7 +199,7 @@ impl Gate {
     }
 }
 
-/// The rules that are not jumps of ours.
+/// Iterates over a chain's rules except skep's jumps.
 fn others(chain: &SeenChain) -> impl Iterator<Item = (u64, &Rule)> {
     let rules = chain.rules.iter().map(|(handle, rule)| (*handle, rule));
     rules.filter(|(_, rule)| own_target(rule).is_none())
@@ -235,13 +235,13 @@ fn replace_jumps(name: &str, chain: &SeenChain, wanted: &[Jump]) -> Vec<Change> 
     delete.chain(insert).collect()
 }
 
-/// A table's chains, to follow jumps.
+/// A table's chains, for analysing rules across jumps.
 struct Filter<'a>(&'a SeenTable);
 
 impl Filter<'_> {
-    /// Before which rule of a chain our packets must be accepted, because from there on everything that
-    /// is left is refused; `None` when it is not. What the operator decided about single packets stays
-    /// before it, what is logged about refused ones behind.
+    /// Returns the position in a chain at which skep's packets must be accepted, because everything after it is
+    /// rejected. `None` if the chain does not reject them. The operator's specific rules stay before that position, and
+    /// logging of rejected packets after it.
     fn refusal(&self, rules: &[&Rule], drops: bool) -> Option<usize> {
         let refuses = |rule: &&Rule| {
             let (scope, act) = reading::read(rule);
@@ -252,7 +252,7 @@ impl Filter<'_> {
         Some(end - idle)
     }
 
-    /// Whether nothing that is treated so gets any further.
+    /// Whether the action `act` rejects every packet, following jumps.
     fn refuses_all(&self, act: &Act, depth: usize) -> bool {
         let (Act::Jump(target) | Act::Goto(target)) = act else { return *act == Act::Refuse };
         if depth == JUMPS_MAX {
@@ -270,7 +270,7 @@ impl Filter<'_> {
         false
     }
 
-    /// Whether a rule says of some packets, but not of a whole protocol, what becomes of them.
+    /// Whether a rule gives a verdict on specific packets, other than rejecting a whole protocol.
     fn decides(&self, rule: &Rule, depth: usize) -> bool {
         match reading::read(rule) {
             (_, Act::Nothing) | (Scope::Protocol, Act::Refuse) => false,

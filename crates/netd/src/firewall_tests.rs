@@ -19,7 +19,7 @@ fn passage() -> Passage {
     Passage { links: ["br0".to_owned()].into(), marked: false }
 }
 
-/// Does to a table what the kernel does.
+/// Applies changes to a table as the kernel would.
 fn changed(mut table: SeenTable, changes: &[Change]) -> SeenTable {
     let mut handle = 1000;
     for change in changes {
@@ -42,8 +42,8 @@ fn changed(mut table: SeenTable, changes: &[Change]) -> SeenTable {
     table
 }
 
-/// The position of our jumps in the chain FORWARD; a second look finds nothing to do, and taking ours
-/// away leaves what was there.
+/// Checks the position of skep's jumps in the FORWARD chain, that a second pass changes nothing, and that removing them
+/// restores the table.
 fn check(table: &SeenTable, expect: &[(usize, &str)]) {
     let after = changed(table.clone(), &difference(Some(&passage()), table));
     let rules = after["FORWARD"].rules.iter().enumerate();
@@ -72,10 +72,10 @@ fn our_packets_are_accepted_where_the_rest_is_refused() {
     check(&forward(true, &[], &[]), &[(0, "SKEP-FORWARD")]);
     check(&forward(true, &[answers(), one()], &[]), &[(2, "SKEP-FORWARD")]);
     check(&forward(false, &[answers(), refuse_tcp(), refuse(), one()], &[]), &[(1, "SKEP-FORWARD")]);
-    // As ufw has it: what is logged as blocked at the end is what is left.
+    // Like ufw: everything left at the end is logged as blocked.
     let ufw = [("before", &[answers()][..]), ("log", &[Rule::new().counter()]), ("reject", &[])];
     check(&forward(true, &[jump("before"), jump("log"), jump("reject")], &ufw), &[(1, "SKEP-FORWARD")]);
-    // As firewalld has it: zones refuse for themselves.
+    // Like firewalld: each zone has its own reject rule.
     let zone = Rule::new().verdict(&Verdict::Goto("public".into()));
     let firewalld = [("zones", &[one(), zone][..]), ("public", &[jump("allow"), refuse()]), ("allow", &[answers()])];
     check(&forward(false, &[answers(), jump("zones"), refuse()], &firewalld), &[(1, "SKEP-FORWARD")]);

@@ -4,42 +4,42 @@ use crate::ipvs::table::Service;
 use skep_model::network::Protocol;
 use std::net::IpAddr;
 
-/// A destination to which a connection may be led.
+/// An address and port to which a connection may be forwarded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Target {
     pub address: IpAddr,
     pub port: u16,
 }
 
-/// A port of the routing mesh with what is behind it.
+/// A routing mesh port and its targets.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct IngressPort {
     pub published_port: u16,
     pub protocol: Protocol,
-    /// All connections of one client go to one task.
+    /// Whether all connections from one client go to the same task.
     pub by_source: bool,
-    /// Another program of this host serves the port: only what other nodes send is ours.
+    /// Whether another program on this host serves the port. skep then handles only traffic from other nodes.
     pub is_foreign: bool,
-    /// Tasks here, and other nodes, each as often as it has tasks; nobody where the port is foreign.
+    /// Targets for external clients: local tasks, and other nodes once per task. Empty if `is_foreign`.
     pub everywhere: Vec<Target>,
-    /// For what comes from other nodes: it ends here.
+    /// Targets for traffic relayed by other nodes, which must not be relayed again.
     pub here: Vec<Target>,
-    /// Tasks here that are told to stop.
+    /// Local tasks that are stopping.
     pub draining: Vec<Target>,
-    /// Tasks here of which no manager has said yet that they run.
+    /// Local tasks that no manager has confirmed as running yet.
     pub fresh: Vec<Target>,
 }
 
-/// Marks of the mesh's ports; on the host other marks are not ours.
+/// Base of the firewall marks for routing mesh ports. Other marks on the host are not skep's.
 pub const MARK: u32 = 0x5ce0_0000;
 pub const MARK_MASK: u32 = 0xfffc_0000;
 
-/// Whether this is a port of the mesh.
+/// Whether an IPVS service belongs to a routing mesh port.
 pub fn is_mesh(service: &Service) -> bool {
     service.mark & MARK_MASK == MARK
 }
 
-/// The mark of a port: its protocol and number, so that there is nothing to remember.
+/// Returns a port's firewall mark, which encodes its protocol and number and so needs no state.
 pub fn mark_of(port: &IngressPort) -> u32 {
     let protocol: u32 = match port.protocol {
         Protocol::Tcp => 0,

@@ -1,11 +1,10 @@
-//! The network daemon: makes the kernel equal to the desired network state, balances,
-//! publishes ports and answers DNS, in a process of its own.
+//! The network daemon. In a separate process, it reconciles the kernel with the desired network state, load-balances,
+//! publishes ports and serves DNS.
 //!
-//! One worker thread owns the desired state and the kernel ([`worker`]); the async
-//! side only receives requests ([`server`]) and answers name queries ([`dns`]).
-//! Deciding is pure: [`wanted`] says what must be, [`kernel::observe`] what is,
-//! [`diff`] what to do. netd has no opinion: the same desired state always leads to
-//! the same kernel state, and stopping netd changes nothing in the kernel.
+//! One worker thread owns the desired state and all kernel access ([`worker`]); the async side only receives requests
+//! ([`server`]) and serves DNS queries ([`dns`]). Decisions are pure functions: [`wanted`] computes the target state,
+//! [`kernel::observe`] reads the actual state, and [`diff`] derives the operations. The same desired state always leads
+//! to the same kernel state, and stopping netd leaves the kernel unchanged.
 
 pub mod balance;
 pub mod client;
@@ -40,7 +39,7 @@ use std::mem::ManuallyDrop;
 use std::path::PathBuf;
 use std::str::FromStr;
 
-/// Which load balancer the kernel side uses.
+/// Which kernel load balancer netd uses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum BalancerChoice {
     /// IPVS where the kernel has it and netd can use it, else nftables.
@@ -51,7 +50,7 @@ pub enum BalancerChoice {
 }
 
 impl BalancerChoice {
-    /// As an option has it.
+    /// Returns the value as written in the `--balancer` option.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Auto => "auto",
@@ -60,7 +59,7 @@ impl BalancerChoice {
         }
     }
 
-    /// Whether a netd that runs this balancer is what was asked for.
+    /// Returns whether a netd that runs `balancer` satisfies this choice.
     pub fn is_met_by(self, balancer: &str) -> bool {
         self == Self::Auto || self.as_str() == balancer
     }
@@ -82,10 +81,10 @@ impl FromStr for BalancerChoice {
 /// netd's paths and options.
 #[derive(Debug, Clone)]
 pub struct NetdConfig {
-    /// The unix socket to answer on, made with mode 0600.
+    /// The Unix socket to listen on, created with mode 0600.
     pub socket: PathBuf,
-    /// The file that keeps the desired state; namespaces of overlays are mounted in a
-    /// directory beside it. Belongs on a file system that a reboot empties.
+    /// The file that stores the desired state. Overlay namespaces are mounted in a directory next to it. Should be on a
+    /// file system that is cleared on reboot.
     pub state: PathBuf,
     pub balancer: BalancerChoice,
 }
@@ -96,28 +95,28 @@ impl NetdConfig {
         self.state.with_file_name("netns")
     }
 
-    /// Where the namespaces of overlays are mounted.
+    /// Returns the directory where overlay namespaces are mounted.
     pub fn overlay_directory(&self) -> PathBuf {
         self.state.with_file_name("overlays")
     }
 }
 
-/// Runs until SIGTERM or SIGINT; leaves the kernel as it is.
+/// Runs netd until SIGTERM or SIGINT, leaving the kernel state in place on exit.
 ///
 /// # Errors
-/// When the socket, the state file or netlink cannot be opened, or the worker died.
+/// The socket, the state file or netlink cannot be opened, or the worker thread died.
 pub async fn serve(config: NetdConfig) -> Result<()> {
     server::serve(config).await
 }
 
-/// The whole process: `skep netd --socket PATH --state PATH [--balancer auto|ipvs|nftables]`.
-/// The caller has parsed the arguments and set up logging.
+/// Entry point of `skep netd --socket PATH --state PATH [--balancer auto|ipvs|nftables]`. The caller has parsed the
+/// arguments and set up logging.
 ///
 /// # Errors
-/// As [`serve`].
+/// See [`serve`].
 pub fn main(config: NetdConfig) -> Result<()> {
-    // One thread is enough for requests and names, and keeps the memory small.
-    // The worker's thread waits in it until the process ends.
+    // One thread is enough for requests and DNS, and keeps memory use low. The runtime is never dropped, because the
+    // worker thread blocks in it until the process exits.
     let runtime = ManuallyDrop::new(tokio::runtime::Builder::new_current_thread().enable_all().build()?);
     runtime.block_on(serve(config))
 }

@@ -11,18 +11,18 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 const HOPS: Ipv4Addr = Ipv4Addr::new(198, 18, 0, 0);
 const HOPS_PREFIX: u8 = 16;
 
-/// A unique local range of ours (RFC 4193), made of the letters `skep-mesh`.
+/// IPv6 hop addresses come from a unique local range (RFC 4193) that spells `skep-mesh`.
 const HOPS_IPV6: Ipv6Addr = Ipv6Addr::new(0xfd73, 0x6b65, 0x702d, 0x6d65, 0x7368, 0, 0, 0);
 const HOPS_PREFIX_IPV6: u8 = 112;
 
-/// The bits of the packet mark that route a reply into the tunnel: [`MARK`], then the node's 16-bit number. The low
-/// 12 bits stay the host's.
+/// The packet mark bits that route a reply into the tunnel: [`MARK`], then the node's 16-bit number. The low 12 bits
+/// are left to the host.
 pub const MARK_MASK: u32 = 0xffff_f000;
 pub const MARK: u32 = 0x7000_0000;
-/// The bits that are the same for all nodes.
+/// The packet mark bits that are the same for all nodes.
 pub const MARK_PREFIX_MASK: u32 = 0xf000_0000;
 
-/// Another node of the mesh.
+/// Another node in the routing mesh.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Peer {
     pub number: u16,
@@ -38,7 +38,7 @@ impl Peer {
     }
 }
 
-/// This node's view of the mesh.
+/// This node's view of the routing mesh.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Mesh<'a> {
     pub(crate) network: &'a DesiredNetwork,
@@ -47,12 +47,12 @@ pub struct Mesh<'a> {
     pub(crate) own: IpAddr,
     pub(crate) number: u16,
     pub peers: BTreeSet<Peer>,
-    /// By which other nodes' own connections are known.
+    /// The addresses of other nodes, used to recognise connections that those nodes originate.
     pub node_addresses: BTreeSet<IpAddr>,
 }
 
 impl<'a> Mesh<'a> {
-    /// The mesh, once this node has its address on it.
+    /// Builds the mesh from the desired state. Returns `None` until this node has an address on the ingress network.
     pub fn of(desired: &'a Desired) -> Option<Self> {
         let networks = &desired.cluster.networks;
         let (network, vni, port) = networks.iter().find_map(|network| match network.kind {
@@ -75,20 +75,20 @@ impl<'a> Mesh<'a> {
         self.peers.iter().flat_map(|peer| FAMILIES.map(|family| hop(family, peer.number))).collect()
     }
 
-    /// The hop address of the node with this address on the mesh's network, if it is known.
+    /// Returns the hop address of the peer with this ingress network address, or `None` if the peer is unknown.
     pub fn hop_of(&self, node_address: IpAddr, family: Family) -> Option<IpAddr> {
         let number = number_of(self.network, node_address)?;
         self.peers.iter().any(|peer| peer.number == number).then(|| hop(family, number))
     }
 
-    /// Where the tunnel of the node with this address on the mesh's network ends.
+    /// Returns the tunnel endpoint of the peer with this ingress network address.
     pub fn node_of(&self, node_address: IpAddr) -> Option<IpAddr> {
         let number = number_of(self.network, node_address)?;
         self.peers.iter().find(|peer| peer.number == number).map(|peer| peer.node)
     }
 }
 
-/// A node's number: the part of its address that tells it from others on the network.
+/// Returns a node's number, which is the host part of its address on the network.
 fn number_of(network: &DesiredNetwork, address: IpAddr) -> Option<u16> {
     let subnet = network.subnets.iter().find(|subnet| subnet.net.contains(&address))?.net;
     let (IpAddr::V4(address), IpNet::V4(subnet)) = (address, subnet) else { return None };
@@ -107,7 +107,7 @@ pub(crate) fn is_hop(address: IpAddr) -> bool {
     own_hops(0, &FAMILIES).any(|hops| hops.contains(&address))
 }
 
-/// The tunnel's own addresses.
+/// Returns this node's hop addresses, which are assigned to the tunnel interface.
 pub(crate) fn own_hops(number: u16, families: &[Family]) -> impl Iterator<Item = IpNet> {
     let net = move |family: &Family| match hop(*family, number) {
         IpAddr::V4(hop) => Ipv4Net::new(hop, HOPS_PREFIX).ok().map(IpNet::V4),

@@ -1,9 +1,8 @@
-//! Names by which people enter the namespaces that netd works in:
-//! `nsenter --net=/run/skep/netd/netns/NAME`.
+//! Human-friendly names for netd's network namespaces, for use with `nsenter --net=/run/skep/netd/netns/NAME`.
 //!
-//! The names are those that the reference's users know: `1-<network>` is a network's
-//! namespace and `lb_<network>` that of its balancer, which are one and the same here;
-//! `ingress_sbox` is where published ports are balanced, which is the host's own.
+//! The names follow Docker: `1-<network>` is a network's namespace and `lb_<network>` is its load balancer's, which in
+//! skep are the same namespace. `ingress_sbox` is where published ports are load-balanced, which in skep is the host's
+//! namespace.
 
 use crate::desired::Desired;
 use crate::kernel::netns;
@@ -13,11 +12,11 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// So many characters of a network's id tell it from others.
+/// Number of characters of a network ID used in its namespace name.
 const NETWORK_LENGTH: usize = 10;
 const BALANCER_LENGTH: usize = 9;
 
-/// Each name with the path it stands for; `overlays` is where their namespaces are.
+/// Maps each namespace name to the path of its namespace. `overlays` is the directory of the overlay namespaces.
 pub fn wanted(desired: &Desired, overlays: &Path) -> BTreeMap<String, PathBuf> {
     let mut names = BTreeMap::new();
     for network in &desired.cluster.networks {
@@ -38,7 +37,7 @@ pub fn wanted(desired: &Desired, overlays: &Path) -> BTreeMap<String, PathBuf> {
     names
 }
 
-/// The name of a network's balancer.
+/// Returns the name of a network's load balancer namespace.
 pub fn balancer(network: &str) -> String {
     format!("lb_{}", prefix(network, BALANCER_LENGTH))
 }
@@ -47,11 +46,11 @@ fn prefix(id: &str, length: usize) -> &str {
     id.get(..length).unwrap_or(id)
 }
 
-/// Makes a directory hold these namespaces and nothing else; it goes with its last name. Mounts,
-/// not links: a container that is given the directory can enter them, too.
+/// Makes `directory` contain exactly these namespaces, and removes it when there are none. The entries are bind mounts
+/// instead of symlinks, so that a container given the directory can enter them too.
 ///
 /// # Errors
-/// A name cannot be made or removed; the other names are right all the same.
+/// An entry cannot be created or removed; the other entries are still updated.
 pub fn converge(directory: &Path, names: &BTreeMap<String, PathBuf>) -> io::Result<()> {
     let present = match fs::read_dir(directory) {
         Ok(entries) => entries.collect::<io::Result<Vec<_>>>()?,
@@ -73,7 +72,7 @@ pub fn converge(directory: &Path, names: &BTreeMap<String, PathBuf>) -> io::Resu
     }
     for (name, target) in names {
         let path = directory.join(name);
-        // A namespace that is to come has no name yet.
+        // Skip namespaces that have not been created yet.
         if target.exists() && !netns::is_same(target, &path) {
             failures.extend(netns::bind(target, &path).err());
         }

@@ -24,7 +24,7 @@ impl Attrs {
         self
     }
 
-    /// A NUL-terminated string.
+    /// Appends a NUL-terminated string attribute.
     pub fn text(&mut self, kind: u16, value: &str) -> &mut Self {
         let mut bytes = value.as_bytes().to_vec();
         bytes.push(0);
@@ -35,12 +35,12 @@ impl Attrs {
         self.bytes(kind, &[value])
     }
 
-    /// In the machine's byte order, as routing messages have it.
+    /// Appends a `u32` attribute in native byte order, as rtnetlink uses.
     pub fn u32(&mut self, kind: u16, value: u32) -> &mut Self {
         self.bytes(kind, &value.to_ne_bytes())
     }
 
-    /// In network byte order, as netfilter messages have it.
+    /// Appends a `u32` attribute in network byte order, as netfilter uses.
     pub fn be32(&mut self, kind: u16, value: u32) -> &mut Self {
         self.bytes(kind, &value.to_be_bytes())
     }
@@ -52,12 +52,12 @@ impl Attrs {
     }
 }
 
-/// The attributes behind a header of `skip` bytes, by kind; the last one wins.
+/// Parses the attributes after a header of `skip` bytes into a map by type. The last duplicate wins.
 pub fn attributes(body: &[u8], skip: usize) -> BTreeMap<u16, &[u8]> {
     attribute_list(body.get(skip..).unwrap_or_default()).into_iter().collect()
 }
 
-/// The attributes in order; reading stops at the first malformed one.
+/// Parses attributes in order, stopping at the first malformed one.
 pub fn attribute_list(bytes: &[u8]) -> Vec<(u16, &[u8])> {
     let mut list = Vec::new();
     let mut position = 0;
@@ -72,7 +72,7 @@ pub fn attribute_list(bytes: &[u8]) -> Vec<(u16, &[u8])> {
     list
 }
 
-/// A string attribute without its terminator.
+/// Decodes a string attribute, dropping its NUL terminator.
 pub fn text(value: &[u8]) -> String {
     String::from_utf8_lossy(value.split(|byte| *byte == 0).next().unwrap_or_default()).into_owned()
 }

@@ -1,5 +1,5 @@
-//! The contents of a network namespace as plain values: the common language of desired and observed, so that
-//! comparing is one pure function.
+//! The contents of a network namespace as plain data. Desired and observed state share these types, so that a pure
+//! function can compare them.
 
 use crate::encryption::{Encryption, SeenEncryption, Wish, drops};
 use crate::ipvs::table::{SeenBalancing, Services, Timeouts};
@@ -15,14 +15,14 @@ use std::fmt;
 use std::net::IpAddr;
 use std::path::PathBuf;
 
-/// A network namespace netd acts in.
+/// Identifies a network namespace that netd manages.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum PlaceId {
-    /// The one netd runs in.
+    /// The namespace that netd runs in.
     Host,
-    /// The namespace that carries an overlay's bridge and balancer.
+    /// The namespace that holds an overlay network's bridge and load balancer.
     Overlay(NetworkId),
-    /// A container's.
+    /// A container's namespace, identified by its path.
     Container(PathBuf),
 }
 
@@ -36,27 +36,27 @@ impl fmt::Display for PlaceId {
     }
 }
 
-/// The part of a link that netd cares about.
+/// The type of a network link and its type-specific settings.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum LinkKind {
-    /// With a fixed address, so that it does not change with the ports that come and go.
+    /// A bridge. Its MAC address is fixed so that it does not change as ports are added and removed.
     Bridge { mac: [u8; 6] },
-    /// The host's end of a container's leg.
+    /// The host end of a container's veth pair.
     Port(Port),
-    /// One end of an overlay's tunnel.
+    /// The local end of an overlay's VXLAN tunnel.
     Vxlan(Tunnel),
-    /// The container's end; comes into being with its [`Port`].
+    /// The container end of a veth pair, created together with its [`Port`].
     Leg { mac: [u8; 6] },
-    /// The container's own link on the network of one of the host's. `mac` is for modes that
-    /// have one.
+    /// A macvlan or ipvlan link in a container, attached to the host link `parent`. `mac` applies only to modes with
+    /// their own MAC address.
     Direct { parent: String, mode: DirectMode, mac: [u8; 6] },
-    /// The part of a link's network with this tag. One that is there is used as it is.
+    /// A VLAN sub-interface of `parent`. An existing one is used unchanged.
     Vlan { parent: String, id: u16 },
-    /// Present before us (loopback).
+    /// A link that netd does not create, such as loopback.
     Existing,
 }
 
-/// The host's end of a veth pair and what is created with it.
+/// Describes the container end that is created together with the host end of a veth pair.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Port {
     pub namespace: PathBuf,
@@ -68,29 +68,29 @@ pub struct Port {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Tunnel {
     pub vni: u32,
-    /// UDP port of both ends.
+    /// UDP port used by both ends of the tunnel.
     pub port: u16,
     /// The outer source address; `None` leaves the choice to the kernel.
     pub local: Option<IpAddr>,
-    /// Where no bridge gives the frames' source.
+    /// The link's MAC address, for tunnels that are not attached to a bridge.
     pub mac: Option<[u8; 6]>,
-    /// Made only once the host encrypts what leaves by it.
+    /// If set, the link is created only after the host has set up encryption for its traffic.
     pub encrypted: bool,
 }
 
-/// A fixed answer to where frames go; nothing about other nodes is ever learned.
+/// A static FDB or neighbour entry. Addresses on other nodes are never learned dynamically.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Forwarding {
-    /// Frames for a station leave the tunnel at a node.
+    /// A VXLAN FDB entry: frames for `mac` are tunnelled to `node`.
     Tunnel { link: String, mac: [u8; 6], node: IpAddr },
-    /// Frames for a station leave the bridge by this port, and no other may claim it.
+    /// A sticky bridge FDB entry: frames for `mac` leave through this port, and no other port can claim the address.
     Bridge { link: String, mac: [u8; 6] },
-    /// A neighbour entry: queries for the address on this link are answered with the MAC address.
+    /// A neighbour entry: ARP or NDP queries for `address` on this link resolve to `mac`.
     Neighbour { link: String, address: IpAddr, mac: [u8; 6] },
 }
 
 impl Forwarding {
-    /// Returns the key, for which there can be only one entry.
+    /// Returns the entry's key; the kernel holds at most one entry per key.
     pub fn place(&self) -> (u8, &str, Option<IpAddr>, Option<[u8; 6]>) {
         match self {
             Self::Tunnel { link, mac, .. } => (0, link, None, Some(*mac)),
@@ -99,7 +99,7 @@ impl Forwarding {
         }
     }
 
-    /// The link it belongs to, and goes with.
+    /// Returns the name of the entry's link. Deleting the link also deletes the entry.
     pub fn link(&self) -> &str {
         match self {
             Self::Tunnel { link, .. } | Self::Bridge { link, .. } | Self::Neighbour { link, .. } => link,
@@ -117,7 +117,7 @@ impl fmt::Display for Forwarding {
     }
 }
 
-/// A rule that says which routing table a packet's mark leads to.
+/// A policy routing rule that selects a routing table by packet mark.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct PolicyRule {
     pub family: Family,
@@ -130,12 +130,11 @@ pub struct PolicyRule {
 /// The action of a routing policy rule.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum RuleAction {
-    /// A routing table.
+    /// Look up the route in this table.
     Table(u32),
-    /// The rule of that priority, for all packets without the mark: they need not pass
-    /// the rules between.
+    /// Jump to the rule with this priority if the packet does not have the mark, skipping the rules in between.
     OthersGoto(u32),
-    /// Where such a jump ends.
+    /// Do nothing; serves as the target of an `OthersGoto` jump.
     Nothing,
 }
 
@@ -150,7 +149,7 @@ impl fmt::Display for PolicyRule {
     }
 }
 
-/// The default route of a table of its own.
+/// The default route of a dedicated routing table.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct TableRoute {
     pub table: u32,
@@ -158,37 +157,36 @@ pub struct TableRoute {
     pub gateway: IpAddr,
 }
 
-/// How a link is plugged into a bridge.
+/// The settings of a link's attachment to a bridge.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BridgePort {
     pub bridge: String,
-    /// A frame may leave by the port it came from.
+    /// Whether a frame may leave through the port it arrived on.
     pub hairpin: bool,
-    /// No traffic with other isolated ports.
+    /// Whether traffic to and from other isolated ports is blocked.
     pub isolated: bool,
-    /// The bridge learns from frames which stations are behind the port.
+    /// Whether the bridge learns MAC addresses from frames on this port.
     pub learning: bool,
 }
 
-/// A link as it must be or as it is.
+/// The configuration of a network link.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Link {
     pub kind: LinkKind,
     pub mtu: u32,
-    /// Marks the link as ours in the kernel (`ip link` shows it as alias); empty on
-    /// links that we only use.
+    /// The interface alias (shown by `ip link`) that marks the link as created by skep. Empty for links that skep only
+    /// uses.
     pub alias: String,
     pub port: Option<BridgePort>,
 }
 
-/// A default route.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct DefaultRoute {
     pub interface: String,
     pub gateway: IpAddr,
 }
 
-/// Everything wanted in one namespace.
+/// The target state of one network namespace.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct WantedPlace {
     pub links: BTreeMap<String, Link>,
@@ -197,40 +195,40 @@ pub struct WantedPlace {
     pub forwarding: BTreeSet<Forwarding>,
     pub policy_rules: BTreeSet<PolicyRule>,
     pub table_routes: BTreeSet<TableRoute>,
-    /// Links by which answers come to what this host asked from `::1`. IPv6 has no
-    /// `route_localnet`: that takes a route of each link.
+    /// Links that need a local route to `::1`, so that replies to connections made from `::1` are accepted. IPv6 has no
+    /// `route_localnet`, so each link needs its own route.
     pub loopback_routes: BTreeSet<String>,
     pub sysctls: BTreeMap<String, String>,
-    /// Only set where the kernel has them.
+    /// Sysctls that are set only if the kernel has them.
     pub optional_sysctls: BTreeMap<String, String>,
-    /// The same, set when their link is new; what a container makes of them later is its own affair.
+    /// Optional sysctls that are set only when their link is created. The container may change them afterwards.
     pub first_sysctls: BTreeMap<String, String>,
     pub table: Option<Table>,
     /// The table that filters the bridge's frames.
     pub guard: Option<Table>,
     /// The IPVS services, where IPVS is used.
     pub balanced: Option<Services>,
-    /// IPsec state; on the host only.
+    /// IPsec state; used only for the host namespace.
     pub encryption: Wish,
 }
 
-/// Everything wanted on this node.
+/// The target kernel state of all network namespaces on this node.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Wanted {
     pub places: BTreeMap<PlaceId, WantedPlace>,
-    /// Parts of the desired state that cannot be realised, a line each.
+    /// One message for each part of the desired state that cannot be applied.
     pub impossible: Vec<String>,
-    /// Backends that take new connections. When one vanishes, its conntrack flows must be flushed.
+    /// Backends that accept new connections. When one is removed, its conntrack entries must be flushed.
     pub backends: Flows,
-    /// UDP destinations that are translated. When one appears, its untranslated conntrack flows must be flushed.
+    /// UDP destinations that have DNAT rules. When one is added, its untranslated conntrack entries must be flushed.
     pub entrances: Flows,
 }
 
-/// An address in a place, with its port where only that one is meant.
+/// An address in a network namespace, optionally restricted to one port.
 pub type Flow = (PlaceId, IpAddr, Option<u16>);
 pub type Flows = BTreeSet<Flow>;
 
-/// A link seen in the kernel.
+/// A link as observed in the kernel.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct SeenLink {
     pub index: u32,
@@ -240,7 +238,7 @@ pub struct SeenLink {
     pub mtu: u32,
     pub mac: Vec<u8>,
     pub alias: String,
-    /// Name of the bridge.
+    /// Name of the bridge that the link is attached to.
     pub bridge: String,
     pub hairpin: bool,
     pub isolated: bool,
@@ -249,63 +247,64 @@ pub struct SeenLink {
     pub tunnel: Option<Tunnel>,
 }
 
-/// One namespace as the kernel has it.
+/// The observed kernel state of one network namespace.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct SeenPlace {
     pub links: BTreeMap<String, SeenLink>,
     pub addresses: BTreeSet<(String, IpNet)>,
     pub routes: BTreeSet<DefaultRoute>,
-    /// The fixed entries, whoever made them.
+    /// All static FDB and neighbour entries, including those that netd did not create.
     pub forwarding: BTreeSet<Forwarding>,
-    /// Only those that netd made.
+    /// The policy routing rules that netd created.
     pub policy_rules: BTreeSet<PolicyRule>,
-    /// Only those that netd made.
+    /// The routes that netd created in its dedicated tables.
     pub table_routes: BTreeSet<TableRoute>,
-    /// Only those that netd made.
+    /// The links on which netd created a route to `::1`.
     pub loopback_routes: BTreeSet<String>,
-    /// Only the keys that were asked for.
+    /// Values of the sysctls that were requested.
     pub sysctls: BTreeMap<String, String>,
     pub table: Option<Table>,
     /// The table that filters bridged frames; not read in containers.
     pub guard: Option<Table>,
-    /// `None` where the kernel has no IPVS or nobody looked.
+    /// IPVS state; `None` if the kernel has no IPVS or it was not read.
     pub balanced: Option<SeenBalancing>,
-    /// IPsec state; on the host only.
+    /// IPsec state; read only for the host namespace.
     pub encryption: SeenEncryption,
 }
 
-/// Everything seen; a namespace that is gone is absent.
+/// The observed kernel state of all network namespaces. Namespaces that no longer exist are omitted.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Seen {
     pub places: BTreeMap<PlaceId, SeenPlace>,
-    /// Places that are there but could not be read, a line each.
+    /// One message for each namespace that exists but could not be read.
     pub unreadable: Vec<String>,
 }
 
 /// The tunnel's name in an overlay's namespace.
 pub const OVERLAY_TUNNEL: &str = "vxlan0";
 
-/// Makes a host lead packets on.
+/// The sysctl that enables IPv4 forwarding.
 pub const FORWARDING_IPV4: &str = "net.ipv4.ip_forward";
 
-/// Makes a host lead packets of IPv6 on. Written with care for links that learn their routers.
+/// The sysctl that enables IPv6 forwarding. netd takes care that links keep accepting router advertisements when it is
+/// set.
 pub const FORWARDING_IPV6: &str = "net.ipv6.conf.all.forwarding";
 
-/// The mesh's tunnel in the host's namespace.
+/// Name of the routing mesh's VXLAN link in the host namespace.
 pub const MESH_TUNNEL: &str = "skep-ingress";
 
-/// Starts every alias of a link that is ours.
+/// Prefix of the alias of every link that skep creates.
 pub const ALIAS_PREFIX: &str = "skep ";
 
 impl SeenLink {
-    /// Whether netd made this link.
+    /// Returns whether netd created this link.
     pub fn is_ours(&self) -> bool {
         self.alias.starts_with(ALIAS_PREFIX)
     }
 }
 
 impl SeenPlace {
-    /// A namespace that is exactly as wanted.
+    /// Returns the state that would be observed if the namespace exactly matched `want`.
     pub fn of(want: &WantedPlace) -> Self {
         let WantedPlace { sysctls, optional_sysctls, .. } = want;
         let balanced = want.balanced.clone().map(|services| SeenBalancing {
@@ -337,7 +336,7 @@ impl SeenPlace {
 }
 
 impl SeenLink {
-    /// A link that is exactly as wanted.
+    /// Returns the state that would be observed if the link exactly matched `want`.
     fn of(want: &Link) -> Self {
         let (mac, tunnel) = match &want.kind {
             LinkKind::Bridge { mac } | LinkKind::Leg { mac } => (mac.to_vec(), None),
@@ -365,7 +364,7 @@ impl SeenLink {
     }
 }
 
-/// The host's name for an endpoint's port: the same for the same endpoint, always.
+/// Returns the name of the host end of an endpoint's veth pair, derived deterministically from the endpoint ID.
 pub fn port_name(endpoint: &DesiredEndpoint) -> String {
     format!("veth{:011x}", fnv1a(endpoint.id.as_str()) & 0xfff_ffff_ffff)
 }

@@ -1,6 +1,5 @@
-//! Host ports that are published are also held by a socket that nobody reads: another
-//! program then gets "address in use" instead of silently losing its traffic to a
-//! container, and we learn when another program was first.
+//! Reserves published host ports by binding a socket to each. Another program then gets "address in use" instead of
+//! silently losing its traffic to a container, and netd detects when another program bound the port first.
 
 use crate::desired::Desired;
 use crate::kernel::listeners::is_served;
@@ -18,27 +17,27 @@ use std::net::SocketAddr;
 use std::os::fd::OwnedFd;
 use tokio::runtime::Handle;
 
-/// Connections that may wait to be passed on.
+/// Listen backlog of a relayed port.
 const RELAY_BACKLOG: i32 = 128;
 
-/// A port of the host.
+/// A protocol, address and port on the host.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct HostPort {
     pub protocol: Protocol,
     pub address: SocketAddr,
 }
 
-/// One on all addresses.
+/// A protocol and port number, on all addresses.
 pub type PortNumber = (Protocol, u16);
 
 /// The owner of a host port.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Holder {
     Endpoint(EndpointId),
-    /// As `Endpoint`; what comes is passed on from here to the target.
+    /// An endpoint's port whose traffic netd proxies in user space to the given target.
     Relay(EndpointId, SocketAddr),
-    /// As `Relay`, for addresses of the family that the container lacks and nobody asked for by name: programs that
-    /// try `::1` first for `localhost` reach it. Where the port is not free it is left out.
+    /// A best-effort proxied port for an address family that the container lacks and that was not requested explicitly.
+    /// It lets programs that try `::1` first for `localhost` reach the container, and is skipped if the port is in use.
     Courtesy(EndpointId, SocketAddr),
     Ingress(ServiceId),
 }
@@ -56,7 +55,7 @@ impl Holder {
 /// The means by which a port is reserved.
 #[derive(Debug)]
 enum Hold {
-    /// A protocol that has no socket here.
+    /// Reserved only in netd's own table, for a protocol that netd cannot open a socket for.
     Name,
     Socket {
         _socket: OwnedFd,
@@ -66,12 +65,12 @@ enum Hold {
     },
 }
 
-/// The ports that are held.
+/// The set of host ports that netd has reserved.
 #[derive(Debug)]
 pub struct Ports {
     held: BTreeMap<HostPort, (Holder, Hold)>,
     foreign: BTreeSet<PortNumber>,
-    /// The runtime of the relays.
+    /// The runtime that the user-space proxies run on.
     runtime: Handle,
 }
 
@@ -80,10 +79,10 @@ impl Ports {
         Self { held: BTreeMap::new(), foreign: BTreeSet::new(), runtime }
     }
 
-    /// Takes all ports or none.
+    /// Reserves all of the ports or none.
     ///
     /// # Errors
-    /// `Conflict` with Docker's text when one is taken.
+    /// `Conflict`, with Docker's message, if a port is in use.
     pub fn take(&mut self, wanted: &[(HostPort, Holder)]) -> Result<()> {
         let mut taken: Vec<HostPort> = Vec::new();
         for (port, holder) in wanted {
@@ -101,7 +100,8 @@ impl Ports {
         Ok(())
     }
 
-    /// Makes the held ports those wanted and returns what could not be taken, and why.
+    /// Reserves the wanted ports and releases all others. Returns the ports that could not be reserved, with the
+    /// reason.
     pub fn converge(&mut self, wanted: &[(HostPort, Holder)]) -> BTreeMap<HostPort, String> {
         self.held.retain(|port, (holder, _)| wanted.iter().any(|(other, owner)| other == port && owner == holder));
         let failed: BTreeMap<HostPort, String> = wanted
@@ -113,13 +113,13 @@ impl Ports {
         failed
     }
 
-    /// Ports that could not be taken because another program serves them.
+    /// Returns the ports that could not be reserved because another program listens on them.
     pub fn foreign(&self) -> &BTreeSet<PortNumber> {
         &self.foreign
     }
 
-    /// That it cannot be taken is not enough: a client's end of a connection may have the number by
-    /// chance.
+    /// Returns whether another program listens on the port. A failed bind does not prove that, because an outgoing
+    /// connection may be using it as an ephemeral port.
     fn is_foreign(&self, (protocol, number): PortNumber) -> bool {
         [Family::V4, Family::V6].into_iter().any(|family| {
             let port = HostPort { protocol, address: SocketAddr::new(any(family), number) };
@@ -131,7 +131,7 @@ impl Ports {
         self.held.retain(|_, (holder, _)| !gone(holder));
     }
 
-    /// The port of ours that excludes this one.
+    /// Returns the already reserved port that conflicts with `port`, if any.
     fn rival(&self, port: &HostPort) -> Option<(&HostPort, &Holder)> {
         let ip = port.address.ip();
         let overlaps = |other: &HostPort| {
@@ -144,7 +144,7 @@ impl Ports {
         self.held.iter().find(|(other, _)| overlaps(other)).map(|(other, (holder, _))| (other, holder))
     }
 
-    /// Whether the port is newly taken.
+    /// Reserves one port and returns whether it was newly reserved.
     fn take_one(&mut self, port: &HostPort, holder: &Holder) -> Result<bool> {
         match self.try_take(port, holder) {
             Err(error) if matches!(holder, Holder::Courtesy(..)) => {
@@ -163,7 +163,7 @@ impl Ports {
             }
             None => {}
         }
-        // A mesh port without a backend must refuse, which a listening socket would not.
+        // An ingress port without a backend must refuse connections, so its socket does not listen.
         let backlog = match holder {
             Holder::Endpoint(_) => Some(1),
             Holder::Relay(..) | Holder::Courtesy(..) => Some(RELAY_BACKLOG),
@@ -198,8 +198,8 @@ fn bind_error(port: &HostPort, error: &io::Error) -> Error {
     Error::conflict(format!("Bind for {address} failed: listen {protocol}{family} {address}: bind: {reason}"))
 }
 
-/// The host ports of one endpoint. What comes by a family that the container has no address of is passed on to the
-/// one that it has.
+/// Returns the host ports of one endpoint. Traffic of an address family that the container lacks is proxied to its
+/// address in the other family.
 pub fn of_endpoint(endpoint: &DesiredEndpoint) -> Vec<(HostPort, Holder)> {
     let other = |family| if family == Family::V4 { Family::V6 } else { Family::V4 };
     let mut ports = Vec::new();
@@ -213,7 +213,8 @@ pub fn of_endpoint(endpoint: &DesiredEndpoint) -> Vec<(HostPort, Holder)> {
             }
             let (id, target) = (endpoint.id.clone(), SocketAddr::new(container, port.container_port));
             let holder = match (own, port.host_ip) {
-                // For IPv6 there is one client whom rules cannot always lead there: this host, by its loopback.
+                // IPv6 ports are always proxied, because NAT rules cannot always handle this host's own connections to
+                // `::1`.
                 (Some(_), _) if !port.relayed && family == Family::V4 => Holder::Endpoint(id),
                 (None, None) => Holder::Courtesy(id, target),
                 _ => Holder::Relay(id, target),
@@ -225,7 +226,7 @@ pub fn of_endpoint(endpoint: &DesiredEndpoint) -> Vec<(HostPort, Holder)> {
     ports
 }
 
-/// All host ports of the desired state.
+/// Returns all host ports that the desired state needs.
 pub fn wanted(desired: &Desired, has_ipv6: bool) -> Vec<(HostPort, Holder)> {
     let families = if has_ipv6 { &[Family::V4, Family::V6][..] } else { &[Family::V4] };
     let ingress = desired.cluster.ingress.iter().flat_map(|port| {
@@ -306,7 +307,7 @@ mod tests {
         let mut ports = Ports::new(Handle::current());
         assert_eq!(ports.converge(&wanted).len(), 1);
         assert_eq!(*ports.foreign(), [(Protocol::Tcp, number)].into());
-        // Only a client's end is left, which nobody can ask for anything.
+        // Only the client end of a connection remains, and it is not a listener.
         let client = std::net::TcpStream::connect(program.local_addr().unwrap()).unwrap();
         let _partner = program.accept().unwrap();
         drop(program);

@@ -1,6 +1,5 @@
-//! Published ports of a daemon that makes no rules for them: connections come to this process, so
-//! that the host's own rules for incoming packets decide about them, and are passed on to the
-//! container.
+//! A user-space proxy for published ports that have no NAT rules. Connections terminate in this process, so the host's
+//! input firewall rules apply to them, and are then forwarded to the container.
 
 use crate::sockets;
 use skep_model::network::Protocol;
@@ -14,18 +13,18 @@ use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::runtime::Handle;
 use tokio::task::{AbortHandle, JoinHandle, JoinSet};
 
-/// Connections, or clients that send datagrams, of one port. More connections wait; of the others those
-/// that were silent longest are forgotten.
+/// Maximum number of TCP connections or UDP clients per port. Further TCP connections wait; for UDP, the clients idle
+/// the longest are evicted.
 const CLIENTS_MAX: usize = 4096;
-/// How many are forgotten at a time.
+/// Number of UDP clients evicted at a time.
 const FORGOTTEN: usize = CLIENTS_MAX / 8;
-/// A client whose datagrams get no answer for so long is forgotten.
+/// A UDP client is dropped when the container has sent it no response for this long.
 const SILENCE_MAX: Duration = Duration::from_secs(90);
 const DATAGRAM_BYTES_MAX: usize = 65_535;
-/// After a connection that could not be accepted, for want of descriptors for one.
+/// Pause after a failed `accept`, for example when file descriptors run out.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// Ends with this value, and with it all that it passes on.
+/// Handle to a running proxy. Dropping it stops the proxy and closes all its connections.
 #[derive(Debug)]
 pub struct Relay(JoinHandle<()>);
 
@@ -36,7 +35,7 @@ impl Drop for Relay {
 }
 
 impl Relay {
-    /// Passes on what comes to a bound, non-blocking socket, on `runtime`.
+    /// Spawns a proxy on `runtime` that forwards traffic from a bound, non-blocking socket to `target`.
     ///
     /// # Errors
     /// A system call failed.
@@ -61,9 +60,9 @@ async fn pass_connections(listener: TcpListener, target: SocketAddr) {
         match listener.accept().await {
             Ok((mut client, _)) => {
                 connections.spawn(async move {
-                    // To a client both ends look alike: one that nobody serves is closed.
+                    // If nothing listens in the container, the client's connection is simply closed.
                     if let Ok(mut server) = TcpStream::connect(target).await {
-                        // Who vanished without a word would keep a place for ever.
+                        // Without keep-alive, a peer that vanished silently would occupy a slot forever.
                         let _ = sockets::keep_alive(&client).and_then(|()| sockets::keep_alive(&server));
                         let _ = tokio::io::copy_bidirectional(&mut client, &mut server).await;
                     }
@@ -77,16 +76,16 @@ async fn pass_connections(listener: TcpListener, target: SocketAddr) {
     }
 }
 
-/// A client that sends datagrams.
+/// The state of one UDP client.
 struct Sender {
     partner: Arc<Partner>,
     answers: AbortHandle,
 }
 
-/// The socket by which a client's datagrams reach the container.
+/// The socket that forwards one client's datagrams to the container.
 struct Partner {
     socket: UdpSocket,
-    /// When a datagram last went either way.
+    /// Time of the last datagram in either direction.
     active: Mutex<Instant>,
 }
 
@@ -120,13 +119,13 @@ async fn pass_datagrams(socket: UdpSocket, target: SocketAddr) {
     loop {
         let (length, client) = tokio::select! {
             Some(gone) = answers.join_next() => {
-                // One that panicked takes nobody's place but its own.
+                // A task that panicked only leaks its own client slot.
                 gone.into_iter().for_each(|client| drop(clients.remove(&client)));
                 continue;
             }
             received = socket.recv_from(&mut buffer) => match received {
                 Ok(received) => received,
-                // It tells of an answer that could not be delivered.
+                // The error reports an earlier response that could not be delivered.
                 Err(_) => continue,
             },
         };
@@ -149,7 +148,7 @@ async fn pass_datagrams(socket: UdpSocket, target: SocketAddr) {
             },
         };
         partner.is_active();
-        // Datagrams may be lost.
+        // Ignore send errors: UDP may lose datagrams.
         let _ = partner.socket.send(&buffer[..length]).await;
     }
 }
@@ -161,11 +160,11 @@ async fn connected(target: SocketAddr) -> io::Result<UdpSocket> {
     Ok(socket)
 }
 
-/// Returns the client when it is silent.
+/// Forwards the container's responses to `client`, and returns the client's address after the idle timeout.
 async fn pass_answers(socket: Arc<UdpSocket>, partner: Arc<Partner>, client: SocketAddr) -> SocketAddr {
     let mut buffer = vec![0; DATAGRAM_BYTES_MAX];
     while let Ok(received) = tokio::time::timeout(SILENCE_MAX, partner.socket.recv(&mut buffer)).await {
-        // Nobody listens in the container yet, or again.
+        // Nothing is listening in the container at the moment.
         let Ok(length) = received else { continue };
         partner.is_active();
         let _ = socket.send_to(&buffer[..length], client).await;
@@ -240,7 +239,7 @@ mod tests {
             Relay::start(&Handle::current(), Protocol::Udp, socket.into(), server.local_addr().unwrap()).unwrap();
         let mut buffer = [0; 8];
         for _ in 0..CLIENTS_MAX + 10 {
-            // As a resolver, which asks each question from a port of its own.
+            // Acts like a DNS resolver, which sends each query from a new port.
             let client = UdpSocket::bind(local()).await.unwrap();
             client.send_to(b"question", address).await.unwrap();
             let (length, from) = server.recv_from(&mut buffer).await.unwrap();

@@ -1,4 +1,4 @@
-//! The unix socket: decodes requests, hands them to the worker, waits for its answer.
+//! The gRPC server on netd's Unix socket. It decodes requests, passes them to the worker and waits for the response.
 
 use crate::client::{MESSAGE_BYTES_MAX, status_of};
 use crate::command::{Command, Input};
@@ -18,7 +18,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::UnixListenerStream;
 use tonic::{Request, Response, Status};
 
-/// Requests that wait for the worker; more callers wait before they are taken.
+/// Capacity of the worker's request queue. Callers wait while it is full.
 const QUEUE_LENGTH: usize = 64;
 
 /// See [`crate::serve`].
@@ -32,7 +32,7 @@ pub(crate) async fn serve(config: NetdConfig) -> Result<()> {
     let (finished, mut worker_ended) = oneshot::channel();
     std::thread::Builder::new().name("worker".into()).spawn(move || {
         worker.run(queue);
-        // The server may have ended already; nobody to tell then.
+        // The server may already have exited, in which case nothing needs the notification.
         let _ = finished.send(());
     })?;
     watch_kernel(inputs.clone(), changed)?;
@@ -53,7 +53,8 @@ pub(crate) async fn serve(config: NetdConfig) -> Result<()> {
     }
 }
 
-/// Two descriptors for each container's resolver and one for each published port.
+/// Raises the open file limit to the hard limit. netd needs two descriptors per container resolver and one per
+/// published port.
 fn raise_descriptor_limit() {
     use nix::sys::resource::{Resource, getrlimit, setrlimit};
     let raised =
@@ -63,7 +64,7 @@ fn raise_descriptor_limit() {
     }
 }
 
-/// The socket appears with its final mode: it is made under another name first.
+/// Binds the socket under a temporary name and renames it, so that it appears with its final permissions.
 fn listen(path: &Path) -> Result<UnixListener> {
     if let Some(directory) = path.parent() {
         std::fs::create_dir_all(directory)?;
@@ -79,7 +80,7 @@ fn listen(path: &Path) -> Result<UnixListener> {
     Ok(listener)
 }
 
-/// Tells the worker when the kernel changed; at most one message is on its way.
+/// Starts a thread that notifies the worker of kernel changes. At most one notification is pending at a time.
 fn watch_kernel(inputs: mpsc::Sender<Input>, changed: Arc<AtomicBool>) -> Result<()> {
     let watch = kernel::events::Watch::open()?;
     let run = move || {

@@ -10,11 +10,11 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 
-/// Silence before a question, and between questions.
+/// TCP keep-alive idle time and probe interval, in seconds.
 const KEEP_ALIVE_S: u32 = 30;
 
-/// A non-blocking bound socket, without `SO_REUSEADDR`: nobody may share the port.
-/// `backlog` is how many connections may wait to be accepted; `None` does not listen.
+/// Returns a non-blocking bound socket without `SO_REUSEADDR`, so that the port cannot be shared. `backlog` is the
+/// listen backlog; with `None` the socket does not listen.
 ///
 /// # Errors
 /// The socket cannot be bound, notably with `AddrInUse`.
@@ -42,10 +42,10 @@ pub fn bound(protocol: Protocol, address: SocketAddr, backlog: Option<i32>) -> i
     Ok(fd)
 }
 
-/// The source that packets to an address have here. Sends none.
+/// Returns the local source address that the kernel would use to reach `address`. No packet is sent.
 ///
 /// # Errors
-/// Without a way there.
+/// There is no route to the address.
 pub fn source_towards(address: IpAddr) -> io::Result<IpAddr> {
     const ANY_PORT: u16 = 9;
     let own: IpAddr = if address.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
@@ -54,7 +54,7 @@ pub fn source_towards(address: IpAddr) -> io::Result<IpAddr> {
     Ok(socket.local_addr()?.ip())
 }
 
-/// Has the kernel ask a silent partner whether it is still there.
+/// Enables TCP keep-alive on a socket.
 ///
 /// # Errors
 /// A system call failed.
@@ -64,7 +64,7 @@ pub fn keep_alive(socket: &impl AsFd) -> io::Result<()> {
     Ok(setsockopt(socket, sockopt::TcpKeepInterval, &KEEP_ALIVE_S)?)
 }
 
-/// Stands for all addresses of a family.
+/// Returns the wildcard address of a family.
 pub fn any(family: Family) -> IpAddr {
     match family {
         Family::V4 => Ipv4Addr::UNSPECIFIED.into(),

@@ -1,5 +1,5 @@
-//! The path of a service's packets, from what is desired, what is there and what was counted:
-//! pure, for people who look for a packet that got lost.
+//! Traces the path of a service's packets, to help debug packet loss. Pure functions of the desired state, the observed
+//! state and the kernel's counters.
 
 use crate::desired::Desired;
 use crate::kernel::apply::Traffic;
@@ -19,19 +19,19 @@ use std::net::{IpAddr, SocketAddr};
 
 const FAMILIES: [Family; 2] = [Family::V4, Family::V6];
 
-/// All that a trace is made of.
+/// The inputs of a service trace.
 pub struct Facts<'a> {
     pub desired: &'a Desired,
-    /// Without the containers' own side.
+    /// The target state, excluding container namespaces.
     pub wanted: &'a Wanted,
     pub seen: &'a Seen,
     pub traffic: &'a BTreeMap<PlaceId, Traffic>,
     pub balancer: &'static str,
-    /// Ports of the host that could not be had, and why.
+    /// Host ports that could not be reserved, with the reason.
     pub taken_ports: &'a BTreeMap<HostPort, String>,
 }
 
-/// The service that somebody means, by its id or its name.
+/// Looks up a service by ID or name, and returns both.
 pub fn find(desired: &Desired, service: &str) -> Option<(ServiceId, String)> {
     let services = &desired.cluster.services;
     let named = services.iter().find(|known| known.id.as_str() == service || known.name == service);
@@ -40,7 +40,7 @@ pub fn find(desired: &Desired, service: &str) -> Option<(ServiceId, String)> {
     named.map(|known| (known.id.clone(), known.name.clone())).or_else(|| published().map(of_port))
 }
 
-/// All of it.
+/// Builds the trace of a service across all its networks and published ports.
 pub fn trace(facts: &Facts<'_>, id: &ServiceId, name: String) -> ServiceTrace {
     let cluster = &facts.desired.cluster;
     let networks = cluster.services.iter().filter(|service| service.id == *id);
@@ -92,7 +92,7 @@ fn way_on_overlay(facts: &Facts<'_>, place: &PlaceId, service: &DesiredService, 
     if let Some(endpoint) = facts.desired.local.endpoints.iter().find(has_it) {
         return here(facts, place, endpoint);
     }
-    // As the kernel has it: an entry that is missing or wrong is what somebody looks for.
+    // Use the kernel's entries, because a missing or wrong entry is what the trace should reveal.
     let entries = || facts.seen.places.get(place).into_iter().flat_map(|seen| &seen.forwarding);
     let station = entries().find_map(|entry| match entry {
         Forwarding::Neighbour { address: known, mac, .. } if *known == address => Some(*mac),
@@ -105,7 +105,7 @@ fn way_on_overlay(facts: &Facts<'_>, place: &PlaceId, service: &DesiredService, 
     node.map_or(Way::Nowhere, |node| Way::Tunnel { node })
 }
 
-/// A container's port; its counters are the bridge's side of it.
+/// Returns the path to a local container's bridge port, with the counters of the bridge side.
 fn here(facts: &Facts<'_>, place: &PlaceId, endpoint: &DesiredEndpoint) -> Way {
     let link = port_name(endpoint);
     let is_there = facts.seen.places.get(place).is_some_and(|seen| seen.links.contains_key(&link));
@@ -127,7 +127,7 @@ fn published(facts: &Facts<'_>, port: &DesiredIngress) -> PortTrace {
     }
 }
 
-/// The host's, and that another program was first.
+/// Returns the host namespace's problems, plus any conflict with another program that bound the port first.
 fn port_problems(facts: &Facts<'_>, port: &DesiredIngress) -> Vec<String> {
     let mut problems = problems(facts, &PlaceId::Host);
     let is_it = |taken: &HostPort| taken.protocol == port.protocol && taken.address.port() == port.published_port;
@@ -171,7 +171,7 @@ fn behind_port(facts: &Facts<'_>, port: &DesiredIngress, backend: &IngressBacken
     BackendTrace { task: task.clone(), name: name_of(facts, task), target, draining, way, connections }
 }
 
-/// The name that a task has on some network.
+/// Returns a task's name from any network that it is a backend on.
 fn name_of(facts: &Facts<'_>, task: &skep_model::id::TaskId) -> String {
     let mut backends = facts.desired.cluster.services.iter().flat_map(|service| &service.backends);
     backends.find(|backend| backend.task == *task).map(|backend| backend.name.clone()).unwrap_or_default()

@@ -1,4 +1,4 @@
-//! Desired state to what each namespace must hold: pure.
+//! Pure functions that compute the target state of each network namespace from the desired state.
 
 use crate::balance::Balancer;
 use crate::confinement;
@@ -37,36 +37,35 @@ const OVERLAY_MTU: u32 = 1450;
 pub const OVERLAY_BRIDGE: &str = "br0";
 const LOOPBACK: &str = "lo";
 
-/// Facts about the host that decide along with the desired state.
+/// Properties of the host that, together with the desired state, determine the target state.
 pub struct Circumstances<'a> {
     pub balancer: &'a dyn Balancer,
-    /// The kernel has bridged frames pass the rules for routed ones (br_netfilter).
+    /// Whether bridged frames pass the IP netfilter hooks (`br_netfilter`).
     pub bridges_are_filtered: bool,
-    /// Where this host's end of the tunnels is; `None` when none of its links has the
-    /// address that it is said to have.
+    /// The host link that carries the tunnels; `None` if no link has the node's data path address.
     pub underlay: Option<Underlay>,
-    /// The local source address of tunnel packets. Others know another address where it is translated on the way.
+    /// The local source address of tunnel packets. Behind NAT, other nodes see a different address.
     pub source: Option<IpAddr>,
-    /// The host's new links have IPv6.
+    /// Whether IPv6 is enabled on new links of the host.
     pub has_ipv6: bool,
-    /// The kernel can encrypt overlays.
+    /// Whether the kernel supports overlay encryption.
     pub encrypts: bool,
-    /// Ports that other programs of this host serve.
+    /// Ports that other programs on this host listen on.
     pub foreign_ports: &'a BTreeSet<PortNumber>,
-    /// The host's own VXLAN links.
+    /// VXLAN links on the host that skep did not create.
     pub foreign_tunnels: &'a BTreeMap<String, TunnelId>,
-    /// A version before 0.4 is about to take over.
+    /// Whether a downgrade to a version before 0.4 is being prepared.
     pub prepares_downgrade: bool,
 }
 
 impl Circumstances<'_> {
-    /// In which packets may come.
+    /// Returns the address families that the host can receive packets in.
     fn families(&self) -> &'static [Family] {
         if self.has_ipv6 { &[Family::V4, Family::V6] } else { &[Family::V4] }
     }
 }
 
-/// The link that carries tunnels.
+/// The host link that carries the VXLAN tunnels.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Underlay {
     pub address: IpAddr,
@@ -74,19 +73,19 @@ pub struct Underlay {
 }
 
 impl Underlay {
-    /// The largest packet inside of a tunnel over it.
+    /// Returns the largest packet that fits into a VXLAN tunnel over this link.
     fn inner_mtu(self) -> u32 {
         // VXLAN 8, UDP 8, inner Ethernet 14, and the outer IP header.
         let overhead = if self.address.is_ipv4() { 50 } else { 70 };
         self.mtu.saturating_sub(overhead)
     }
 
-    /// The same of one network's tunnel.
+    /// Returns the largest packet that fits into `network`'s tunnel, allowing for encryption overhead.
     fn room_for(self, network: &DesiredNetwork) -> u32 {
         if network.encrypted { encryption::inner_mtu(self.inner_mtu()) } else { self.inner_mtu() }
     }
 
-    /// Why it cannot carry the network's largest packets, if it cannot.
+    /// Returns an error message if the network's MTU does not fit this link.
     pub fn refuses(self, network: &DesiredNetwork) -> Option<String> {
         let room = self.room_for(network);
         let is_overlay = matches!(network.kind, NetworkKind::Overlay { .. });
@@ -96,7 +95,7 @@ impl Underlay {
     }
 }
 
-/// All of it.
+/// Computes the target state of all network namespaces on this node.
 pub fn wanted(desired: &Desired, circumstances: &Circumstances<'_>) -> Wanted {
     let mut wanted = Wanted::default();
     for network in desired.networks() {
@@ -111,14 +110,14 @@ pub fn wanted(desired: &Desired, circumstances: &Circumstances<'_>) -> Wanted {
                 let link = Link { kind, mtu: 0, alias: alias("network", network.id.as_str()), port: None };
                 wanted.places.entry(PlaceId::Host).or_default().links.insert(parent.clone(), link);
             }
-            // Below: there is one at most.
+            // Handled below; there is at most one mesh.
             NetworkKind::Mesh { .. } => {}
         }
     }
     for endpoint in &desired.local.endpoints {
         match desired.network(&endpoint.network) {
             Some(network) => add_endpoint(desired, endpoint, network, circumstances, &mut wanted),
-            // The swarm's network came or went in another order than its tasks.
+            // A swarm network was added or removed out of order with its tasks.
             None => wanted.impossible.push(format!("endpoint {}: no network {}", endpoint.id, endpoint.network)),
         }
     }
@@ -156,7 +155,7 @@ pub fn wanted(desired: &Desired, circumstances: &Circumstances<'_>) -> Wanted {
     wanted
 }
 
-/// Between the tunnels' ends, for all encrypted networks at once.
+/// Adds the IPsec state between tunnel endpoints, shared by all encrypted networks.
 fn encrypt(desired: &Desired, circumstances: &Circumstances<'_>, wanted: &mut Wanted) {
     let mut encrypted = desired.cluster.networks.iter().filter(|network| network.encrypted);
     let port = encrypted.find_map(|network| match network.kind {
@@ -171,7 +170,7 @@ fn encrypt(desired: &Desired, circumstances: &Circumstances<'_>, wanted: &mut Wa
     };
 }
 
-/// All that published ports need.
+/// The host's nftables tables and IPVS services, which is all that published ports need.
 pub struct HostRules {
     pub table: Option<Table>,
     /// The host's bridge table.
@@ -182,7 +181,7 @@ pub struct HostRules {
     pub entrances: Flows,
 }
 
-/// That part alone.
+/// Computes only the host's rules, without the rest of the target state.
 pub fn host_rules(desired: &Desired, circumstances: &Circumstances<'_>) -> HostRules {
     let mesh = Mesh::of(desired);
     let ingress = ingress::ports(desired, mesh.as_ref(), circumstances.foreign_ports, &mut Vec::new());
@@ -196,7 +195,7 @@ fn host_table(
     circumstances: &Circumstances<'_>,
 ) -> HostRules {
     let hops = mesh.map(Mesh::hops).unwrap_or_default();
-    // Without a published port the host's IPVS is left to others.
+    // Without a published port, netd leaves the host's IPVS alone for other programs.
     let balanced =
         if ingress.is_empty() { None } else { circumstances.balancer.mesh(ingress, &hops, circumstances.families()) };
     let confined = confinement::confined(desired);
@@ -216,7 +215,7 @@ fn host_table(
     HostRules { table, guard: rules::confined::guard(&confined), balanced, entrances: udp_ports(desired, ingress) }
 }
 
-/// Ports of the host that lead into containers.
+/// Returns the host's UDP ports that are forwarded to containers.
 fn udp_ports(desired: &Desired, ingress: &[IngressPort]) -> Flows {
     let own = published(desired).flat_map(ports::of_endpoint).map(|(port, _)| port);
     let own = own.filter(|port| port.protocol == Protocol::Udp).map(|port| port.address);
@@ -226,11 +225,12 @@ fn udp_ports(desired: &Desired, ingress: &[IngressPort]) -> Flows {
     own.chain(of_mesh).map(|address| (PlaceId::Host, address.ip(), Some(address.port()))).collect()
 }
 
-/// Returns this node's end of the tunnels; `None` without any, or while its address is unknown.
+/// Returns this node's tunnel endpoint, or `None` if there are no tunnels or its address is not known yet.
 pub(crate) fn tunnels(desired: &Desired, circumstances: &Circumstances<'_>) -> Option<Tunnels> {
     let ids: Vec<TunnelId> = desired.cluster.networks.iter().filter_map(tunnel_of).collect();
     let address = circumstances.source.or(desired.cluster.data_path_address)?;
-    // The kernel refuses our link where the host's own has its VNI, and that one must keep working.
+    // If another VXLAN link on the host uses the same VNI, the kernel rejects skep's link, and the other link must keep
+    // working.
     let own = ids.iter().filter(|id| !circumstances.foreign_tunnels.values().any(|foreign| foreign == *id));
     (!ids.is_empty()).then(|| Tunnels {
         address,
@@ -264,8 +264,8 @@ fn published(desired: &Desired) -> impl Iterator<Item = &DesiredEndpoint> {
     desired.local.endpoints.iter().filter(|endpoint| !endpoint.ports.is_empty())
 }
 
-/// Only the endpoints in some namespaces: their ports, and the whole of the containers'
-/// side. The rules of the other places are not part of it.
+/// Computes the target state of only the endpoints in `namespaces`: their bridge ports and the complete container
+/// namespaces. The rules of other namespaces are not included.
 pub fn containers(desired: &Desired, circumstances: &Circumstances<'_>, namespaces: &BTreeSet<PathBuf>) -> Wanted {
     let mut wanted = Wanted::default();
     for endpoint in desired.local.endpoints.iter().filter(|endpoint| namespaces.contains(&endpoint.netns)) {
@@ -277,7 +277,7 @@ pub fn containers(desired: &Desired, circumstances: &Circumstances<'_>, namespac
     wanted
 }
 
-/// Without a default route a confined container's connections fail at once, instead of after a timeout.
+/// Removes the default route of confined containers, so that their connections fail immediately instead of timing out.
 fn remove_confined_routes(desired: &Desired, wanted: &mut Wanted) {
     let ids = confinement::without_default_route(desired);
     for endpoint in desired.local.endpoints.iter().filter(|endpoint| ids.contains(&endpoint.id)) {
@@ -305,8 +305,8 @@ fn add_bridge(network: &DesiredNetwork, bridge: &str, circumstances: &Circumstan
     trust_nobody(bridge, host);
 }
 
-/// A link that containers are behind, with IPv6 or without: a new one takes its settings from those
-/// for the host's own links, which may learn their routers.
+/// Disables ICMP redirects, source routing and IPv6 autoconfiguration on a link that faces containers, even one without
+/// IPv6. A new link inherits the host's defaults, which may accept router advertisements.
 fn trust_nobody(link: &str, place: &mut WantedPlace) {
     for key in ["accept_redirects", "accept_source_route"] {
         place.optional_sysctls.insert(format!("net/ipv4/conf/{link}/{key}"), "0".into());
@@ -314,18 +314,19 @@ fn trust_nobody(link: &str, place: &mut WantedPlace) {
     learn_nothing_ipv6(link, place);
 }
 
-/// Nobody there is a router that we do not know, and addresses are given, not made up.
+/// Disables IPv6 router advertisements, redirects and autoconfiguration on a link, because skep assigns all routers and
+/// addresses.
 fn learn_nothing_ipv6(link: &str, place: &mut WantedPlace) {
     for key in ["accept_ra", "accept_redirects", "autoconf"] {
         place.optional_sysctls.insert(format!("net/ipv6/conf/{link}/{key}"), "0".into());
     }
 }
 
-/// Adds the IPv6 sysctls of a link of ours.
+/// Adds the IPv6 sysctls for a link that skep creates.
 fn add_link_settings_ipv6(link: &str, place: &mut WantedPlace) {
     learn_nothing_ipv6(link, place);
-    // Until the kernel has checked its link-local address for duplicates, a second or two, it
-    // could not ask for others' addresses.
+    // Disable duplicate address detection: during the second or two it takes, the link cannot send neighbour
+    // solicitations.
     for key in ["accept_dad", "dad_transmits"] {
         place.optional_sysctls.insert(format!("net/ipv6/conf/{link}/{key}"), "0".into());
     }
@@ -345,9 +346,9 @@ fn bridge_link(network: &DesiredNetwork, circumstances: &Circumstances<'_>) -> L
 fn mtu(network: &DesiredNetwork, circumstances: &Circumstances<'_>) -> u32 {
     match (network.mtu, &network.kind) {
         (0, NetworkKind::Bridge { .. }) => BRIDGE_MTU,
-        // That of its parent.
+        // Inherit the parent link's MTU.
         (0, NetworkKind::Direct { .. }) => 0,
-        // Never more than usual: the other end's path may be narrower than ours.
+        // Never exceed the default, because the path at the other end may have a smaller MTU.
         (0, NetworkKind::Overlay { .. } | NetworkKind::Mesh { .. }) => {
             let usual = if network.encrypted { encryption::inner_mtu(OVERLAY_MTU) } else { OVERLAY_MTU };
             circumstances.underlay.map_or(usual, |underlay| usual.min(underlay.room_for(network)))
@@ -356,7 +357,7 @@ fn mtu(network: &DesiredNetwork, circumstances: &Circumstances<'_>) -> u32 {
     }
 }
 
-/// `eth0.50` is what `eth0` carries with the tag 50.
+/// Splits a VLAN link name into its parent and VLAN ID: `eth0.50` is VLAN 50 on `eth0`.
 pub fn vlan_of(link: &str) -> Option<(&str, u16)> {
     let (parent, id) = link.rsplit_once('.')?;
     let id = id.parse().ok().filter(|id| (1..=4094).contains(id))?;
@@ -382,9 +383,8 @@ fn add_endpoint(
     circumstances: &Circumstances<'_>,
     wanted: &mut Wanted,
 ) {
-    // Where bridged frames pass our rules these keep containers apart. Isolating the
-    // ports as well would cut the way from one container to another's published port,
-    // which the kernel then shortens to the bridge.
+    // With `br_netfilter`, skep's rules already isolate containers. Isolating the bridge ports too would block one
+    // container from another's published port, because the kernel bridges that traffic directly.
     let isolate = !circumstances.bridges_are_filtered;
     let (place, bridge, isolated) = match &network.kind {
         NetworkKind::Bridge { bridge, inter_container, .. } => {
@@ -407,7 +407,7 @@ fn add_endpoint(
         kind: LinkKind::Port(port),
         mtu: mtu(network, circumstances),
         alias: alias("endpoint", endpoint.id.as_str()),
-        // A published port may lead a container back to itself.
+        // Hairpin mode, because a published port may lead a container back to itself.
         port: Some(BridgePort { bridge, hairpin: true, isolated, learning: true }),
     };
     wanted.places.entry(place).or_default().links.insert(port_name(endpoint), link);
@@ -430,7 +430,7 @@ fn add_leg(
     if address_of(&endpoint.addresses, Family::V6).is_some() {
         add_link_settings_ipv6(&endpoint.interface, container);
     } else {
-        // Otherwise any neighbour could give it an address and a way out.
+        // Otherwise any neighbour could give the container an IPv6 address and a default route.
         let key = format!("net/ipv6/conf/{}/disable_ipv6", endpoint.interface);
         container.first_sysctls.insert(key, "1".into());
     }

@@ -1,4 +1,4 @@
-//! The other managers' calls to this one.
+//! The server side of the Raft RPCs from other managers.
 
 use crate::caller::Caller;
 use crate::node_name::name_of;
@@ -24,10 +24,10 @@ use std::fmt::Display;
 use std::sync::Arc;
 use tonic::{Request, Response, Status, Streaming};
 
-/// A snapshot larger than this is refused: it would not fit into memory.
+/// Maximum size of a received snapshot, which must fit into memory.
 const SNAPSHOT_BYTES_MAX: usize = 1024 * 1024 * 1024;
 
-/// Answer to a forwarded write.
+/// The response to a forwarded write.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Proposed {
     pub(crate) index: u64,
@@ -45,12 +45,12 @@ impl RaftService {
         Self { replicator }
     }
 
-    /// The message of a member of this swarm's present life.
+    /// Decodes a message after checking its target and epoch.
     fn open<T: DeserializeOwned>(&self, request: Request<RaftMessage>, adopt: bool) -> Result<T, Status> {
         Ok(decode(&self.body_of(request, adopt)?)?)
     }
 
-    /// The same of a message that may be large: the threads that answer heartbeats do not decode those.
+    /// Like `open`, but decodes large messages on a blocking thread so that heartbeats are not delayed.
     async fn open_large<T>(&self, request: Request<RaftMessage>, adopt: bool) -> Result<T, Status>
     where
         T: DeserializeOwned + Send + 'static,
@@ -85,7 +85,7 @@ impl RaftService {
         Ok(Response::new(self.replicator.network.message(ANYBODY, &answer.map_err(stopped)?)))
     }
 
-    /// A change of the members belongs to the leader; a follower sends it on, once.
+    /// Handles a join or leave request. A follower forwards it to the leader, at most once.
     async fn admit(&self, join: Join) -> Result<(), Status> {
         let is_voter = |known: &Member| known.node_id == join.member.node_id;
         if !join.leaves && self.replicator.members().voters.get(&join.raft_id).is_some_and(is_voter) {
@@ -121,8 +121,8 @@ impl Raft for RaftService {
             self.note_leader(is_heartbeat.then_some(vote.leader_id.term));
         }
         let answer = if follows && is_heartbeat {
-            // Raft answers when all is durable that came before, for which a large content takes its time.
-            // That this manager follows the leader is true meanwhile, and all that a heartbeat asks.
+            // Raft responds only when all earlier entries are durable, which is slow for large ones. A heartbeat only
+            // asks whether this manager follows the leader, so confirm that after a timeout.
             let answer = tokio::time::timeout(HEARTBEAT_INTERVAL, raft.append_entries(entries)).await;
             answer.unwrap_or(Ok(AppendEntriesResponse::Success))
         } else {
@@ -234,7 +234,7 @@ impl RaftService {
         self.answer(answer)
     }
 
-    /// There is a word of the leader, a heartbeat if its term is named.
+    /// Records contact with the leader. `heartbeat_of` is the leader's term if the message was a heartbeat.
     fn note_leader(&self, heartbeat_of: Option<u64>) {
         self.replicator.contact.note();
         if let Some(term) = heartbeat_of {
@@ -242,19 +242,19 @@ impl RaftService {
         }
     }
 
-    /// Bytes of a member have come. Those of the leader show that it is there.
+    /// Records that a chunk arrived from `sender`, which counts as contact if it is the leader.
     fn note_bytes(&self, sender: u64) {
         if sender != ANYBODY && self.replicator.raft.metrics().borrow_watched().current_leader == Some(sender) {
             self.replicator.contact.note();
         }
     }
 
-    /// A request to come or to go, which a node makes for itself or a manager passes on.
+    /// Decodes a membership request, which must come from the node itself or be forwarded by a manager.
     fn open_change(&self, request: Request<RaftMessage>, leaves: bool) -> Result<Join, Status> {
         let caller = request.extensions().get::<Caller>().and_then(|caller| caller.peer.clone());
         let request = request.into_inner();
         self.check_target(request.target)?;
-        // Who comes anew belongs to no epoch yet.
+        // A new member has no epoch yet.
         if request.epoch != super::epoch::NONE || leaves {
             self.replicator.network.epoch().check(request.epoch, false)?;
         }

@@ -1,4 +1,4 @@
-//! The newest snapshot as one sealed file.
+//! The newest Raft snapshot, stored as one encrypted file.
 
 use super::seal::Seal;
 use super::types::SnapshotMeta;
@@ -8,13 +8,13 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// First bytes of the file; the digit is the format's version.
+/// Magic bytes of the snapshot file; the digit is the format version.
 const MAGIC: &[u8; 8] = b"SKEPSNP1";
 
-/// Name of an old snapshot that is kept, before its index.
+/// File name prefix of retained old snapshots, followed by their index.
 const COPY_PREFIX: &str = "snapshot-";
 
-/// Where the snapshot lies.
+/// Reads and writes the encrypted snapshot file.
 #[derive(Clone)]
 pub(crate) struct SnapshotFile {
     path: PathBuf,
@@ -26,7 +26,7 @@ impl SnapshotFile {
         Self { path: dir.join("snapshot"), seal }
     }
 
-    /// Replaces the snapshot; durable when it returns.
+    /// Replaces the snapshot atomically and syncs it to disk.
     pub(crate) fn write(&self, meta: &SnapshotMeta, store: &[u8]) -> io::Result<()> {
         let meta = skep_proto::codec::encode(meta);
         let meta_length = u32::try_from(meta.len()).map_err(io::Error::other)?;
@@ -39,14 +39,14 @@ impl SnapshotFile {
         AtomicFile::new(&self.path).write(&file)
     }
 
-    /// Keeps the snapshot at `index` beside those before it, of which the newest `kept` stay.
+    /// Keeps a copy of the snapshot at `index`, and deletes all but the newest `kept` older copies.
     pub(crate) fn keep_copies(&self, index: u64, kept: usize) -> io::Result<()> {
         let name = |index: u64| self.path.with_file_name(format!("{COPY_PREFIX}{index}"));
         let mut copies = self.copies()?;
         if kept > 0 && copies.insert(index) {
             fs::hard_link(&self.path, name(index))?;
         }
-        // The present one is no old one.
+        // The current snapshot does not count as an old one.
         let surplus = copies.len().saturating_sub(if kept > 0 { kept.saturating_add(1) } else { 0 });
         for old in copies.into_iter().take(surplus) {
             fs::remove_file(name(old))?;
@@ -60,7 +60,7 @@ impl SnapshotFile {
         Ok(names.filter_map(|name| name.strip_prefix(COPY_PREFIX)?.parse().ok()).collect())
     }
 
-    /// Meta and store bytes, `None` if there is none yet.
+    /// Reads the snapshot's metadata and store bytes, or returns `None` if there is no snapshot yet.
     pub(crate) fn read(&self) -> io::Result<Option<(SnapshotMeta, Vec<u8>)>> {
         let file = match fs::read(&self.path) {
             Ok(file) => file,

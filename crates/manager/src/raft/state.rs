@@ -6,12 +6,12 @@ use openraft::ServerState;
 use openraft::async_runtime::WatchReceiver;
 use std::collections::BTreeMap;
 
-/// One manager's Raft at one moment. Indexes are 0 where there is nothing yet.
+/// A snapshot of one manager's Raft state. Indexes are 0 if unset.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct RaftState {
     pub raft_id: u64,
     pub term: u64,
-    /// It leads in that term, a majority willing or not.
+    /// Whether this manager is the Raft leader of that term, even if it has no quorum.
     pub leads: bool,
     pub voters: usize,
     pub last_log_index: u64,
@@ -20,7 +20,7 @@ pub struct RaftState {
 }
 
 impl Replicator {
-    /// Returns by how many entries each member's log is behind this one's, by Raft id; only a leader knows.
+    /// Returns how many entries each member's log is behind this one's, by Raft id. Empty unless this is the leader.
     pub(crate) fn lags(&self) -> BTreeMap<u64, u64> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();

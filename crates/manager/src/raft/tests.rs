@@ -1,4 +1,4 @@
-//! The log and state machine against openraft's own suite, and against being killed.
+//! Tests the log and state machine with openraft's own suite, and against being killed.
 
 use super::log::LogStore;
 use super::machine::Machine;

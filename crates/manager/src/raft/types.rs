@@ -1,4 +1,4 @@
-//! Our type configuration for openraft: entries, answers and members.
+//! skep's type configuration for openraft: entries, responses and members.
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use skep_cluster::Command;
@@ -24,7 +24,7 @@ pub(crate) type SnapshotMeta = openraft::alias::SnapshotMetaOf<TypeConfig>;
 pub(crate) type Snapshot = openraft::alias::SnapshotOf<TypeConfig, Vec<u8>>;
 pub(crate) type Membership = openraft::alias::StoredMembershipOf<TypeConfig>;
 
-/// A command on its way through the log; shared, for openraft copies entries.
+/// A command in the Raft log. Reference-counted because openraft clones entries.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Proposal(pub(crate) Arc<Command>);
 
@@ -50,7 +50,7 @@ impl fmt::Display for Proposal {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Outcome {
-    /// The entry carried no command.
+    /// The entry contained no command.
     Nothing,
     Applied(Applied),
     Rejected(Rejection),
@@ -71,11 +71,11 @@ impl fmt::Display for Outcome {
 #[serde(default)]
 pub(crate) struct Member {
     pub(crate) node_id: NodeId,
-    /// `host:port` of its gRPC listener.
+    /// `host:port` of the manager's gRPC listener.
     pub(crate) address: String,
 }
 
-/// The voters, those who are to become voters, and who leads them.
+/// The Raft membership: voters, learners and the leader.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct Members {
     pub(crate) voters: BTreeMap<u64, Member>,

@@ -24,7 +24,7 @@ use std::time::Duration;
 use tonic::transport::Channel;
 use tonic::{Status, Streaming};
 
-/// Nothing here should take longer, not even on a loaded machine.
+/// Timeout for any step of these tests, generous enough for a loaded host.
 pub const DEADLINE: Duration = Duration::from_secs(20);
 
 const LOOK_INTERVAL: Duration = Duration::from_millis(50);
@@ -66,7 +66,7 @@ pub fn service(name: &str, replicas: u64) -> ServiceSpec {
     spec
 }
 
-/// Waits until `check` holds, looking again at each change of the store and now and then.
+/// Waits until `check` holds, rechecking at each store change and periodically.
 pub async fn wait_for(control: &Control, what: &str, check: impl Fn(&Control) -> bool) {
     let mut version = control.version();
     let waiting = async {
@@ -75,7 +75,7 @@ pub async fn wait_for(control: &Control, what: &str, check: impl Fn(&Control) ->
             if check(control) {
                 return;
             }
-            // Who leads may change without the store.
+            // Leadership may change without a store change.
             if let Ok(changed) = tokio::time::timeout(LOOK_INTERVAL, version.changed()).await {
                 changed.unwrap();
             }
@@ -86,7 +86,7 @@ pub async fn wait_for(control: &Control, what: &str, check: impl Fn(&Control) ->
     }
 }
 
-/// (slot, desired, observed) of every task.
+/// Returns the slot, desired state, observed state and error of every task.
 pub fn states(control: &Control) -> Vec<(u64, TaskState, TaskState, String)> {
     let tasks = control.tasks();
     tasks.iter().map(|t| (t.slot, t.desired_state, t.status.state, t.status.err.clone())).collect()
@@ -136,7 +136,7 @@ async fn ask(channel: Channel, token: &str) -> Result<StoredIdentity, Status> {
     })
 }
 
-/// A node's agent that runs nothing but says what it is told to say.
+/// A fake agent that runs nothing and reports what the test tells it to.
 pub struct Agent {
     pub client: DispatcherClient<Channel>,
     pub session_id: String,
@@ -222,7 +222,7 @@ impl Agent {
         self.client.update_task_status(request).await.map(|_| ())
     }
 
-    /// Says that the kernel is as was last said.
+    /// Reports that the last network state has been applied.
     pub async fn report_network(&mut self) {
         let request = ReportNetworkRequest { session_id: self.session_id.clone(), generation: self.generation };
         self.client.report_network(request).await.unwrap();
@@ -236,14 +236,14 @@ impl Agent {
         }
     }
 
-    /// Whether all nodes have followed to this agent's generation, asked on its own.
+    /// Asks in a background task whether all nodes have applied this agent's generation.
     pub fn ask_network(&self) -> tokio::task::JoinHandle<bool> {
         let request = AwaitNetworkRequest { session_id: self.session_id.clone(), generation: self.generation };
         let mut client = self.client.clone();
         tokio::spawn(async move { client.await_network(request).await.unwrap().into_inner().reached })
     }
 
-    /// Says of every task that it is as far as it is wanted to be.
+    /// Reports every task as having reached its desired state.
     pub async fn obey(&mut self) {
         let wanted: Vec<(String, TaskState)> = self
             .tasks

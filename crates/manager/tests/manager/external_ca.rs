@@ -36,7 +36,7 @@ impl Cfssl {
         let serving = tokio::spawn(async move {
             loop {
                 let (stream, _) = listener.accept().await.unwrap();
-                // One that does not trust us goes away in the handshake.
+                // A client that does not trust us disconnects during the handshake.
                 let Ok(stream) = acceptor.accept(stream).await else { continue };
                 answer(stream, &authority).await;
             }
@@ -55,7 +55,7 @@ fn acceptor(authority: &CertificateAuthority) -> TlsAcceptor {
     let chain_pem = authority.sign(request.pem(), &subject, now(), VALIDITY).unwrap();
     let chain = CertificateDer::pem_slice_iter(chain_pem.as_bytes()).collect::<Result<Vec<_>, _>>().unwrap();
     let key = PrivateKeyDer::from_pem_slice(request.key_pem().as_bytes()).unwrap();
-    // It signs for whoever comes: the managers' certificates may be of a root that it does not know.
+    // It accepts any client, since the managers' certificates may be from a root that it does not know.
     let config = ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
         .with_safe_default_protocol_versions()
         .unwrap()
@@ -213,7 +213,7 @@ async fn a_swarm_leaves_its_external_ca_with_that_cas_word() {
     assert!(refused.contains("move to a root of the swarm's own first"), "{refused}");
 
     update(&manager, |spec| spec.ca_force_rotate += 1).await.unwrap();
-    // From here on nobody outside is needed.
+    // From here on the external CA is not needed.
     cfssl.serving.abort();
     let cluster = manager.control().cluster().unwrap();
     let rotation = cluster.root_ca.rotation.clone().unwrap();

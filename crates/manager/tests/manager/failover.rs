@@ -1,5 +1,5 @@
-//! Three managers as processes; whoever leads is killed again and again while clients write
-//! through all of them: what was acknowledged is there once, and a new leader is there soon.
+//! Runs three managers as processes and repeatedly kills the leader while clients write through all of them. Every
+//! acknowledged write must exist exactly once, and a new leader must be elected quickly.
 
 use crate::common::*;
 use skep_identity::{CertStore, Identity};
@@ -15,15 +15,14 @@ use std::time::{Duration, Instant};
 
 const DIR_VARIABLE: &str = "SKEP_TEST_MANAGER_DIR";
 const LISTEN_VARIABLE: &str = "SKEP_TEST_MANAGER_LISTEN";
-/// Leaders killed.
+/// Number of times the leader is killed.
 const ROUNDS: usize = 8;
 /// Writes acknowledged between two kills.
 const WRITES_PER_ROUND: usize = 30;
-/// Without a leader for longer, something is wrong even on a loaded machine.
+/// Longest acceptable time without a leader, even on a loaded host.
 const GAP_MAX: Duration = Duration::from_secs(10);
 
-/// Not a test by itself: a manager that is killed. Says who leads and which of its configs
-/// were acknowledged.
+/// Not a test itself: the manager process that gets killed. Prints the leader and each acknowledged config.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "run by the test below"]
 async fn victim() {
@@ -82,7 +81,7 @@ impl Process {
         Self { child, reader }
     }
 
-    /// Kills it and waits until all it said is in the channel.
+    /// Kills the process and waits until all its output is in the channel.
     fn kill(mut self) {
         self.child.kill().unwrap();
         self.child.wait().unwrap();
@@ -135,7 +134,7 @@ async fn what_was_acknowledged_survives_the_loss_of_leaders() {
         let leader = watch.leader.take().unwrap();
         processes[leader].take().unwrap().kill();
         let killed_at = Instant::now();
-        // What it had said before counts too, but not as an answer of those that are left.
+        // Its earlier output counts too, but not as a response from the remaining managers.
         lines.try_iter().for_each(|said| watch.hear(&said));
         watch.leader = watch.leader.filter(|number| *number != leader);
         watch.until(&lines, "a write after the kill", |w| w.times.last().is_some_and(|at| *at > killed_at));
@@ -151,7 +150,7 @@ async fn what_was_acknowledged_survives_the_loss_of_leaders() {
     check(&dirs, &addresses, &watch.acknowledged).await;
 }
 
-/// A swarm of three managers, shut down again.
+/// Creates a swarm of three managers and shuts it down again.
 async fn found(dirs: &[tempfile::TempDir]) -> Vec<SocketAddr> {
     let first = Manager::bootstrap(settled_config(dirs[0].path()), Default::default()).await.unwrap();
     let mut managers = vec![first];
@@ -170,7 +169,7 @@ async fn found(dirs: &[tempfile::TempDir]) -> Vec<SocketAddr> {
     addresses
 }
 
-/// All three stores hold all that was acknowledged, once, and nothing differs.
+/// Checks that all three stores are equal and hold every acknowledged write exactly once.
 async fn check(dirs: &[tempfile::TempDir], addresses: &[SocketAddr], acknowledged: &BTreeSet<String>) {
     let mut managers = Vec::new();
     for (dir, listen_addr) in dirs.iter().zip(addresses) {

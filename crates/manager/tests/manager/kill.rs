@@ -1,4 +1,4 @@
-//! Killed without warning again and again, a manager keeps all that it acknowledged.
+//! A manager that is killed repeatedly keeps everything it acknowledged.
 
 use crate::common::*;
 use skep_model::secret::ConfigSpec;
@@ -10,7 +10,7 @@ use std::process::{Command, Stdio};
 const DIR_VARIABLE: &str = "SKEP_TEST_MANAGER_DIR";
 const ROUNDS: usize = 6;
 
-/// Not a test by itself: the process that is killed. Names each config once it is acknowledged.
+/// Not a test itself: the process that gets killed. Prints each config once it is acknowledged.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "run by the test below"]
 async fn victim() {
@@ -50,7 +50,7 @@ async fn what_was_acknowledged_survives_kill_9() {
             }
         }
         child.kill().unwrap();
-        // What it had said before it died counts too.
+        // Its output from before it died counts too.
         for line in lines.map_while(Result::ok) {
             if let Some((_, name)) = line.split_once("acknowledged ") {
                 acknowledged.insert(name.to_owned());

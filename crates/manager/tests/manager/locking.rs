@@ -1,4 +1,4 @@
-//! Autolock, backups and dumps: what lies on a manager's disk, and who can read it.
+//! Tests of autolock, backups and dumps: what is on a manager's disk, and who can read it.
 
 use crate::common::*;
 use skep_identity::{CertificateRequest, Identity, JoinToken, StoredIdentity, UnlockKey};
@@ -22,15 +22,14 @@ async fn until(what: &str, mut check: impl FnMut() -> bool) {
     }
 }
 
-/// Whether data key and private key of a manager cannot be read without an unlock key. They
-/// follow a change of the lock one after the other.
+/// Returns whether a manager's data key and private key are locked. They are updated one after the other.
 fn locks(dir: &Path) -> [bool; 2] {
     let data_key = ManagerConfig::vault_of(dir).needs_unlocking().unwrap();
     let private_key = fs::read_to_string(dir.join("certificates/swarm-node.key")).unwrap();
     [data_key, private_key.contains("SEALED")]
 }
 
-/// Opens a manager as a new process would: knowing nothing but what the user types.
+/// Opens a manager as a new process would, with only the key that the user types.
 async fn open(dir: &Path, address: SocketAddr, key: Option<&str>) -> Result<Manager, skep_model::Error> {
     let config = ManagerConfig { listen_addr: address, ..config(dir) };
     if let Some(key) = key {
@@ -95,7 +94,7 @@ async fn every_manager_is_locked_with_the_swarms_key() {
     assert!(opens(first_dir, &second_key) && !opens(first_dir, &first_key), "on disk when the change is answered");
     until("the second manager has the new key", || opens(second_dir, &second_key)).await;
 
-    // Both stop; none starts without the key or with the former one.
+    // Both stop; neither starts without the key or with the previous one.
     let addresses = [first.local_addr(), second.local_addr()];
     second.shutdown().await;
     first.shutdown().await;
@@ -154,14 +153,14 @@ async fn a_swarm_comes_back_from_its_backup_on_another_machine() {
     assert!(control.service("web").is_ok() && control.secret("password").is_ok());
     assert_eq!(control.config("settings").unwrap().spec.data, b"color=blue");
 
-    // It is a swarm that works: it plans, nodes of before come back, new ones join.
+    // The restored swarm works: it plans, old nodes return, and new ones join.
     let mut returned = Agent::start(&worker, second.advertise_addr(), "returned").await;
     assert!(returned.generation > told + 1_000_000, "a node takes nothing older than what it was told last");
     returned.until(|tasks| tasks.len() == 2).await;
     returned.obey().await;
     wait_for(&control, "the service runs", |control| running(control) == 2).await;
     join(second.advertise_addr(), &tokens.worker).await.unwrap();
-    // The manager of before is locked out.
+    // The previous manager is locked out.
     let managers = control.nodes().iter().filter(|node| node.manager_status.is_some()).count();
     assert_eq!(managers, 1);
     let mut client = NodeCaClient::new(old_manager.connect_lazy(second.advertise_addr()).unwrap());

@@ -1,5 +1,5 @@
-//! Real managers on loopback. One program, as each takes long to link; `hostile` and `foreign_messages` count
-//! resources and panics of their whole process, and so are programs of their own.
+//! Tests of real managers on loopback. They share one binary because linking is slow; `hostile` and `foreign_messages`
+//! are separate because they count the resources and panics of their whole process.
 
 #![allow(clippy::unwrap_used, clippy::print_stdout, clippy::print_stderr)]
 

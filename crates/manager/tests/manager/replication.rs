@@ -1,4 +1,4 @@
-//! Three managers: they agree, come and go, and go on when one is gone.
+//! Tests of three managers: replication, joining and leaving, and failover.
 
 use crate::common::*;
 use skep_identity::Identity;
@@ -27,7 +27,7 @@ async fn join_manager(dir: &Path, first: &Manager) -> Manager {
 async fn join_manager_at(config: ManagerConfig, first: &Manager) -> Manager {
     let token = first.control().tokens().unwrap().manager;
     let identity = join(first.advertise_addr(), &token).await.unwrap();
-    // One that is not there is passed over.
+    // An unreachable manager is skipped.
     let managers = ["127.0.0.1:1".to_owned(), first.advertise_addr().to_owned()];
     Manager::join_through(config, identity, &managers).await.unwrap()
 }
@@ -55,12 +55,12 @@ fn managers(control: &Control) -> usize {
     control.nodes().iter().filter(|node| node.manager_status.is_some()).count()
 }
 
-/// The configuration of a manager that ran and is to run again.
+/// Returns the configuration for restarting a manager at the same address.
 fn again(dir: &Path, manager: &Manager) -> ManagerConfig {
     ManagerConfig { listen_addr: manager.local_addr(), ..config(dir) }
 }
 
-/// Like the clients: reads, changes, and tries again when something else was faster.
+/// Sets a node's role like a client does: read, modify, and retry on a version conflict.
 async fn set_role(control: &Control, node: &NodeId, role: Role) -> skep_model::Result<()> {
     loop {
         let present = control.node(node.as_str())?;
@@ -87,7 +87,7 @@ async fn renewed(identity: &Identity, address: &str, role: Role) -> Identity {
     }
 }
 
-/// Looks again and again: what is waited for is not a change of the store.
+/// Polls until `check` holds, for conditions that are not store changes.
 async fn eventually(what: &str, check: impl Fn() -> bool) {
     let begin = Instant::now();
     while !check() {
@@ -189,7 +189,7 @@ async fn a_worker_is_promoted_and_a_leader_demoted() {
     let again = tempfile::tempdir().unwrap();
     let error = Manager::join_through(config(again.path()), first.identity().clone(), &[address]).await;
     let error = error.err().expect("a demoted node was admitted").message;
-    // By the leader's word or its door's, depending on who was asked.
+    // Rejected by the leader or by access control, depending on which manager was asked.
     let refused = ["is not to be a manager", "is not a manager any more"].iter().any(|text| error.contains(text));
     assert!(refused, "{error}");
     for manager in [first, second, third, fourth] {
@@ -213,7 +213,7 @@ async fn a_lost_manager_is_removed_by_force() {
         control.nodes().len() == 2 && reachable(control) == 2
     })
     .await;
-    // Without one of the two, nobody could decide.
+    // Without one of the two there is no quorum.
     let second_id = second.control().node_id().clone();
     second.shutdown().await;
     eventually("writes are refused", || control.check_leader().is_err()).await;
@@ -222,7 +222,7 @@ async fn a_lost_manager_is_removed_by_force() {
     first.shutdown().await;
 }
 
-/// The second knows that it votes before the leader has written that down.
+/// The second manager knows that it is a voter before the leader has recorded that.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_new_manager_demotes_the_first_at_once() {
     let dirs = dirs(2);
@@ -308,7 +308,7 @@ async fn one_manager_goes_on_alone_by_force() {
     assert_eq!(roles.iter().filter(|role| **role == Role::Manager).count(), 1);
     assert_eq!(managers(&control), 1);
 
-    // The others come back and are a majority of the old swarm: nobody here listens to them.
+    // The others return and form a quorum of the old swarm, but this one ignores them.
     let old_first = Manager::open(at(0), lost[0].clone()).await.unwrap();
     let old_second = Manager::open(at(1), lost[1].clone()).await.unwrap();
     eventually("the old swarm has a leader", || old_first.control().check_leader().is_ok()).await;

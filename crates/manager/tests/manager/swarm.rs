@@ -185,7 +185,7 @@ async fn calls_are_refused_to_those_whom_they_do_not_concern() {
     let vote = RaftClient::new(worker.connect(&address).await.unwrap()).vote(RaftMessage::default()).await;
     assert_eq!(vote.unwrap_err().code(), tonic::Code::PermissionDenied);
 
-    // Garbage from a manager is an error, not an accident.
+    // Garbage from a manager causes an error, not a crash.
     let channel = manager.identity().connect(&address).await.unwrap();
     let vote = RaftClient::new(channel)
         .vote(RaftMessage { body: b"\xff\x00garbage".to_vec(), epoch: 1, ..Default::default() })

@@ -1,5 +1,4 @@
-//! Load balancers: two ways to spread a virtual address over backends, chosen once at
-//! start by what the kernel has.
+//! Load balancers for virtual IPs: IPVS or nftables, chosen once at startup according to kernel support.
 
 pub mod ipvs;
 pub mod nftables;
@@ -13,20 +12,20 @@ use std::net::IpAddr;
 
 /// Spreads connections to virtual addresses inside an overlay's namespace.
 pub trait Balancer: Send + Sync {
-    /// As `status` shows it.
+    /// Returns the balancer's name, as shown by `status`.
     fn name(&self) -> &'static str;
 
-    /// The namespace's packet rules for these services; `own` are the balancer's own
-    /// addresses, at most one of each family.
+    /// Returns the namespace's nftables rules for these services. `own` are the balancer's own addresses, at most one
+    /// per family.
     fn rules(&self, services: &[&DesiredService], own: &[IpAddr]) -> Table;
 
     /// Returns the namespace's IPVS services; `None` when IPVS is not used.
     fn balanced(&self, services: &[&DesiredService]) -> Option<Services>;
 
-    /// Returns the host's IPVS services for the routing mesh's ports, in all `families`; `hops` lead to other
-    /// nodes; `None` when the packet rules balance them.
+    /// Returns the host's IPVS services for the routing mesh's ports in all `families`, or `None` if nftables balances
+    /// them. `hops` are the addresses of the other nodes.
     fn mesh(&self, ports: &[IngressPort], hops: &[IpAddr], families: &[Family]) -> Option<Services>;
 
-    /// Sysctls that must be so where it balances.
+    /// Returns the sysctls required in a namespace that uses this balancer.
     fn settings(&self) -> &'static [(&'static str, &'static str)];
 }

@@ -1,4 +1,4 @@
-//! Balancing by nftables maps; works on every kernel that skep runs on.
+//! Load balancing with nftables maps, which works on every kernel that skep supports.
 
 use super::Balancer;
 use crate::ingress_port::IngressPort;

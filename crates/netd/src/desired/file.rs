@@ -1,5 +1,5 @@
-//! The desired state on disk: a file for the engine's part, one for the swarm's, and behind
-//! the latter what changed since, so that a change costs what it is.
+//! Persistence of the desired state: one file for the local section, one for the cluster section, and a journal of
+//! cluster deltas so that a small change is a small write.
 
 use super::Desired;
 use skep_model::netstate::ClusterNetState;
@@ -10,20 +10,20 @@ use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
-/// Changes are collected up to this size, or that of the state if it is larger.
+/// The journal is compacted when it exceeds both this size and the size of the cluster state.
 const CHANGES_BYTES_MIN: u64 = 64 * 1024;
-/// Before each change stands its length.
+/// Size of the length prefix of each journal entry.
 const LENGTH_BYTES: usize = 4;
 
-/// Sections whose files could not be decoded, and that their owners have not sent since. Such a file stays
-/// as it is, so that a restarted netd does not take the section for empty either.
+/// Sections whose files could not be decoded and that have not been resent since. Such a file is left untouched, so
+/// that a restarted netd does not treat the section as empty either.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Lost {
     pub local: bool,
     pub cluster: bool,
 }
 
-/// The state files.
+/// Reads and writes netd's state files.
 #[derive(Debug)]
 pub struct Files {
     local: PathBuf,
@@ -38,7 +38,7 @@ impl Files {
     /// Reads the stored state.
     ///
     /// # Errors
-    /// An I/O error. A file that is damaged, or of a newer version, is no error: see [`Files::lost`].
+    /// An I/O error. A file that is corrupt or from a newer version is not an error; see [`Files::lost`].
     pub fn open(path: &Path) -> io::Result<(Self, Desired)> {
         let (cluster, changes) = (path.with_extension("cluster"), path.with_extension("changes"));
         let local = read::<Desired>(path)?;
@@ -53,13 +53,13 @@ impl Files {
             desired.cluster = state;
         }
         for change in noted.unwrap_or_default() {
-            // Changes from before the file was last written whole no longer fit.
+            // Deltas from before the last full write no longer apply.
             let _ = desired.cluster.change(&change);
         }
         desired.count_tunnels();
         let mut files = Self { local: path.to_owned(), cluster, changes, cluster_bytes: 0, changes_bytes: 0, lost };
         if !lost.cluster {
-            // A change that a crash tore must not precede the next ones.
+            // Compact now, so that no new delta is appended after one torn by a crash.
             files.save_cluster(&desired)?;
         }
         Ok((files, desired))
@@ -69,12 +69,12 @@ impl Files {
         self.lost
     }
 
-    /// Notes that the engine has sent its whole section.
+    /// Records that the engine has resent the whole local section.
     pub fn recover_local(&mut self) {
         self.lost.local = false;
     }
 
-    /// Writes all but the swarm's section; does nothing while the engine's is lost.
+    /// Writes everything except the cluster section. Does nothing while the local section is lost.
     ///
     /// # Errors
     /// The write failed.
@@ -85,7 +85,7 @@ impl Files {
         replace(&self.local, &codec::encode(desired))
     }
 
-    /// Writes the swarm's section, which then no longer counts as lost.
+    /// Writes the cluster section, which then no longer counts as lost.
     ///
     /// # Errors
     /// The write failed.
@@ -100,7 +100,7 @@ impl Files {
         }
     }
 
-    /// Notes a change of the swarm's section; `desired` has it already.
+    /// Appends a cluster delta, already applied to `desired`, to the journal.
     ///
     /// # Errors
     /// The write failed.
@@ -118,7 +118,7 @@ impl Files {
     }
 }
 
-/// Decodes the changes before a torn one; `None` if a whole one is malformed.
+/// Decodes the journal up to a torn entry. Returns `None` if a complete entry is malformed.
 fn changes_in(mut bytes: &[u8]) -> Option<Vec<ClusterNetChange>> {
     let mut changes = Vec::new();
     while let Some((length, rest)) = bytes.split_first_chunk::<LENGTH_BYTES>() {
@@ -151,7 +151,7 @@ fn read<T: serde::de::DeserializeOwned>(path: &Path) -> io::Result<Stored<T>> {
     Ok(decoded.map_or(Stored::Malformed, Stored::Read))
 }
 
-/// Writes a file so that a crash leaves the old or the new one.
+/// Replaces a file atomically.
 fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
     AtomicFile::new(path).mode(0o666).write(bytes)
 }

@@ -1,5 +1,5 @@
-//! Asking upstream servers, with limits: a time for an answer, a number of servers, and
-//! a number of questions that may be under way on this machine.
+//! Forwards DNS queries to upstream servers, with limits on the response time, the number of servers and the queries in
+//! flight on this host.
 
 use super::message::{REPLY_CODE_MASK, Transport, server_failure};
 use super::repeated::Questions;
@@ -18,10 +18,10 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, interval, timeout_at};
 
-/// A server that has said nothing for this long is asked again, and the next one beside it: to find a name
-/// that nobody asked for lately takes some servers several seconds.
+/// Time without a response after which a query is resent and the next server is also tried. Some servers take several
+/// seconds for an uncached name.
 const SILENCE: Duration = Duration::from_secs(2);
-/// Clients have given up by then, most of them twice.
+/// Overall timeout of a forwarded query. Most clients have given up twice by then.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 const SERVERS_MAX: usize = 3;
 const PORT: u16 = 53;
@@ -29,24 +29,25 @@ const HOST_CONFIGURATION: &str = "/etc/resolv.conf";
 const SERVER_FAILURE: u8 = 2;
 const REFUSED: u8 = 5;
 
-/// Questions under way to the host's servers; more are refused.
+/// Limits the queries in flight to the host's servers. Further queries fail.
 static TO_HOST_SERVERS: Semaphore = Semaphore::const_new(1024);
-/// The same to servers that containers were given: if those are silent, only their containers wait.
+/// Limits the queries in flight to containers' own servers. Separate, so that unresponsive ones affect only their
+/// containers.
 static TO_OTHERS: Semaphore = Semaphore::const_new(1024);
 
-/// By whom is asked, how, and the query without its number.
+/// Queries in flight, keyed by upstream, transport and the query without its id.
 static QUESTIONS: Questions<(Upstream, Transport, Vec<u8>)> = Questions::new();
 
-/// The name servers for names that are not ours.
+/// The upstream name servers for external names.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Upstream {
-    /// The host's servers, which may be reachable for the host alone.
+    /// The host's servers, which may be reachable only from the host's namespace.
     Host,
-    /// A container's own servers, which may be reachable for the container alone.
+    /// A container's own servers, which may be reachable only from its namespace.
     Container { servers: Vec<IpAddr>, namespace: PathBuf },
 }
 
-/// Upstream's answer, or a failure message.
+/// Forwards a query and returns the upstream response, or SERVFAIL.
 pub async fn forward(query: &[u8], upstream: &Upstream, transport: Transport) -> Vec<u8> {
     let Some((number, question)) = query.split_first_chunk::<2>() else { return server_failure(query) };
     let key = (upstream.clone(), transport, question.to_vec());
@@ -56,7 +57,7 @@ pub async fn forward(query: &[u8], upstream: &Upstream, transport: Transport) ->
     }
 }
 
-/// The first answer of a server that knows; else that of one that refuses.
+/// Queries the upstream servers. Returns the first successful response, or else a refusal.
 async fn ask(query: &[u8], upstream: &Upstream, transport: Transport) -> Option<Vec<u8>> {
     let under_way = if *upstream == Upstream::Host { &TO_HOST_SERVERS } else { &TO_OTHERS };
     let _permit = under_way.try_acquire().ok()?;
@@ -76,11 +77,11 @@ async fn ask(query: &[u8], upstream: &Upstream, transport: Transport) -> Option<
         }
         let until = if servers.peek().is_some() { end.min(Instant::now() + SILENCE) } else { end };
         match timeout_at(until, asked.join_next()).await {
-            // Another server may know better.
+            // Another server may have the answer.
             Ok(Some(Ok(Some(reply)))) if is_refusal(&reply) => refusal = Some(reply),
             Ok(Some(Ok(Some(reply)))) => return Some(reply),
             Ok(None) => break,
-            // One has failed, or is silent: it is the next one's turn as well.
+            // A server failed or timed out, so also try the next one.
             Ok(Some(_)) | Err(_) => {}
         }
     }
@@ -115,10 +116,10 @@ fn host_servers() -> Vec<SocketAddr> {
     servers_of(&ResolvConf::parse(&file), |zone| nix::net::if_::if_nametoindex(zone).ok())
 }
 
-/// `number_of` knows the host's links.
+/// Returns the socket addresses of the servers in `file`. `number_of` maps an interface name to its index.
 fn servers_of(file: &ResolvConf, number_of: impl Fn(&str) -> Option<u32>) -> Vec<SocketAddr> {
     if file.servers.is_empty() {
-        // So does the C library.
+        // Default to localhost, like the C library.
         return vec![SocketAddr::new(Ipv4Addr::LOCALHOST.into(), PORT)];
     }
     let address = |server: &NameServer| match server.address {
@@ -131,7 +132,7 @@ fn servers_of(file: &ResolvConf, number_of: impl Fn(&str) -> Option<u32>) -> Vec
     file.servers.iter().filter_map(address).collect()
 }
 
-/// A socket stays in the namespace that it was made in, whoever uses it.
+/// Creates a socket inside `namespace`. A socket stays in the namespace it was created in.
 fn socket_in<T>(namespace: Option<&Path>, make: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
     match namespace {
         Some(path) => Namespace::open(path)?.ok_or(io::ErrorKind::NotFound)?.run(make),
@@ -139,7 +140,7 @@ fn socket_in<T>(namespace: Option<&Path>, make: impl FnOnce() -> io::Result<T>) 
     }
 }
 
-/// A socket of its own for each question: its random port guards against forged answers.
+/// Sends a query over UDP. Each query uses a new socket, whose random port guards against spoofed responses.
 async fn ask_udp(query: &[u8], server: SocketAddr, namespace: Option<&Path>) -> io::Result<Vec<u8>> {
     let any = if server.is_ipv4() { IpAddr::V4(Ipv4Addr::UNSPECIFIED) } else { IpAddr::V6(Ipv6Addr::UNSPECIFIED) };
     let socket = socket_in(namespace, || sockets::bound(Protocol::Udp, SocketAddr::new(any, 0), None))?;
@@ -149,13 +150,13 @@ async fn ask_udp(query: &[u8], server: SocketAddr, namespace: Option<&Path>) -> 
     loop {
         tokio::select! {
             ready = socket.readable() => ready?,
-            // At once, and whenever the query or its answer may be lost.
+            // Send immediately, then retransmit periodically.
             _ = repeat.tick() => {
                 socket.send(query).await?;
                 continue;
             }
         }
-        // Not held while waiting: there may be a thousand who do.
+        // Allocated only now, since a thousand queries may be waiting.
         let mut buffer = vec![0; usize::from(u16::MAX)];
         match socket.try_recv(&mut buffer) {
             Ok(length) if length >= 12 && buffer.get(..2) == query.get(..2) => {

@@ -10,21 +10,21 @@ const TASKS_PREFIX: &str = "tasks.";
 /// The result of looking up a name.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Known {
-    /// The name is ours; addresses of every family.
+    /// A known name, with its addresses of all families.
     Addresses(Vec<IpAddr>),
-    /// An address of ours has this name.
+    /// The name found by a reverse lookup.
     Name(String),
-    /// The address lies in one of the container's networks, but nobody has it.
+    /// The address is in one of the container's networks but is not in use.
     NoSuchName,
-    /// Not ours; upstream may know.
+    /// An external name, to be forwarded upstream.
     Foreign,
-    /// Upstream may know, but it may also be a name of the swarm's that nobody told this node.
+    /// Forward upstream, but the name may also be a swarm name that this node has not received yet.
     Unsure,
-    /// Not ours, and the container has no way out.
+    /// An external name, but the container has only internal networks.
     Unreachable,
 }
 
-/// Looks a name up, given in lower case and without the final dot.
+/// Looks up a name, which must be in lower case and without the trailing dot.
 pub fn lookup(desired: &Desired, namespace: &Path, name: &str) -> Known {
     let networks = networks_of(desired, namespace);
     let linked = desired.local.resolvers.get(namespace).and_then(|resolver| resolver.links.get(name));
@@ -38,7 +38,7 @@ pub fn lookup(desired: &Desired, namespace: &Path, name: &str) -> Known {
 }
 
 fn unknown(desired: &Desired, namespace: &Path, networks: &[&DesiredNetwork], name: &str) -> Known {
-    // A server of its own may be on one of the container's networks.
+    // A container's own name server may be on one of its internal networks.
     let has_servers = desired.local.resolvers.get(namespace).is_some_and(|resolver| !resolver.upstream.is_empty());
     if !has_servers && !networks.is_empty() && networks.iter().all(|network| network.internal) {
         Known::Unreachable
@@ -49,14 +49,14 @@ fn unknown(desired: &Desired, namespace: &Path, networks: &[&DesiredNetwork], na
     }
 }
 
-/// Whether a service or container could be called so on one of the overlays among the networks.
+/// Whether `name` could be that of a service or container on one of the overlays in `networks`.
 fn may_be_of_swarm(networks: &[&DesiredNetwork], name: &str) -> bool {
     let name = name.strip_prefix(TASKS_PREFIX).unwrap_or(name);
     let mut overlays = networks.iter().filter(|network| matches!(network.kind, NetworkKind::Overlay { .. }));
     overlays.any(|network| !name.contains('.') || name.ends_with(&format!(".{}", network.name.to_ascii_lowercase())))
 }
 
-/// The namespace's networks that have names: the swarm's before the local ones.
+/// Returns the namespace's networks that have DNS, swarm networks first.
 fn networks_of<'a>(desired: &'a Desired, namespace: &Path) -> Vec<&'a DesiredNetwork> {
     let legs = desired.local.endpoints.iter().filter(|endpoint| endpoint.netns == namespace);
     let mut networks: Vec<_> =
@@ -65,7 +65,7 @@ fn networks_of<'a>(desired: &'a Desired, namespace: &Path) -> Vec<&'a DesiredNet
     networks
 }
 
-/// `NAME.NETWORK`, where both may hold dots.
+/// Looks up a name of the form `NAME.NETWORK`, where both parts may contain dots.
 fn qualified(desired: &Desired, networks: &[&DesiredNetwork], name: &str) -> Option<Vec<IpAddr>> {
     name.match_indices('.').find_map(|(dot, _)| {
         let (host, network_name) = (&name[..dot], &name[dot + 1..]);
@@ -160,7 +160,7 @@ fn reverse(desired: &Desired, networks: &[&DesiredNetwork], address: IpAddr) -> 
     networks.iter().any(is_inside).then_some(Known::NoSuchName)
 }
 
-/// The address that `4.3.2.1.in-addr.arpa` or the long form of IPv6 asks for.
+/// Parses the address in a reverse name, such as `4.3.2.1.in-addr.arpa` or the `ip6.arpa` form.
 fn reverse_address(name: &str) -> Option<IpAddr> {
     if let Some(labels) = name.strip_suffix(".in-addr.arpa") {
         let octets: Vec<u8> = labels.split('.').rev().map(|label| label.parse().ok()).collect::<Option<_>>()?;

@@ -1,5 +1,4 @@
-//! DNS messages: from a query's bytes to an answer's bytes, or the decision to ask
-//! upstream. Whatever the bytes are, there is an outcome.
+//! DNS message handling: turns a query's bytes into a response, or a decision to forward it. Handles arbitrary input.
 
 use super::lookup::{Known, lookup};
 use crate::desired::Desired;
@@ -9,18 +8,18 @@ use simple_dns::{CLASS, Name, OPCODE, Packet, PacketFlag, QCLASS, QTYPE, Questio
 use std::net::IpAddr;
 use std::path::Path;
 
-/// Tasks come and go: an address must not be remembered for longer.
+/// TTL of all records. Short, because tasks come and go.
 const TTL_SECONDS: u32 = 3;
 const HEADER_LENGTH: usize = 12;
 const LABEL_LENGTH_MAX: u8 = 63;
-/// In the fourth byte.
+/// Mask of the response code in the header's fourth byte.
 pub(super) const REPLY_CODE_MASK: u8 = 0x0f;
 const NO_SUCH_NAME: u8 = 3;
 /// The largest UDP message for a client without EDNS.
 const UDP_LENGTH_DEFAULT: usize = 512;
-/// More than this is not sent by UDP whatever the client says: it would be fragmented.
+/// Maximum UDP response size regardless of the client's limit, to avoid fragmentation.
 const UDP_LENGTH_MAX: usize = 1232;
-/// Length of the shortest address record: its name is a reference to the question.
+/// Length of the shortest address record, whose name is a compression pointer to the question.
 const RECORD_LENGTH_MIN: usize = 16;
 
 /// The transport of a query.
@@ -30,19 +29,19 @@ pub enum Transport {
     Tcp,
 }
 
-/// The decision about a query.
+/// How to handle a DNS query.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Outcome {
     Reply(Vec<u8>),
-    /// Upstream may know; if it does not, the name `may_be_ours` all the same.
+    /// Forward the query upstream. With `may_be_ours`, the name may exist in the swarm even if upstream denies it.
     Forward {
         may_be_ours: bool,
     },
-    /// Not a query at all.
+    /// The packet is not a query and is dropped.
     Ignore,
 }
 
-/// Decides on a query from a namespace.
+/// Handles a query from a container's namespace.
 pub fn answer(desired: &Desired, namespace: &Path, query: &[u8], transport: Transport) -> Outcome {
     let is_query = query.get(2).is_some_and(|flags| flags & 0x80 == 0);
     if query.len() < HEADER_LENGTH || !is_query {
@@ -78,8 +77,8 @@ pub fn answer(desired: &Desired, namespace: &Path, query: &[u8], transport: Tran
     }
 }
 
-/// Perhaps a type that this parser does not know, but upstream does. What does not even begin
-/// like a question is nobody's.
+/// Handles a query that cannot be parsed. It is forwarded if it starts like a question, since upstream may know its
+/// type; otherwise it is ignored.
 fn unparsed(query: &[u8]) -> Outcome {
     let (operation, questions) = (query[2] & 0x78, &query[4..6]);
     let begins_with_name = query.get(HEADER_LENGTH).is_some_and(|length| *length <= LABEL_LENGTH_MAX);
@@ -87,15 +86,15 @@ fn unparsed(query: &[u8]) -> Outcome {
     if is_question { Outcome::Forward { may_be_ours: false } } else { Outcome::Ignore }
 }
 
-/// Whether a reply says that there is no such name.
+/// Whether a response is NXDOMAIN.
 pub fn is_denial(reply: &[u8]) -> bool {
     reply.get(3).is_some_and(|flags| flags & REPLY_CODE_MASK == NO_SUCH_NAME)
 }
 
-/// The answer when upstream gave none; empty for bytes that are no query.
+/// Builds a SERVFAIL response, or returns no bytes if the input is not a query.
 pub fn server_failure(query: &[u8]) -> Vec<u8> {
     let Some(header) = query.get(..HEADER_LENGTH) else { return Vec::new() };
-    // The question may be of a kind that cannot be parsed, so only the header comes back.
+    // The question may be unparseable, so fall back to a header-only response.
     let mut failure = header.to_vec();
     failure[2] = (failure[2] & 0x79) | 0x80;
     failure[3] = 0x80 | 2;
@@ -135,7 +134,7 @@ fn reply(query: &Packet<'_>, code: RCODE, mut records: Vec<ResourceRecord<'_>>, 
             usize::from(extension.udp_packet_size).clamp(UDP_LENGTH_DEFAULT, UDP_LENGTH_MAX)
         }
     };
-    // One more than can fit is as good as thousands.
+    // One record more than can fit is enough to trigger truncation.
     records.truncate(limit / RECORD_LENGTH_MIN + 1);
     let full = build(query, code, &records, false);
     let reply =
@@ -143,7 +142,7 @@ fn reply(query: &Packet<'_>, code: RCODE, mut records: Vec<ResourceRecord<'_>>, 
     reply.map_or(Outcome::Ignore, Outcome::Reply)
 }
 
-/// As many of the records as fit. Not every client comes back by TCP for the others.
+/// Builds a truncated response with as many records as fit, since not every client retries over TCP.
 fn truncated(query: &Packet<'_>, code: RCODE, records: &[ResourceRecord<'_>], limit: usize) -> Option<Vec<u8>> {
     let with = |count: usize| build(query, code, &records[..count], true);
     let counts: Vec<usize> = (1..=records.len()).collect();

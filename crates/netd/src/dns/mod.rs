@@ -24,12 +24,12 @@ use std::sync::{Arc, RwLock};
 use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 
-/// TCP is for the rare long answer.
+/// Listen backlog. Small, since TCP is only used for the rare long response.
 const TCP_BACKLOG: i32 = 16;
-/// A port that is free for UDP may be taken for TCP; then another is tried.
+/// Maximum attempts to find a port that is free for both UDP and TCP.
 const PORT_ATTEMPTS_MAX: usize = 16;
 
-/// The resolvers that listen.
+/// The running DNS resolvers, one per container namespace.
 pub struct Resolvers {
     runtime: Handle,
     desired: Arc<RwLock<Desired>>,
@@ -45,7 +45,7 @@ struct Counters {
     dropped: AtomicU64,
 }
 
-/// Stops with its owner.
+/// A resolver's task, which is aborted on drop.
 struct Listening(JoinHandle<()>);
 
 impl Drop for Listening {
@@ -73,14 +73,14 @@ impl Resolvers {
         self.open.contains_key(namespace)
     }
 
-    /// Listens in a namespace, on the preferred port when it is free, and returns the port.
+    /// Starts a resolver in a namespace, on the preferred port if it is free, and returns the port.
     ///
     /// # Errors
-    /// `NotFound` when the namespace is gone, else what the kernel says.
+    /// `NotFound` if the namespace is gone, otherwise the system call's error.
     pub fn open(&mut self, path: &Path, preferred: Option<u16>) -> io::Result<u16> {
         let namespace = Namespace::open(path)?.ok_or(io::ErrorKind::NotFound)?;
         let (udp, tcp) = namespace.run(|| {
-            // A socket bound while loopback is down would answer from another address.
+            // A socket bound while loopback is down would respond from another address.
             crate::kernel::place::loopback_up()?;
             listen(preferred)
         })?;
@@ -91,7 +91,7 @@ impl Resolvers {
         Ok(port)
     }
 
-    /// Closes all others.
+    /// Stops the resolvers of all namespaces not in `paths`.
     pub fn retain(&mut self, paths: &BTreeSet<PathBuf>) {
         self.open.retain(|path, _| paths.contains(path));
     }

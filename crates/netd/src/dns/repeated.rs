@@ -1,5 +1,5 @@
-//! The same question asked again, as clients do that have waited long enough, is one question: whoever
-//! asks gets the answer to the first, also a while after it has come.
+//! Deduplicates upstream DNS queries. A client's retry shares the response to the first query, even if it arrives
+//! shortly after that response.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -8,19 +8,19 @@ use std::time::Duration;
 use tokio::sync::OnceCell;
 use tokio::time::Instant;
 
-/// A client may have given up after this long, and ask again.
+/// A response that takes longer than this is cached, since the client may have timed out and will retry.
 const LATE: Duration = Duration::from_secs(2);
-/// Until then it has, if it does at all. Short beside the time that records are valid.
+/// How long a late response is cached: enough for a retry, and short compared to record TTLs.
 const KEPT: Duration = Duration::from_secs(10);
 
-/// An answer, or that there is none.
+/// The shared result of a query: the response, or `None` if it failed.
 type Answer = OnceCell<Option<Vec<u8>>>;
 
-/// Questions under way, and those with a late answer.
+/// Queries in flight, and cached late responses.
 #[derive(Debug)]
 pub(super) struct Questions<K: Ord>(Mutex<BTreeMap<K, Weak<Answer>>>);
 
-/// One who waits for an answer. The last one takes the question away.
+/// A waiter for a shared response. The last one to be dropped removes the query from the table.
 struct Asker<K: Ord + 'static> {
     questions: &'static Questions<K>,
     key: K,
@@ -65,7 +65,7 @@ impl<K: Ord + Clone + Send + 'static> Questions<K> {
 impl<K: Ord> Drop for Asker<K> {
     fn drop(&mut self) {
         let mut all = self.questions.0.lock().unwrap_or_else(PoisonError::into_inner);
-        // New ones come under the lock only.
+        // New waiters are only added under the lock, so this count is reliable.
         if Arc::strong_count(&self.answer) == 1 {
             all.remove(&self.key);
         }

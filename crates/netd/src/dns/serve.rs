@@ -1,4 +1,4 @@
-//! The resolver of one namespace: answers what is known, forwards the rest.
+//! The DNS server of one namespace, which answers known names and forwards the rest.
 
 use super::Counters;
 use super::forward::{Upstream, forward};
@@ -17,16 +17,16 @@ use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-/// Forwarded questions and TCP clients of one container at a time; more are told to ask again.
+/// Maximum number of concurrent forwarded queries and TCP clients per container. Further clients must retry.
 const TASKS_MAX: usize = 256;
 /// Rate limit per container, so that a flood does not starve the others. Excess queries wait in the socket.
 const QUERIES_PER_SECOND_MAX: u32 = 5000;
-/// Until a container that has used up its share has some again.
+/// How long to wait when a container has used up its rate limit.
 const SHARE_PAUSE: Duration = Duration::from_millis(1);
 const DATAGRAM_LENGTH_MAX: usize = 4096;
-/// Longer than upstream servers may take.
+/// Idle timeout of a TCP client, longer than upstream servers may take.
 const TCP_IDLE_TIMEOUT: Duration = Duration::from_secs(15);
-/// After an error that concerns the socket, so that it cannot spin.
+/// Pause after a socket error, to avoid a busy loop.
 const ERROR_PAUSE: Duration = Duration::from_millis(100);
 
 /// A resolver's namespace and its view of the desired state.
@@ -45,7 +45,7 @@ impl View {
         Self { desired, namespace, counters, share, is_slowed: Arc::default() }
     }
 
-    /// Waits until the container may have one more query answered.
+    /// Waits until the container's rate limit allows another query.
     async fn take_share(&self) {
         while !self.share.lock().unwrap_or_else(PoisonError::into_inner).take(Instant::now()) {
             if !self.is_slowed.swap(true, Ordering::Relaxed) {
@@ -73,7 +73,7 @@ impl View {
     fn upstream(&self) -> Upstream {
         let desired = self.desired.read().unwrap_or_else(PoisonError::into_inner);
         let given = desired.local.resolvers.get(&self.namespace).into_iter().flat_map(|resolver| &resolver.upstream);
-        // There it would ask itself.
+        // Skip the embedded resolver's own address, which would loop.
         let servers: Vec<_> = given.copied().filter(|server| *server != ADDRESS).collect();
         if servers.is_empty() {
             return Upstream::Host;
@@ -83,12 +83,12 @@ impl View {
 
     async fn ask_upstream(&self, query: &[u8], may_be_ours: bool, transport: Transport) -> Vec<u8> {
         let reply = forward(query, &self.upstream(), transport).await;
-        // Clients ask again after a failure, and believe a denial.
+        // Turn NXDOMAIN into SERVFAIL: clients retry after a failure but trust a denial.
         if may_be_ours && is_denial(&reply) { server_failure(query) } else { reply }
     }
 }
 
-/// Serves until aborted; everything it started ends with it.
+/// Serves DNS until aborted, which also aborts all its subtasks.
 pub(super) async fn serve(view: View, udp: std::net::UdpSocket, tcp: std::net::TcpListener) {
     let (udp, tcp) = match (UdpSocket::from_std(udp), TcpListener::from_std(tcp)) {
         (Ok(udp), Ok(tcp)) => (Arc::new(udp), tcp),
@@ -102,12 +102,12 @@ pub(super) async fn serve(view: View, udp: std::net::UdpSocket, tcp: std::net::T
         tokio::select! {
             received = receive(&udp, &view) => match received {
                 Ok((query, client)) => answer_datagram(&view, query, client, &udp, &mut tasks),
-                // ICMP errors for earlier answers arrive here as well.
+                // ICMP errors for earlier responses also arrive here.
                 Err(error) => pause_after(&error).await,
             },
             accepted = tcp.accept() => match accepted {
                 Ok((stream, _)) if tasks.len() < TASKS_MAX => {
-                    // Connections without a question take time, too.
+                    // Connections count against the rate limit even without a query.
                     view.take_share().await;
                     tasks.spawn(serve_stream(view.clone(), stream));
                 }
@@ -119,7 +119,7 @@ pub(super) async fn serve(view: View, udp: std::net::UdpSocket, tcp: std::net::T
     }
 }
 
-/// One container's share of netd's time: a bucket that fills up again with it.
+/// A token bucket that limits one container's query rate.
 #[derive(Debug)]
 struct Share {
     left: u32,
@@ -131,7 +131,7 @@ impl Share {
         Self { left: QUERIES_PER_SECOND_MAX, filled_up: now }
     }
 
-    /// Whether there is something left for one more query.
+    /// Takes a token, and returns whether one was available.
     fn take(&mut self, now: Instant) -> bool {
         let passed_ms = now.saturating_duration_since(self.filled_up).as_millis();
         let more = u32::try_from(passed_ms * u128::from(QUERIES_PER_SECOND_MAX) / 1000).unwrap_or(u32::MAX);
@@ -157,7 +157,7 @@ async fn pause_after(error: &io::Error) {
     tokio::time::sleep(ERROR_PAUSE).await;
 }
 
-/// No buffer is held while waiting: there is a resolver for every container.
+/// Receives the next datagram. Holds no buffer while waiting, since every container has a resolver.
 async fn receive(udp: &UdpSocket, view: &View) -> io::Result<(Vec<u8>, SocketAddr)> {
     loop {
         udp.readable().await?;
@@ -173,7 +173,7 @@ async fn receive(udp: &UdpSocket, view: &View) -> io::Result<(Vec<u8>, SocketAdd
 
 fn answer_datagram(view: &View, query: Vec<u8>, client: SocketAddr, udp: &Arc<UdpSocket>, tasks: &mut JoinSet<()>) {
     match view.answer(&query, Transport::Udp) {
-        // A full send buffer drops the answer, as the network might.
+        // If the send buffer is full, the response is dropped like any lost packet.
         Outcome::Reply(reply) => drop(udp.try_send_to(&reply, client)),
         Outcome::Forward { may_be_ours } if tasks.len() < TASKS_MAX => {
             let (udp, view) = (udp.clone(), view.clone());
@@ -191,11 +191,11 @@ fn answer_datagram(view: &View, query: Vec<u8>, client: SocketAddr, udp: &Arc<Ud
 }
 
 async fn serve_stream(view: View, mut stream: TcpStream) {
-    // The client is gone or silent: nothing to tell anybody.
+    // Errors and timeouts only mean that the client is gone.
     while let Ok(Ok(true)) = timeout(TCP_IDLE_TIMEOUT, serve_one(&view, &mut stream)).await {}
 }
 
-/// Whether the client may ask again.
+/// Serves one TCP query, and returns whether the connection should stay open.
 async fn serve_one(view: &View, stream: &mut TcpStream) -> io::Result<bool> {
     let mut query = vec![0; usize::from(stream.read_u16().await?)];
     stream.read_exact(&mut query).await?;
@@ -238,7 +238,7 @@ mod tests {
     #[tokio::test]
     async fn a_connection_without_a_question_takes_a_share() {
         let view = View::new(Arc::default(), "/one".into(), Arc::default());
-        // It does not fill up before this hour is over.
+        // The bucket does not refill for an hour.
         *view.share.lock().unwrap() = Share { left: 3, filled_up: Instant::now() + Duration::from_secs(3600) };
         let udp = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
         let tcp = std::net::TcpListener::bind("127.0.0.1:0").unwrap();

@@ -1,4 +1,4 @@
-//! A small world of names, for the tests here and for the fuzzer, which takes this very file.
+//! A small fixture of networks and names, shared by the tests here and the fuzzer, which includes this file.
 
 use skep_model::id::{ContainerId, EndpointId, NetworkId, ServiceId, TaskId};
 use skep_model::netstate::{
@@ -7,7 +7,7 @@ use skep_model::netstate::{
 };
 use std::collections::BTreeMap;
 
-/// Five containers and a task: what the engine wants, and what the swarm does.
+/// Returns the local and cluster state for five containers and a task.
 pub(crate) fn world() -> (LocalNetState, ClusterNetState) {
     let bridge = NetworkKind::Bridge { bridge: "br".into(), inter_container: true, masquerade: true };
     let mut closed = network("c", "closed", bridge.clone(), 3);

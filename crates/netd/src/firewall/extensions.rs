@@ -3,7 +3,7 @@
 use super::packet::Packet;
 use crate::nft::expression::CT_UNTRACKED;
 
-/// Returns whether the packets match; `None` where that is not known.
+/// Evaluates an iptables match against `packet`. Returns `None` if the result is unknown.
 pub(super) fn matches(name: &str, revision: u32, info: &[u8], packet: &Packet<'_>) -> Option<bool> {
     match (name, revision) {
         ("comment" | "limit", _) => Some(true),
@@ -49,7 +49,7 @@ fn multiport(info: &[u8], port: u16) -> Option<bool> {
     Some(is_listed != (*info.get(47)? != 0))
 }
 
-/// Reads `struct xt_conntrack_mtinfo2`, where it matches by state alone.
+/// Reads `struct xt_conntrack_mtinfo2`, if it matches on state alone.
 fn conntrack(info: &[u8], packet: &Packet<'_>) -> Option<bool> {
     const BY_STATE: u16 = 1;
     const STATE_ALIAS: u16 = 1 << 13;

@@ -22,7 +22,7 @@ pub struct LinkId<'a> {
     pub index: u32,
 }
 
-/// Packets at one hook. A field that is `None` may have any value.
+/// A class of packets at one netfilter hook. A field that is `None` may have any value.
 #[derive(Debug, Clone, Copy)]
 pub struct Packet<'a> {
     pub family: Family,
@@ -34,7 +34,7 @@ pub struct Packet<'a> {
     pub port: Option<u16>,
     /// One of the `CT_*` state bits.
     pub state: u32,
-    /// The destination has been translated.
+    /// Whether DNAT has been applied.
     pub is_translated: bool,
     /// The route to the source uses the input link.
     pub has_reverse_path: bool,

@@ -1,6 +1,7 @@
-//! Finds the rule of the host that drops a [`Packet`], by evaluating the ruleset as the kernel would. Pure.
+//! Finds the host's rule that drops a [`Packet`], by evaluating the ruleset as the kernel would. Does no IO.
 //!
-//! A match that cannot be evaluated counts in the packet's favour, so a rule is named only when it drops for certain.
+//! A match that cannot be evaluated counts in the packet's favour, so a rule is reported only if it certainly drops the
+//! packet.
 
 use super::packet::Packet;
 use super::reading::{self, Act};
@@ -11,9 +12,9 @@ use crate::nlattr::{attribute_list, attributes, be32, text};
 use std::collections::BTreeMap;
 
 const FAMILY_INET: u8 = 1;
-/// Bytes of the kernel's data registers.
+/// Total size of nftables' data registers.
 const REGISTER_BYTES: usize = 64;
-/// Rules that one packet is evaluated against; jumps can multiply them.
+/// Maximum number of rules evaluated for one packet, since jumps can multiply them.
 const RULES_MAX: usize = 200_000;
 
 /// The host's own tables.
@@ -25,18 +26,18 @@ pub struct HostTable {
     pub sets: BTreeMap<String, HostSet>,
 }
 
-/// A set or map of the host's.
+/// An nftables set or map in one of the host's tables.
 #[derive(Debug, Clone, Default)]
 pub struct HostSet {
     key_length: usize,
     has_intervals: bool,
-    /// It has a catch-all element or ranges of concatenations, which are not evaluated.
+    /// Whether the set has a catch-all element or concatenated ranges, which are not evaluated.
     is_opaque: bool,
     /// Each key with its verdict; `None` is the end of an interval.
     elements: BTreeMap<Vec<u8>, Option<Act>>,
 }
 
-/// The place where a packet is dropped.
+/// The rule or chain policy that drops a packet.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Refusal {
     pub table: TableId,
@@ -45,7 +46,7 @@ pub struct Refusal {
     pub handle: Option<u64>,
 }
 
-/// Returns the rule or policy at a hook that drops the packet, or keeps it from a connection tracking that it needs.
+/// Returns the rule or policy at a hook that drops the packet, or disables connection tracking that it needs.
 pub fn refusal(ruleset: &Ruleset, hook: u32, packet: &Packet<'_>) -> Option<Refusal> {
     let tables = ruleset.iter().filter(|(id, _)| [FAMILY_INET, packet.family.number()].contains(&id.family));
     for (id, table) in tables {
@@ -99,18 +100,18 @@ impl HostSet {
 
 enum Outcome {
     MayPass,
-    /// By the rule with this handle in this chain.
+    /// Dropped by the rule with this handle in this chain.
     Refused(String, u64),
     /// The calling chain or the policy decides.
     Undecided,
 }
 
-/// One packet's way through one table.
+/// The evaluation of one packet against one table.
 struct Walk<'a> {
     table: &'a HostTable,
     packet: &'a Packet<'a>,
     rules_left: usize,
-    /// No rule has changed the packet's mark, which is 0 at first.
+    /// Whether the packet's mark is still its initial 0.
     is_mark_known: bool,
 }
 
@@ -139,7 +140,7 @@ impl Walk<'_> {
         Outcome::Undecided
     }
 
-    /// Returns what a rule does and whether it matches for certain; `None` if it does not match.
+    /// Returns a rule's action and whether it certainly matches, or `None` if it does not match.
     fn rule(&mut self, rule: &Rule) -> Option<(Act, bool)> {
         let mut registers = Registers([None; REGISTER_BYTES]);
         let (mut act, mut is_certain) = (Act::Nothing, true);
@@ -155,7 +156,7 @@ impl Walk<'_> {
         Some((act, is_certain))
     }
 
-    /// Returns whether the rule goes on after an expression; `None` where that is not known.
+    /// Evaluates an expression and returns whether the rule continues, or `None` if that is unknown.
     fn expression(
         &mut self,
         name: &str,

@@ -1,4 +1,4 @@
-//! Reads rules that others wrote: which packets one is about, and what it does with them.
+//! Classifies foreign nftables rules by the packets they match and their verdict.
 
 use crate::nft::expression::{EXPRESSION_DATA, EXPRESSION_NAME, Rule};
 use crate::nlattr::{attribute_list, attributes, be32, text};
@@ -13,11 +13,11 @@ const VERDICT_JUMP: u32 = 0xffff_fffd;
 const VERDICT_GOTO: u32 = 0xffff_fffc;
 const VERDICT_RETURN: u32 = 0xffff_fffb;
 
-/// Which packets a rule is about.
+/// Which packets a rule matches.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Scope {
     All,
-    /// All of a protocol, as where TCP is refused in a way of its own.
+    /// All packets of a protocol, as in a rule that rejects TCP with a reset.
     Protocol,
     Some,
 }
@@ -25,19 +25,19 @@ pub(super) enum Scope {
 /// A rule's effect on the packets that it matches.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Act {
-    /// Counts, logs or marks.
+    /// No verdict: the rule only counts, logs or marks.
     Nothing,
     Accept,
-    /// Drops them, with a word or without.
+    /// Drops or rejects the packets.
     Refuse,
     Return,
     Jump(String),
     Goto(String),
-    /// Decides in a way that is not looked into.
+    /// A verdict that is not analysed.
     Other,
 }
 
-/// Reads a rule of nftables, also one that iptables wrote there.
+/// Classifies an nftables rule, including one written by iptables.
 pub(super) fn read(rule: &Rule) -> (Scope, Act) {
     let (mut scope, mut act) = (Scope::All, Act::Nothing);
     for (_, expression) in attribute_list(&rule.0) {
@@ -47,12 +47,12 @@ pub(super) fn read(rule: &Rule) -> (Scope, Act) {
         let number = |kind: u16| data.get(&kind).and_then(|value| be32(value));
         let word = || data.get(&1).map(|name| text(name)).unwrap_or_default();
         match name.as_str() {
-            // Comparisons say nothing alone: what was loaded for them does.
+            // Comparisons do not affect the scope; the expressions that load their operands do.
             "counter" | "log" | "cmp" | "bitwise" | "byteorder" | "range" => {}
             "immediate" if number(1) == Some(REGISTER_VERDICT) => act = verdict(data.get(&2).copied()),
             "immediate" => {}
             "reject" => act = Act::Refuse,
-            // Those of iptables that end a packet's way.
+            // The iptables targets that drop a packet.
             "target" if ["REJECT", "DROP"].contains(&word().as_str()) => act = Act::Refuse,
             "target" => {}
             "match" if word() == "comment" => {}
@@ -62,7 +62,7 @@ pub(super) fn read(rule: &Rule) -> (Scope, Act) {
                 let is_protocol = matches!(number(2), Some(META_PROTOCOL | META_NFPROTO | META_L4PROTO));
                 scope = scope.max(if is_protocol { Scope::Protocol } else { Scope::Some });
             }
-            // Without a register to load into they write.
+            // Without a destination register, these expressions write instead of matching.
             "meta" | "ct" if number(1).is_none() => {}
             _ => scope = Scope::Some,
         }

@@ -1,5 +1,4 @@
-//! IPVS over generic netlink: changes and questions as the bytes the kernel takes, and
-//! its answers read back.
+//! Encodes IPVS changes and queries as generic netlink messages, and decodes the kernel's responses.
 
 use super::table::{Change, Destination, Service, Timeouts};
 use crate::nft::expression::{Family, octets};
@@ -38,16 +37,16 @@ const DESTINATION_UPPER_THRESHOLD: u16 = 5;
 const DESTINATION_LOWER_THRESHOLD: u16 = 6;
 const DESTINATION_FAMILY: u16 = 11;
 
-/// Translate the destination, as opposed to tunnelling or direct routing.
+/// IPVS forwarding by NAT, as opposed to tunnelling or direct routing.
 const FORWARD_MASQUERADE: u32 = 0;
-/// Weighted round robin; plain round robin ignores the weights.
+/// The weighted round robin scheduler. Plain round robin ignores the weights.
 const IN_TURNS: &str = "wrr";
-/// By a hash of the client's address; when a destination comes or goes, few clients move.
+/// The Maglev hashing scheduler, by client address. Few clients move when a destination is added or removed.
 const BY_SOURCE: &str = "mh";
 const ADDRESS_LENGTH: usize = 16;
-/// The kernel's own bookkeeping among the flags.
+/// A service flag that the kernel sets for its own bookkeeping.
 const FLAG_HASHED: u32 = 2;
-/// No weight of ours: what has it differs.
+/// A sentinel weight that marks a destination as differing from any desired one.
 const WEIGHT_ALTERED: u32 = u32::MAX;
 
 /// The generic-netlink payload of a change: its header and attributes.
@@ -68,17 +67,17 @@ pub fn encode(change: &Change) -> Vec<u8> {
     }
 }
 
-/// Asks for all services.
+/// Builds the query for all services.
 pub fn ask_services() -> Vec<u8> {
     payload(GET_SERVICE, &Attrs::new())
 }
 
-/// Asks for the destinations of one.
+/// Builds the query for a service's destinations.
 pub fn ask_destinations(service: Service) -> Vec<u8> {
     service_payload(GET_DESTINATION, service, None)
 }
 
-/// Asks for the timeouts.
+/// Builds the query for the connection timeouts.
 pub fn ask_timeouts() -> Vec<u8> {
     payload(GET_CONFIG, &Attrs::new())
 }
@@ -94,7 +93,7 @@ fn scheduled_payload(command: u8, service: Service, by_source: bool) -> Vec<u8> 
     attrs.nest(ATTR_SERVICE, |a| {
         write_service(a, service);
         a.text(SERVICE_SCHEDULER, if by_source { BY_SOURCE } else { IN_TURNS });
-        // No flags, all of them meant.
+        // No flags set, with a mask that covers all of them.
         a.bytes(SERVICE_FLAGS, &[0, 0, 0, 0, 255, 255, 255, 255]).u32(SERVICE_TIMEOUT, 0);
         let netmask = if service.family == Family::V4 { u32::MAX } else { 128 };
         a.u32(SERVICE_NETMASK, netmask);
@@ -126,8 +125,8 @@ fn write_destination(a: &mut Attrs, to: Destination, weight: u32, complete: bool
     }
 }
 
-/// The service of a dump's message, and whether one client stays with one destination, which is
-/// `None` where scheduler or flags are not as we set them. `None` for services that are not by mark.
+/// Decodes a service from a dump, with whether it schedules by source address. That flag is `None` if the scheduler or
+/// flags are not netd's. Returns `None` for services that do not match by firewall mark.
 pub fn decode_service(payload: &[u8]) -> Option<(Service, Option<bool>)> {
     let found = attributes(payload, HEADER);
     let found = attributes(found.get(&ATTR_SERVICE)?, 0);
@@ -142,7 +141,7 @@ pub fn decode_service(payload: &[u8]) -> Option<(Service, Option<bool>)> {
     Some((service, by_source.filter(|_| flags & !FLAG_HASHED == 0)))
 }
 
-/// The destination of a dump's message with its weight.
+/// Decodes a destination and its weight from a dump.
 pub fn decode_destination(payload: &[u8], service: Service) -> Option<(Destination, u32)> {
     let found = attributes(payload, HEADER);
     let found = attributes(found.get(&ATTR_DESTINATION)?, 0);
@@ -159,7 +158,7 @@ pub fn decode_destination(payload: &[u8], service: Service) -> Option<(Destinati
     Some((Destination { address, port }, weight))
 }
 
-/// The timeouts of an answer.
+/// Decodes the connection timeouts from a response.
 pub fn decode_timeouts(payload: &[u8]) -> Option<Timeouts> {
     let found = attributes(payload, HEADER);
     let seconds = |kind: u16| ne32(found.get(&kind)?);

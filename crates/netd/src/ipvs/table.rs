@@ -1,19 +1,18 @@
-//! IPVS' table as a value, and the pure difference between the wanted one and the
-//! kernel's.
+//! The IPVS table as a value, and the difference between the desired and observed tables.
 
 use crate::nft::expression::Family;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::IpAddr;
 
-/// A service known by the firewall mark of its packets.
+/// An IPVS virtual service, identified by the firewall mark of its packets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Service {
     pub mark: u32,
     pub family: Family,
 }
 
-/// A destination of connections; port 0 keeps the one that the client asked for.
+/// A destination of an IPVS service. Port 0 keeps the original destination port.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Destination {
     pub address: IpAddr,
@@ -23,20 +22,20 @@ pub struct Destination {
 /// The scheduler and destinations of a virtual service.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Balanced {
-    /// All connections of one client go to one destination.
+    /// Whether all connections from one client go to the same destination.
     pub by_source: bool,
-    /// With their weights; 0 takes no new connection.
+    /// Destinations with their weights. Weight 0 accepts no new connections.
     pub destinations: BTreeMap<Destination, u32>,
 }
 
-/// All that IPVS balances in a namespace.
+/// All IPVS services of a namespace.
 pub type Services = BTreeMap<Service, Balanced>;
 
 /// Seconds after which an idle connection is forgotten.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Timeouts {
     pub tcp_s: u32,
-    /// After the first sign of its end.
+    /// Timeout of a TCP connection once it has started closing.
     pub tcp_end_s: u32,
     pub udp_s: u32,
 }
@@ -44,7 +43,7 @@ pub struct Timeouts {
 impl Timeouts {
     /// The default timeouts of conntrack.
     pub const CONNTRACK: Self = Self { tcp_s: 432_000, tcp_end_s: 120, udp_s: 120 };
-    /// IPVS' own.
+    /// The default timeouts of IPVS.
     pub const IPVS: Self = Self { tcp_s: 900, tcp_end_s: 120, udp_s: 300 };
 
     fn at_least(self, other: Self) -> Self {
@@ -60,10 +59,11 @@ impl Timeouts {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SeenBalancing {
     pub services: Services,
-    /// Services that somebody gave another scheduler or other flags.
+    /// Services whose scheduler or flags were changed externally.
     pub altered: BTreeSet<Service>,
     pub timeouts: Timeouts,
-    /// Timeouts of conntrack, which must not outlive ours: a connection that only one of the two remembers is cut.
+    /// conntrack's timeouts. Those of IPVS must be at least as long, since a connection that only one of the two
+    /// remembers is cut.
     pub conntrack: Timeouts,
 }
 
@@ -78,7 +78,7 @@ impl Default for SeenBalancing {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Change {
     SetTimeouts(Timeouts),
-    /// With the answer to whether one client stays with one destination.
+    /// Creates a service. The flag selects scheduling by source address.
     NewService(Service, bool),
     SetService(Service, bool),
     DeleteService(Service),
@@ -103,8 +103,8 @@ impl fmt::Display for Change {
     }
 }
 
-/// Returns the changes that turn the kernel's table into the wanted one. `is_ours` says which services we may
-/// remove: on the host others may balance, too.
+/// Returns the changes that turn the kernel's table into the desired one. Only services for which `is_ours` holds are
+/// removed, since other software on the host may use IPVS too.
 pub fn difference(want: Option<&Services>, have: &SeenBalancing, is_ours: impl Fn(&Service) -> bool) -> Vec<Change> {
     let mut changes = Vec::new();
     let nothing = Balanced::default();

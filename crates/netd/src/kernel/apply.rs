@@ -1,4 +1,4 @@
-//! Carries out operations; a failure is returned, never hidden, and the rest goes on.
+//! Applies operations to the kernel. A failed operation is reported, and the remaining ones still run.
 
 use super::netlink::absent_is_fine;
 use crate::diff::Op;
@@ -19,19 +19,21 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::PathBuf;
 
-/// The kernel as netd reaches it.
+/// netd's access to the kernel's network namespaces.
 pub struct Kernel {
     pub(super) host: Place,
     /// Where the namespaces of overlays are mounted.
     overlay_directory: PathBuf,
-    /// An encrypted overlay was wanted since the start. To ask about encryption loads modules.
+    /// Whether an encrypted overlay has been requested since startup. IPsec is not queried before that, since doing so
+    /// loads kernel modules.
     encrypted: bool,
-    /// Containers for the length of one call only, lest a dead one's namespace lives on.
+    /// Open namespaces other than the host's. Container namespaces are kept only during one call, so that a dead
+    /// container's namespace is freed.
     others: BTreeMap<PlaceId, Place>,
     later: Later,
 }
 
-/// The conntrack flows and link counters of a place.
+/// The conntrack flows and link counters of a network namespace.
 #[derive(Debug, Clone, Default)]
 pub struct Traffic {
     pub flows: Vec<conntrack::Flow>,
@@ -39,32 +41,34 @@ pub struct Traffic {
 }
 
 impl Kernel {
+    /// Opens the host's netlink sockets.
+    ///
     /// # Errors
-    /// When netlink sockets cannot be opened.
+    /// The sockets cannot be opened.
     pub fn open(overlay_directory: PathBuf) -> io::Result<Self> {
         let (host, later) = (Place::host()?, Later::start()?);
         Ok(Self { host, overlay_directory, encrypted: false, others: BTreeMap::new(), later })
     }
 
-    /// Reads every place that is wanted.
+    /// Reads the state of every namespace in `wanted`.
     ///
     /// # Errors
-    /// When a place can be opened but not read.
+    /// A namespace can be opened but not read.
     pub fn observe(&mut self, wanted: &Wanted) -> io::Result<Seen> {
         let seen = self.observe_places(wanted, wanted.places.keys().cloned());
         self.leave();
         seen
     }
 
-    /// Reads every place that is wanted, the host, and every overlay namespace that exists.
+    /// Reads the state of every namespace in `wanted`, the host, and every existing overlay namespace.
     ///
     /// # Errors
-    /// When a place can be opened but not read.
+    /// A namespace can be opened but not read.
     pub fn observe_all(&mut self, wanted: &Wanted) -> io::Result<Seen> {
         let mut ids: BTreeSet<PlaceId> = wanted.places.keys().cloned().collect();
         ids.insert(PlaceId::Host);
         ids.extend(self.existing_overlays()?);
-        // Somebody else may have removed one.
+        // A namespace may have been removed externally.
         self.others.retain(|id, _| ids.contains(id));
         let seen = self.observe_places(wanted, ids.into_iter());
         self.leave();
@@ -95,12 +99,12 @@ impl Kernel {
                 Err(error) => Err(error),
             };
             if matches!(id, PlaceId::Container(_)) {
-                // One open container at a time: a thousand would be three thousand descriptors.
+                // Keep one container open at a time: a thousand would need three thousand descriptors.
                 self.others.remove(&id);
             }
             match observed {
                 Ok(observed) => seen.places.extend(observed.map(|place| (id, place))),
-                // One container must not keep the others from being looked after.
+                // One unreadable container must not block the others.
                 Err(error) if matches!(id, PlaceId::Container(_)) => seen.unreadable.push(format!("{id}: {error}")),
                 Err(error) => return Err(error),
             }
@@ -108,12 +112,12 @@ impl Kernel {
         Ok(seen)
     }
 
-    /// Does all operations in order and returns those that failed.
+    /// Applies all operations in order and returns those that failed.
     pub fn apply(&mut self, ops: &[Op]) -> Vec<(Op, io::Error)> {
         let mut failed: Vec<(Op, io::Error)> = Vec::new();
         for alike in ops.chunk_by(neighbour::are_of_one_link) {
             let outcomes = match alike {
-                // Its packets would leave in clear.
+                // The tunnel's packets would leave unencrypted.
                 [op] if is_encrypted_tunnel(op) && failed.iter().any(|(op, _)| is_needed_to_encrypt(op)) => {
                     vec![Err(io::Error::other("encryption has failed"))]
                 }
@@ -126,7 +130,7 @@ impl Kernel {
         failed
     }
 
-    /// Changes fixed entries of one link.
+    /// Applies a batch of static forwarding entry changes on one link.
     fn forward(&mut self, ops: &[Op]) -> Vec<io::Result<()>> {
         let Some(place) = ops.first().and_then(Op::place) else { return Vec::new() };
         let outcomes = self.required_place(place).and_then(|place| neighbour::apply(place, ops));
@@ -136,10 +140,10 @@ impl Kernel {
         })
     }
 
-    /// Deletes these UDP flows of one place: soon.
+    /// Schedules the deletion of stale UDP flows in a namespace.
     ///
     /// # Errors
-    /// When the place cannot be opened.
+    /// The namespace cannot be opened.
     pub fn forget_flows(&mut self, id: &PlaceId, stale: BTreeSet<Stale>) -> io::Result<()> {
         if let Some(place) = self.place(id)? {
             let flows = place.flows()?;
@@ -148,7 +152,7 @@ impl Kernel {
         Ok(())
     }
 
-    /// Translated connections, and what links have carried; nothing where the place is gone.
+    /// Returns a namespace's NATed connections and link counters, or nothing if it is gone.
     ///
     /// # Errors
     /// A system call failed.
@@ -164,7 +168,7 @@ impl Kernel {
         Ok(traffic)
     }
 
-    /// The MTU of the host's link that has an address; `None` when none has it.
+    /// Returns the MTU of the host's link that has `address`, or `None` if there is none.
     ///
     /// # Errors
     /// A system call failed.
@@ -183,7 +187,7 @@ impl Kernel {
         Namespace::open(path)?.map(|namespace| namespace.inode()).transpose()
     }
 
-    /// Reads the IPVS table of a place; `None` when the place or IPVS is missing.
+    /// Reads a namespace's IPVS table, or returns `None` if the namespace or IPVS is missing.
     ///
     /// # Errors
     /// A system call failed.
@@ -229,7 +233,8 @@ impl Kernel {
         Ok(self.others.get_mut(id))
     }
 
-    /// At the end of a call: links may come and go until the next one.
+    /// Drops cached link indices and closes container namespaces at the end of a call, since links may change before
+    /// the next.
     fn leave(&mut self) {
         self.host.forget();
         let (overlays, containers) =
@@ -254,12 +259,12 @@ impl Kernel {
         match op {
             Op::CreateNamespace(network) => {
                 let namespace = Namespace::create(&self.overlay_directory.join(network.as_str()))?;
-                // The kernel tells of changes only in namespaces that it has a number for.
+                // The kernel reports changes only for namespaces that have an id (nsid).
                 present_is_fine(self.host.route.send_one(&route::number_namespace(namespace.raw_fd())))
             }
             Op::RemoveNamespace(network) => self.remove_overlay(network),
             Op::DeleteLink { place, name } => {
-                // With a namespace its links go.
+                // If the namespace is gone, so are its links.
                 let Some(place) = self.place(place)? else { return Ok(()) };
                 place.forget();
                 absent_is_fine(place.route.send_one(&route::delete_link(name)))
@@ -325,8 +330,8 @@ impl Kernel {
         }
     }
 
-    /// The kernel takes a namespace down some time after its last use, and the tunnel's
-    /// identifier would be taken until then.
+    /// Removes an overlay's namespace. Its tunnel is deleted first, because the kernel destroys namespaces lazily and
+    /// the VNI would stay in use until then.
     fn remove_overlay(&mut self, network: &NetworkId) -> io::Result<()> {
         let id = PlaceId::Overlay(network.clone());
         if let Some(place) = self.place(&id)? {
@@ -361,17 +366,17 @@ impl Kernel {
         place.forget();
         let bridge = bridge_index(place, link)?;
         let mut requests = vec![route::create_link(name, link, bridge, target.as_ref().map(Namespace::raw_fd))];
-        // The bridge is set already; naming it again would unplug and plug.
+        // The bridge is already set; setting it again would detach and reattach the link.
         requests.push(route::update_link(name, link, None));
         requests.extend(link.port.as_ref().map(|port| route::update_port(name, port)));
         let mut outcome = all_ok(place.route.send_all(&requests)?);
         if is_existing(&outcome) && matches!(link.kind, LinkKind::Port(_)) {
-            // The name belongs to this endpoint alone: it is the rest of an earlier leg.
+            // The name is unique to this endpoint, so the existing link is a leftover.
             place.route.send_one(&route::delete_link(name))?;
             outcome = all_ok(place.route.send_all(&requests)?);
         }
         if outcome.is_err() && matches!(link.kind, LinkKind::Port(_)) {
-            // Half a port would look finished to nobody and stay in the way.
+            // Delete a half-configured port, which would only be in the way.
             let created = place.index(name).is_ok();
             if created {
                 place.route.send_one(&route::delete_link(name))?;
@@ -406,6 +411,8 @@ impl Kernel {
         place.route.send_one(&route::update_link(name, link, None))
     }
 
+    /// Checks that the host has the parent link `name`.
+    ///
     /// # Errors
     /// The host has no such link.
     pub fn check_link(&mut self, name: &str) -> skep_model::Result<()> {
@@ -414,7 +421,7 @@ impl Kernel {
         self.host.index(name).map(drop).map_err(missing)
     }
 
-    /// A tunnel is made on the host, where its outer packets travel, and moved.
+    /// Creates a VXLAN link in the host's namespace, where its outer packets travel, and moves it to its own namespace.
     fn create_tunnel(&mut self, id: &PlaceId, name: &str, link: &Link) -> io::Result<()> {
         let target = match id {
             PlaceId::Host => None,
@@ -451,7 +458,7 @@ fn update_requests(place: &mut Place, name: &str, link: &Link) -> io::Result<Vec
     Ok(requests)
 }
 
-/// Says so where the kernel lacks a kind of link.
+/// Replaces an `EOPNOTSUPP` error with a message that names the missing kernel feature.
 fn unsupported(error: io::Error, why: &str) -> io::Error {
     if error.raw_os_error() == Some(nix::libc::EOPNOTSUPP) { io::Error::other(why) } else { error }
 }

@@ -1,5 +1,5 @@
-//! Forgetting UDP flows that lead where they should not any more: the kernel would lead a client's
-//! further datagrams the old way for as long as they keep coming.
+//! Reads conntrack flows and deletes stale UDP ones. Otherwise the kernel would keep sending a client's datagrams to
+//! the old destination for as long as they arrive.
 
 use crate::kernel::netlink::{Answer, Request, Socket};
 use crate::kernel::route::ip;
@@ -24,7 +24,7 @@ const STATUS_SNAT: u32 = 0x10;
 const STATUS_DNAT: u32 = 0x20;
 const HEADER: usize = 4;
 const NESTED: u16 = 0x8000;
-/// The answers of one send must fit the socket's receive buffer.
+/// Maximum deletions per send, so that the responses fit the socket's receive buffer.
 const DELETIONS_PER_SEND: usize = 64;
 
 /// Selects flows by an address and optionally a port.
@@ -56,7 +56,7 @@ pub fn flush_udp(socket: &mut Socket, stale: &BTreeSet<Stale>) -> io::Result<usi
     Ok(deleted)
 }
 
-/// A connection as its client and its partner see it: they differ where it was led to another one.
+/// A conntrack flow. Its original destination and reply source differ if it was NATed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Flow {
     pub protocol: u8,
@@ -67,7 +67,7 @@ pub struct Flow {
     pub answers: SocketAddr,
 }
 
-/// Every translated connection of TCP and UDP that the place tracks.
+/// Lists the namespace's tracked TCP and UDP connections whose destination was translated.
 ///
 /// # Errors
 /// A system call failed.
@@ -112,7 +112,7 @@ impl Flow {
         if self.status & STATUS_DNAT != 0 {
             return [None, Some(answers.port())].iter().any(|port| stale.contains(&Stale::LedTo(answers.ip(), *port)));
         }
-        // What IPVS leads has another partner, too.
+        // Flows balanced by IPVS also have a different reply source.
         let is_led = self.status & STATUS_SNAT != 0 || asked != answers;
         let names =
             [(asked.ip(), None), (asked.ip(), Some(asked.port())), (any(Family::of(asked.ip())), Some(asked.port()))];
@@ -151,7 +151,7 @@ mod tests {
             check(0, "10.0.1.100:53", Stale::AskingFor(vip, port), expect);
         }
         check(0, "10.0.1.100:53", Stale::AskingFor(all, Some(53)), true);
-        // Who has a partner keeps it.
+        // A flow that was already translated is kept.
         check(STATUS_DNAT, "10.0.1.7:53", Stale::AskingFor(vip, None), false);
         check(0, "10.0.1.7:53", Stale::AskingFor(vip, None), false);
         check(STATUS_SNAT, "10.0.1.100:53", Stale::AskingFor(all, Some(53)), false);

@@ -9,7 +9,7 @@ const HEADER: usize = 16;
 const LINK_NAME: u16 = 3;
 const LINK_STATISTICS: u16 = 23;
 
-/// By the links' names, from the answers to a dump of links.
+/// Extracts each link's counters, by link name, from a link dump.
 pub fn read(answers: &[Answer]) -> BTreeMap<String, LinkCounters> {
     answers.iter().filter_map(read_one).collect()
 }

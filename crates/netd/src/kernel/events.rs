@@ -15,25 +15,27 @@ const GROUP_IPV4_RULE: u32 = 8;
 const GROUP_IPV6_ADDRESS: u32 = 9;
 const GROUP_IPV6_ROUTE: u32 = 11;
 const GROUP_IPV6_RULE: u32 = 19;
-/// Changes of `forwarding` and `rp_filter`, among other sysctls.
+/// Netlink group for changes of `forwarding`, `rp_filter` and other sysctls.
 const GROUP_IPV4_NETCONF: u32 = 24;
 const GROUP_IPV6_NETCONF: u32 = 25;
 const GROUP_NFTABLES: u32 = 7;
-/// Associations and policies of IPsec.
+/// Netlink groups for IPsec associations and policies.
 const GROUPS_XFRM: [u32; 2] = [3, 4];
 const MESSAGE_HEADER: usize = 16;
 
-/// Sockets on which every change makes itself heard, also those inside container
-/// namespaces that hang on ours by a link.
+/// Netlink sockets that receive network change notifications, including those from container namespaces linked to the
+/// host's.
 pub struct Watch {
     routing: Socket,
-    /// All that they say is of interest.
+    /// The netfilter and XFRM sockets, on which every message is relevant.
     others: Vec<Socket>,
 }
 
 impl Watch {
+    /// Subscribes to the kernel's notifications.
+    ///
     /// # Errors
-    /// When the sockets cannot be opened.
+    /// The sockets cannot be opened.
     pub fn open() -> io::Result<Self> {
         let routing = [
             GROUP_LINK,
@@ -53,10 +55,10 @@ impl Watch {
         Ok(Self { routing: subscribe(NETLINK_ROUTE, &routing)?, others })
     }
 
-    /// Blocks until something changed; what, does not matter: the reconciler looks itself.
+    /// Blocks until something has changed. The details do not matter, since the reconciler reads the state itself.
     ///
     /// # Errors
-    /// When polling fails.
+    /// Polling fails.
     pub fn wait(&self) -> io::Result<()> {
         loop {
             let watched = |socket| PollFd::new(Socket::as_fd(socket), PollFlags::POLLIN);
@@ -79,7 +81,7 @@ fn subscribe(protocol: isize, groups: &[u32]) -> io::Result<Socket> {
     let mut socket = Socket::new(protocol)?;
     socket.bind(&SocketAddr::new(0, 0))?;
     socket.set_non_blocking(true)?;
-    // Overruns are changes as well; they need no error.
+    // An overrun also just means that something changed, so it needs no error.
     socket.set_no_enobufs(true)?;
     if let Err(error) = socket.set_listen_all_namespaces(true) {
         tracing::debug!(%error, "changes inside containers are seen by the timer only");
@@ -90,13 +92,13 @@ fn subscribe(protocol: isize, groups: &[u32]) -> io::Result<Socket> {
     Ok(socket)
 }
 
-/// Whether what came may be of interest.
+/// Reads all pending messages, and returns whether any of them is relevant.
 fn drain(socket: &Socket, is_of_interest: fn(&[u8]) -> bool) -> bool {
     let mut scratch = bytes::BytesMut::with_capacity(4096);
     let mut matters = false;
     loop {
         scratch.clear();
-        // Longer datagrams are cut, which does not matter here.
+        // Longer datagrams are truncated, which does not matter here.
         match socket.recv(&mut scratch, 0) {
             Ok(_) => matters |= is_of_interest(&scratch),
             Err(_) => return matters,
@@ -104,8 +106,8 @@ fn drain(socket: &Socket, is_of_interest: fn(&[u8]) -> bool) -> bool {
     }
 }
 
-/// The kernel learns neighbours all the time; those that we set are another matter. Of a fixed one that
-/// somebody deletes it says that it failed, as of any other, but names who asked for it.
+/// Whether a routing message is relevant. Neighbours that the kernel learns by itself are ignored. A deleted static
+/// entry is reported as failed like any other, but carries the requester's port id.
 fn is_of_interest(message: &[u8]) -> bool {
     let kind = message.get(4..6).and_then(|bytes| bytes.try_into().ok()).map_or(0, u16::from_ne_bytes);
     let was_asked_for = message.get(12..MESSAGE_HEADER).is_some_and(|port| port != [0; 4]);

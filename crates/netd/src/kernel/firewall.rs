@@ -1,5 +1,5 @@
-//! Tables of nftables that are the host's own: looks for chains that decide about packets of ours, and
-//! changes the few rules there that are ours.
+//! Reads the host's own nftables tables to find chains that filter skep's packets, and updates skep's few rules in
+//! them.
 
 use crate::firewall::probe::{HostSet, HostTable, Ruleset};
 use crate::firewall::{Change, SeenChain, SeenTable, TableId, is_of_interest};
@@ -17,7 +17,7 @@ use std::io;
 const FAMILY_ANY: u8 = 0;
 
 impl Kernel {
-    /// All tables of the host that matter, but for our own.
+    /// Reads the host's tables that may filter skep's packets, except skep's own.
     ///
     /// # Errors
     /// A system call failed.
@@ -40,10 +40,10 @@ impl Kernel {
         Ok(ruleset)
     }
 
-    /// Applies all changes of one of them or none.
+    /// Applies changes to one of the host's tables atomically.
     ///
     /// # Errors
-    /// The kernel's first refusal.
+    /// The kernel rejected a change.
     pub fn change_filter(&mut self, table: &TableId, changes: &[Change]) -> io::Result<()> {
         apply(&mut self.host.netfilter, table, changes)
     }
@@ -63,7 +63,7 @@ fn read(socket: &mut Socket, matters: fn(&SeenTable) -> bool) -> io::Result<BTre
         for answer in socket.dump(&request(table.family, GET_RULE, 0, &which))? {
             let found = attributes(&answer.body, HEADER);
             let chain = found.get(&2).and_then(|name| chains.get_mut(&text(name)));
-            // Older kernels tell of other tables, too.
+            // Older kernels also return rules of other tables.
             let is_meant = found.get(&1).is_some_and(|name| text(name) == table.name);
             let handle = found.get(&3).and_then(|handle| Some(u64::from_be_bytes(handle.get(..8)?.try_into().ok()?)));
             if let (Some(chain), Some(handle), true) = (chain, handle, is_meant) {
@@ -82,7 +82,7 @@ fn read_sets(socket: &mut Socket, table: &TableId) -> io::Result<BTreeMap<String
             which.text(2, set);
         }
         match socket.dump(&request(table.family, kind, 0, &which)) {
-            // Its owner has deleted it meanwhile.
+            // The set or table was deleted meanwhile.
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
             answers => answers,
         }

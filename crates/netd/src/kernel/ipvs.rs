@@ -15,22 +15,22 @@ const GET_FAMILY: u8 = 3;
 const FAMILY_ID: u16 = 1;
 const FAMILY_NAME: u16 = 2;
 const CONTROL_HEADER: usize = 4;
-/// The kernel answers all of one system call before any answer is read.
+/// Maximum changes per system call, since the kernel queues all their responses before any is read.
 const CHANGES_PER_CALL: usize = 64;
-/// There once ip_vs is loaded, in every namespace.
+/// A file that exists in every namespace once ip_vs is loaded.
 const LOADED: &str = "/proc/thread-self/net/ip_vs";
 
-/// Whether the kernel has IPVS as we need it (loading the module when it may).
+/// Whether the kernel has IPVS with conntrack support. May load the module.
 ///
 /// # Errors
-/// When generic netlink cannot be asked.
+/// Generic netlink cannot be queried.
 pub fn is_usable() -> io::Result<bool> {
     let known = family(&mut Socket::open(NETLINK_GENERIC)?)?.is_some();
-    // Without its part in connection tracking the source of a packet cannot be changed.
+    // SNAT of balanced packets requires IPVS's conntrack integration.
     Ok(known && sysctl::read("net/ipv4/vs/conntrack").is_some())
 }
 
-/// The table of a namespace; `None` when IPVS is not loaded, or not to be.
+/// Reads a namespace's IPVS table. Returns `None` if IPVS is unavailable, or is neither loaded nor wanted.
 ///
 /// # Errors
 /// A system call failed.
@@ -45,10 +45,10 @@ pub fn read(place: &Place, is_wanted: bool) -> io::Result<Option<SeenBalancing>>
     })
 }
 
-/// Does all changes in order.
+/// Applies all changes in order.
 ///
 /// # Errors
-/// The first refusal; the others were tried nevertheless.
+/// The first change that the kernel rejected. The others were still tried.
 pub fn apply(place: &Place, changes: &[Change]) -> io::Result<()> {
     place.run(|| {
         let mut socket = Socket::open(NETLINK_GENERIC)?;
@@ -64,7 +64,7 @@ pub fn apply(place: &Place, changes: &[Change]) -> io::Result<()> {
     })
 }
 
-/// The number of IPVS' netlink family.
+/// Returns the id of IPVS's generic netlink family, or `None` if there is none.
 fn family(socket: &mut Socket) -> io::Result<Option<u16>> {
     let mut a = Attrs::new();
     a.text(FAMILY_NAME, "IPVS");

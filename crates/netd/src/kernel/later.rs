@@ -1,4 +1,4 @@
-//! A thread for kernel operations that take milliseconds and that nobody has to wait for.
+//! A background thread for kernel operations that take milliseconds and whose result no caller waits for.
 
 use super::place::Flows;
 use crate::kernel::conntrack::{Stale, flush_udp};
@@ -9,28 +9,30 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
 use std::sync::{Arc, PoisonError};
 use std::time::Instant;
 
-/// With three descriptors each; who has more to do waits.
+/// Capacity of the job queue. Each job holds three file descriptors; senders block while the queue is full.
 const JOBS_MAX: usize = 64;
-/// After forgetting flows it rests so many times as long as that took: the kernel goes through its
-/// whole table for it, which keeps a processor busy for milliseconds.
+/// After deleting conntrack entries, the thread pauses for this multiple of the time the deletion took. The kernel
+/// scans its whole table for each deletion, which keeps a CPU busy for milliseconds.
 const REST: u32 = 4;
 
 enum Job {
-    /// After a change of packet rules closing waits until no processor uses the old ones, and
-    /// lets nobody change them meanwhile.
+    /// Closes a namespace's sockets. After a ruleset change, closing blocks until no CPU uses the old rules, and blocks
+    /// other ruleset changes meanwhile.
     Close(Place),
-    /// To find the flows of one namespace the kernel goes through its table for all of them.
+    /// Deletes conntrack entries. To find the entries of one namespace, the kernel scans the table of all namespaces.
     Forget { flows: Flows, stale: BTreeSet<Stale> },
 }
 
-/// Does it soon, and what is alike at once.
+/// Handle to the background thread, which runs jobs soon after they are queued and batches similar ones.
 pub struct Later {
     jobs: SyncSender<Job>,
 }
 
 impl Later {
+    /// Starts the background thread.
+    ///
     /// # Errors
-    /// When there can be no thread.
+    /// The thread cannot be spawned.
     pub fn start() -> io::Result<Self> {
         let (jobs, queue) = sync_channel(JOBS_MAX);
         std::thread::Builder::new().name("later".into()).stack_size(256 * 1024).spawn(move || run(&queue))?;
@@ -41,18 +43,18 @@ impl Later {
         self.add(Job::Close(place));
     }
 
-    /// Deletes these UDP flows.
+    /// Queues the deletion of these UDP conntrack entries.
     pub fn forget(&self, flows: Flows, stale: BTreeSet<Stale>) {
         self.add(Job::Forget { flows, stale });
     }
 
     fn add(&self, job: Job) {
-        // The thread ends with this sender only.
+        // Sending cannot fail: the thread exits only when this sender is dropped.
         drop(self.jobs.send(job));
     }
 }
 
-/// Flows to forget, by the namespace they are in.
+/// Conntrack entries waiting to be deleted, grouped by network namespace.
 #[derive(Default)]
 struct Forgotten(Vec<(Flows, BTreeSet<Stale>)>);
 

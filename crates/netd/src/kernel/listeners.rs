@@ -1,4 +1,4 @@
-//! Finds out whether a port is served.
+//! Checks whether a process is listening on a port.
 
 use super::netlink::{Request, Socket};
 use super::netns::{self, Namespace};
@@ -15,18 +15,17 @@ const SOCK_DIAG_BY_FAMILY: u16 = 20;
 const TCP_LISTEN: u32 = 10;
 /// Size of `struct inet_diag_req_v2`.
 const REQUEST_BYTES: usize = 56;
-/// Place of `id.idiag_sport` in `struct inet_diag_msg`.
+/// Offset of `id.idiag_sport` in `struct inet_diag_msg`.
 const PORT: std::ops::Range<usize> = 4..6;
 
-/// Whether a socket takes what anybody sends to a port, at whatever address, in the network namespace
-/// of a process.
+/// Returns whether a socket listens on `port`, on any address, in the network namespace of `process`.
 pub fn is_served(process: u32, protocol: Protocol, family: Family, port: u16) -> bool {
     if protocol == Protocol::Tcp
         && let Ok(listens) = listens(process, family, port)
     {
         return listens;
     }
-    // States of the kernel: a listening socket of TCP, one of UDP that has no partner.
+    // Kernel socket states: `0A` is a listening TCP socket, `07` an unconnected UDP socket.
     let (table, state) = match (protocol, family) {
         (Protocol::Tcp, Family::V4) => ("tcp", "0A"),
         (Protocol::Tcp, Family::V6) => ("tcp6", "0A"),
@@ -36,7 +35,7 @@ pub fn is_served(process: u32, protocol: Protocol, family: Family, port: u16) ->
     };
     let Ok(file) = File::open(format!("/proc/{process}/net/{table}")) else { return false };
     let ending = format!(":{port:04X}");
-    // Number, own address, partner's address, state, and more.
+    // Columns: slot number, local address, remote address, state, and more.
     let is_it = |line: String| {
         let mut words = line.split_whitespace().skip(1);
         words.next().is_some_and(|own| own.ends_with(&ending)) && words.nth(1) == Some(state)
@@ -44,8 +43,10 @@ pub fn is_served(process: u32, protocol: Protocol, family: Family, port: u16) ->
     BufReader::new(file).lines().map_while(Result::ok).any(is_it)
 }
 
-/// Asks sock_diag(7) for the listeners alone; fails if the process is gone, or the kernel lacks `tcp_diag`. A read of
-/// `/proc/net/tcp` walks the machine's table of connections, which takes milliseconds even if that is empty.
+/// Queries sock_diag(7) for listening TCP sockets only. Fails if the process is gone or the kernel lacks `tcp_diag`.
+///
+/// Reading `/proc/net/tcp` instead walks the host's whole connection table, which takes milliseconds even when it is
+/// empty.
 fn listens(process: u32, family: Family, port: u16) -> io::Result<bool> {
     let path = format!("/proc/{process}/ns/net");
     let open = || Socket::open(NETLINK_SOCK_DIAG);

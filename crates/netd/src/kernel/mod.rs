@@ -1,6 +1,7 @@
-//! The kernel's side: netlink sockets, network namespaces and sysctls. Everything
-//! here is synchronous and belongs to netd's one worker thread, but for what it leaves to
-//! [`later`]; nothing decides.
+//! Kernel access: netlink sockets, network namespaces and sysctls.
+//!
+//! This code makes no decisions. It is synchronous and runs on netd's single worker thread, except for the jobs it
+//! hands to [`later`].
 
 pub mod apply;
 pub mod conntrack;

@@ -1,5 +1,5 @@
-//! Fixed forwarding entries: which station is behind which tunnel, and who has which
-//! address there.
+//! Static FDB and neighbour entries, which map remote MAC addresses to tunnel endpoints and remote IP addresses to MAC
+//! addresses.
 
 use super::netlink::absent_is_fine;
 use crate::diff::Op;
@@ -18,18 +18,18 @@ const GET_NEIGHBOUR: u16 = 30;
 pub(super) const HEADER: usize = 12;
 
 const FAMILY_BRIDGE: u8 = 7;
-/// Never asked for, never forgotten.
+/// `NUD_PERMANENT`: the entry is never probed and never expires.
 pub(super) const STATE_PERMANENT: u16 = 0x80;
-/// A bridge calls its fixed entries so; its permanent ones are its own address.
+/// `NUD_NOARP`, the state of static entries on a bridge. There, "permanent" means the bridge's own address.
 pub(super) const STATE_NO_ARP: u16 = 0x40;
 const FLAG_SELF: u8 = 0x02;
 const FLAG_MASTER: u8 = 0x04;
-/// Does not move when the station shows up at another port.
+/// `NTF_STICKY`: the entry does not move when the MAC address appears on another port.
 const FLAG_STICKY: u8 = 0x40;
 
 const DESTINATION: u16 = 1;
 const LINK_ADDRESS: u16 = 2;
-/// The answers to one message must fit the socket's receive buffer.
+/// Batch size, limited so that the responses to one batch fit the socket's receive buffer.
 const ENTRIES_PER_SEND: usize = 64;
 
 /// Whether both operations change entries of the same link.
@@ -44,10 +44,10 @@ fn link_of(op: &Op) -> Option<(&PlaceId, &str)> {
     }
 }
 
-/// Changes entries of one link, many with one message, and says what became of each.
+/// Applies entry changes for one link in batches and returns the result of each operation.
 ///
 /// # Errors
-/// When the link is gone or the socket fails.
+/// The link is gone or the socket fails.
 pub fn apply(place: &mut Place, ops: &[Op]) -> io::Result<Vec<io::Result<()>>> {
     let mut outcomes = Vec::with_capacity(ops.len());
     for batch in ops.chunks(ENTRIES_PER_SEND) {
@@ -65,7 +65,7 @@ pub fn apply(place: &mut Place, ops: &[Op]) -> io::Result<Vec<io::Result<()>>> {
 
 fn request_of(op: &Op, index: u32) -> Option<Request> {
     match op {
-        // Or replaces the one in its place.
+        // Replaces an existing entry with the same key.
         Op::AddForwarding { entry, .. } => Some(request(NEW_NEIGHBOUR, CREATE | REPLACE, entry, index)),
         Op::RemoveForwarding { entry, .. } => Some(request(DELETE_NEIGHBOUR, 0, entry, index)),
         _ => None,
@@ -100,17 +100,17 @@ fn header(family: u8, index: u32, state: u16, flags: u8) -> [u8; HEADER] {
     header
 }
 
-/// The forwarding tables of bridges and tunnels.
+/// Builds the request that dumps the FDBs of bridges and tunnels.
 pub fn dump_bridges() -> Request {
     Request::new(GET_NEIGHBOUR, 0, &header(FAMILY_BRIDGE, 0, 0, 0), &Attrs::new())
 }
 
-/// The tables of neighbours of all families.
+/// Builds the request that dumps the neighbour tables of all address families.
 pub fn dump_neighbours() -> Request {
     Request::new(GET_NEIGHBOUR, 0, &header(0, 0, 0, 0), &Attrs::new())
 }
 
-/// The fixed entries of some links, whose names are given by index.
+/// Parses the static entries of the given links from a dump. `links` maps interface indices to names.
 pub fn read(answers: &[Answer], links: &BTreeMap<u32, &String>) -> Vec<Forwarding> {
     answers.iter().filter_map(|answer| read_one(answer, links)).collect()
 }
@@ -128,7 +128,7 @@ fn read_one(answer: &Answer, links: &BTreeMap<u32, &String>) -> Option<Forwardin
         (FAMILY_BRIDGE, Some(node)) if flags & FLAG_SELF != 0 && is_permanent => {
             Some(Forwarding::Tunnel { link, mac, node })
         }
-        // A dump does not say that it is the bridge's; only a bridge has sticky ones.
+        // A dump does not mark bridge entries as such, but only a bridge has sticky entries.
         (FAMILY_BRIDGE, None) if flags & FLAG_STICKY != 0 => Some(Forwarding::Bridge { link, mac }),
         (FAMILY_BRIDGE, _) => None,
         (_, Some(address)) if is_permanent => Some(Forwarding::Neighbour { link, address, mac }),
@@ -136,8 +136,8 @@ fn read_one(answer: &Answer, links: &BTreeMap<u32, &String>) -> Option<Forwardin
     }
 }
 
-/// Whether a message about a neighbour is about a fixed entry; the kernel learns and
-/// forgets others all the time.
+/// Returns whether a neighbour message concerns a static entry, as opposed to the dynamic entries that the kernel
+/// constantly learns and expires.
 pub(super) fn is_fixed(body: &[u8]) -> bool {
     let state = body.get(8..10).and_then(|bytes| bytes.try_into().ok()).map_or(0, u16::from_ne_bytes);
     state & STATE_PERMANENT != 0 || (body.first() == Some(&FAMILY_BRIDGE) && state & STATE_NO_ARP != 0)

@@ -1,7 +1,7 @@
-//! One writer and one socket for the three netlink families that netd speaks
-//! (routing, nftables, conntrack). The attributes are written by hand because half
-//! of what nftables needs has no type in the packet crates, and because a dump must
-//! not fail on an attribute that a newer kernel adds: readers take what they know.
+//! Message encoding and a socket for the three netlink families that netd uses (routing, nftables, conntrack).
+//!
+//! Attributes are encoded by hand for two reasons: the netlink packet crates lack types for half of what nftables
+//! needs, and parsing a dump must not fail on attributes added by newer kernels. Unknown attributes are ignored.
 
 use crate::nlattr::{Attrs, ne32};
 use netlink_packet_core::{NLMSG_DONE, NLMSG_ERROR};
@@ -19,14 +19,14 @@ pub const REPLACE: u16 = 0x100;
 pub const APPEND: u16 = 0x800;
 
 const HEADER_LENGTH: usize = 16;
-/// A dump that was interrupted by a change is started again this often.
+/// Maximum number of attempts at a dump that concurrent changes keep interrupting.
 const DUMP_ATTEMPTS_MAX: usize = 8;
 /// The largest datagram that the kernel sends.
 const DATAGRAM_BYTES_MAX: usize = 32 * 1024;
-/// Less than the kernel's usual limit.
+/// Assumed initial size of the send buffer; below the kernel's usual limit.
 const ROOM: usize = 128 * 1024;
 const DUMP_INTERRUPTED: u16 = 0x10;
-/// The kernel answers while it handles the request; a longer silence is a lost answer.
+/// The kernel responds while it handles the request, so a response that takes longer than this was lost.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// One netlink request: type, flags, and the family's own header with attributes.
@@ -56,25 +56,27 @@ impl Request {
     }
 }
 
-/// One message of an answer, without the netlink header.
+/// One message of a netlink response, without the netlink header.
 #[derive(Debug, Clone)]
 pub struct Answer {
     pub message_type: u16,
     pub body: Vec<u8>,
 }
 
-/// A blocking netlink socket; lives in the namespace of the thread that opened it.
+/// A blocking netlink socket, bound to the network namespace of the thread that opened it.
 pub struct Socket {
     inner: RawSocket,
     sequence: u32,
     buffer: Vec<u8>,
-    /// Bytes that may be sent at once.
+    /// Size of the send buffer: the most bytes that can be sent in one call.
     room: usize,
 }
 
 impl Socket {
+    /// Opens a socket for a netlink protocol.
+    ///
     /// # Errors
-    /// The socket cannot be opened, usually for lack of the protocol family.
+    /// The socket cannot be opened, usually because the kernel lacks the protocol.
     pub fn open(protocol: isize) -> io::Result<Self> {
         let mut inner = RawSocket::new(protocol)?;
         inner.bind_auto()?;
@@ -84,11 +86,11 @@ impl Socket {
         Ok(Self { inner, sequence: 0, buffer: Vec::new(), room: ROOM })
     }
 
-    /// Sends all requests with one system call and returns each one's outcome.
-    /// The kernel goes on after a failure.
+    /// Sends all requests with one system call and returns the result of each. The kernel continues after a failed
+    /// request.
     ///
     /// # Errors
-    /// When the socket itself fails.
+    /// The socket itself fails.
     pub fn send_all(&mut self, requests: &[Request]) -> io::Result<Vec<io::Result<()>>> {
         let first = self.sequence.wrapping_add(1);
         let mut buffer = Vec::new();
@@ -117,18 +119,18 @@ impl Socket {
         Ok(outcomes.into_iter().map(|outcome| outcome.unwrap_or(Ok(()))).collect())
     }
 
-    /// One request, acknowledged.
+    /// Sends one request and waits for its acknowledgement.
     ///
     /// # Errors
-    /// The kernel's answer.
+    /// The kernel rejects the request.
     pub fn send_one(&mut self, request: &Request) -> io::Result<()> {
         self.send_all(std::slice::from_ref(request))?.pop().unwrap_or(Ok(()))
     }
 
-    /// A netfilter transaction: all requests or none.
+    /// Sends the requests as one atomic netfilter transaction.
     ///
     /// # Errors
-    /// The first refusal; nothing was changed then.
+    /// The first error that the kernel reports; nothing was changed in that case.
     pub fn transact(&mut self, begin: &Request, requests: &[Request], end: &Request) -> io::Result<()> {
         let Some((last, others)) = requests.split_last() else { return Ok(()) };
         let begin_sequence = self.sequence.wrapping_add(1);
@@ -150,7 +152,7 @@ impl Socket {
             let datagram = self.receive()?;
             for message in Messages(&datagram).filter(|message| message.message_type == NLMSG_ERROR) {
                 let result = error_of(message.body);
-                // A failed commit is answered with the header of the first message.
+                // The kernel reports a failed commit with the header of the first message.
                 let finished = message.sequence == last_sequence || message.sequence == begin_sequence;
                 if outcome.is_ok() {
                     outcome = result;
@@ -162,7 +164,7 @@ impl Socket {
         }
     }
 
-    /// A message must fit the socket's send buffer as a whole.
+    /// Grows the send buffer to `length` if needed, because a message must fit into it whole.
     fn make_room(&mut self, length: usize) -> io::Result<()> {
         if length > self.room {
             nix::sys::socket::setsockopt(&self.inner.as_fd(), nix::sys::socket::sockopt::SndBufForce, &length)?;
@@ -171,10 +173,10 @@ impl Socket {
         Ok(())
     }
 
-    /// A dump, repeated when the kernel says that it changed meanwhile.
+    /// Runs a dump request, retrying if the kernel reports that the data changed during the dump.
     ///
     /// # Errors
-    /// The kernel's answer, or `Interrupted` when it never was stable.
+    /// The kernel rejects the request, or `Interrupted` if every attempt was interrupted.
     pub fn dump(&mut self, request: &Request) -> io::Result<Vec<Answer>> {
         for _ in 0..DUMP_ATTEMPTS_MAX {
             match self.dump_once(request) {
@@ -187,10 +189,10 @@ impl Socket {
         Err(io::Error::new(io::ErrorKind::Interrupted, "the kernel changed during every dump"))
     }
 
-    /// A question with exactly one answer message.
+    /// Sends a request that has a single response message and returns that message.
     ///
     /// # Errors
-    /// The kernel's answer.
+    /// The kernel rejects the request.
     pub fn ask(&mut self, request: &Request) -> io::Result<Option<Answer>> {
         self.sequence = self.sequence.wrapping_add(1);
         let mut buffer = Vec::new();
@@ -233,8 +235,8 @@ impl Socket {
         }
     }
 
-    /// One datagram. The kernel packs dumps as densely as the reader's buffer allows,
-    /// but never more than 32 KiB.
+    /// Receives one datagram. The kernel fills dump datagrams up to the size of the reader's buffer, but never beyond
+    /// 32 KiB.
     fn receive(&mut self) -> io::Result<Vec<u8>> {
         self.buffer.reserve(DATAGRAM_BYTES_MAX);
         loop {
@@ -293,7 +295,7 @@ impl<'a> Iterator for Messages<'a> {
 
 pub(super) fn absent_is_fine(outcome: io::Result<()>) -> io::Result<()> {
     match outcome {
-        // Routes that are gone are "no such process" to the kernel.
+        // The kernel reports a missing route as `ESRCH`.
         Err(error) if error.raw_os_error() == Some(nix::libc::ESRCH) => Ok(()),
         Err(error) if error.raw_os_error() == Some(nix::libc::ENODEV) || error.kind() == io::ErrorKind::NotFound => {
             Ok(())

@@ -1,4 +1,4 @@
-//! Network namespaces: opening, making, removing, and running code inside one.
+//! Opens, creates and removes network namespaces, and runs code inside them.
 
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sched::{CloneFlags, setns, unshare};
@@ -8,35 +8,37 @@ use std::os::fd::{AsRawFd, RawFd};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
-/// The calling thread's.
+/// Path of the calling thread's network namespace.
 pub const OWN: &str = "/proc/thread-self/ns/net";
 const NSFS_MAGIC: i64 = 0x6e73_6673;
 
-/// An open network namespace. Holding it keeps the namespace alive, so it is never
-/// kept longer than one operation for containers.
+/// An open network namespace. The handle keeps the namespace alive, so a container's namespace is held for only one
+/// operation at a time.
 pub struct Namespace {
     file: File,
 }
 
 impl Namespace {
-    /// `None` when the path is gone, is no namespace any more (a bind mount that was
-    /// unmounted leaves a plain file) or leads to the namespace we are in.
+    /// Opens the network namespace at `path`.
+    ///
+    /// Returns `None` if the path does not exist, is no longer a namespace (an unmounted bind mount leaves a plain
+    /// file), or refers to the caller's own namespace.
     ///
     /// # Errors
-    /// Other failures to open the path.
+    /// The path cannot be opened for another reason.
     pub fn open(path: &Path) -> io::Result<Option<Self>> {
         let file = match File::open(path) {
             Ok(file) => file,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            // /proc/PID/ns/net of a process that just ended.
+            // `/proc/PID/ns/net` of a process that just exited.
             Err(error) if error.raw_os_error() == Some(nix::libc::ESRCH) => return Ok(None),
             Err(error) => return Err(error),
         };
         let kind = nix::sys::statfs::fstatfs(&file)?.filesystem_type().0;
         let namespace = Self { file };
         let is_foreign = kind == NSFS_MAGIC && namespace.inode()? != std::fs::metadata(OWN)?.ino();
-        // A path of a process that ended may lead to another one's namespace, in the
-        // worst case to our own, where a container's leg would do harm.
+        // After PID reuse the path may refer to another process's namespace, in the worst case the host's, where
+        // configuring a container endpoint would do harm.
         Ok(is_foreign.then_some(namespace))
     }
 
@@ -48,7 +50,7 @@ impl Namespace {
         Ok(self.file.metadata()?.ino())
     }
 
-    /// Makes a namespace that lives as long as the mount at `path`.
+    /// Creates a network namespace, kept alive by a bind mount at `path`.
     ///
     /// # Errors
     /// A system call failed.
@@ -66,7 +68,7 @@ impl Namespace {
         Self::open(path)?.ok_or_else(|| io::Error::other("the namespace vanished while it was made"))
     }
 
-    /// Unmounts and removes `path`; absent is fine.
+    /// Unmounts and removes `path`. A missing path is not an error.
     ///
     /// # Errors
     /// A system call failed.
@@ -81,11 +83,11 @@ impl Namespace {
         }
     }
 
-    /// Runs `work` inside the namespace, on the calling thread: a thread for each would
-    /// cost more than the work. Must not be nested.
+    /// Runs `work` inside the namespace on the calling thread, because spawning a thread would cost more than the work.
+    /// Calls must not be nested.
     ///
     /// # Errors
-    /// When the namespace cannot be entered, and whatever `work` returns.
+    /// The namespace cannot be entered, or `work` fails.
     pub fn run<T>(&self, work: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
         let _home = Home(File::open(OWN)?);
         setns(&self.file, CloneFlags::CLONE_NEWNET)?;
@@ -97,13 +99,13 @@ impl Namespace {
     }
 }
 
-/// Whether two paths lead to one namespace.
+/// Returns whether two paths refer to the same namespace.
 pub fn is_same(one: &Path, other: &Path) -> bool {
     let file = |path: &Path| std::fs::metadata(path).ok().map(|facts| (facts.dev(), facts.ino()));
     file(one).is_some_and(|found| Some(found) == file(other))
 }
 
-/// Gives a namespace one more name.
+/// Bind-mounts a namespace at an additional path.
 ///
 /// # Errors
 /// A system call failed.
@@ -113,20 +115,21 @@ pub fn bind(namespace: &Path, path: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Brings the thread back to where it was, also when the work panics.
+/// Guard that returns the thread to its original network namespace on drop, including after a panic.
 struct Home(File);
 
 impl Drop for Home {
     fn drop(&mut self) {
         if setns(&self.0, CloneFlags::CLONE_NEWNET).is_err() {
-            // Going on in a container's namespace would wreck it; the next netd starts clean.
+            // Continuing inside a container's namespace would damage it. The restarted netd begins in the right one.
             tracing::error!("cannot return to the host's network namespace");
             std::process::abort();
         }
     }
 }
 
-/// A namespace belongs to a thread: one that changed its own must not go on with other work.
+/// Runs `work` on a temporary thread. Namespaces are per thread, and a thread that changed its namespace must not do
+/// other work.
 fn on_thread<T: Send>(work: impl FnOnce() -> io::Result<T> + Send) -> io::Result<T> {
     std::thread::scope(|scope| {
         let thread =

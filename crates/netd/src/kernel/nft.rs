@@ -9,7 +9,7 @@ use crate::nlattr::{Attrs, attribute_list, attributes, be32, text};
 use std::collections::BTreeMap;
 use std::io;
 
-/// The name of the tables that are ours, in every namespace.
+/// The name of skep's nftables tables in every namespace.
 pub const TABLE: &str = "skep";
 
 pub(super) const SUBSYSTEM: u16 = 10 << 8;
@@ -37,7 +37,7 @@ const SET_FLAG_ANONYMOUS: u32 = 1;
 const SET_FLAG_MAP: u32 = 8;
 const SET_FLAG_TIMEOUT: u32 = 0x10;
 const SET_FLAG_DYNAMIC: u32 = 0x20;
-/// Elements of a set that rules fill.
+/// Maximum number of elements in a dynamic set, which rules fill.
 const RECENT_ELEMENTS_MAX: u32 = 4096;
 const TYPE_VERDICT: u32 = 0xffff_ff00;
 pub(super) const HEADER: usize = 4;
@@ -49,17 +49,17 @@ const VERDICT_ACCEPT: u32 = 1;
 const VERDICT_JUMP: u32 = 0xffff_fffd;
 const VERDICT_GOTO: u32 = 0xffff_fffc;
 
-/// Applies all changes or none.
+/// Applies all changes in one atomic transaction.
 ///
 /// # Errors
-/// The kernel's first refusal.
+/// The first error that the kernel reports.
 pub fn apply(socket: &mut Socket, family: TableFamily, changes: &[Change]) -> io::Result<()> {
     let requests: Vec<_> =
         changes.iter().enumerate().flat_map(|(index, change)| encode(family, index, change)).collect();
     socket.transact(&batch_mark(BATCH_BEGIN), &requests, &batch_mark(BATCH_END))
 }
 
-/// Reads our table; `None` when there is none.
+/// Reads skep's table, or returns `None` if it does not exist.
 ///
 /// # Errors
 /// A system call failed.
@@ -134,7 +134,7 @@ fn encode(family: TableFamily, index: usize, change: &Change) -> Vec<Request> {
             if !notes.is_empty() {
                 a.bytes(13, &notes);
             }
-            // The id is only looked at by rules of the same batch, and ours go by name.
+            // The set ID is used only by rules in the same batch, and skep's rules refer to sets by name.
             a.be32(10, u32::try_from(index).unwrap_or_default() + 1);
             vec![request(family, NEW_SET, CREATE, &a)]
         }
@@ -209,7 +209,7 @@ fn chain_of(answer: &Answer) -> Option<(String, Chain)> {
     Some((text(found.get(&3)?), Chain { hook: hook_of(&found), rules: Vec::new() }))
 }
 
-/// A base chain's place, by the chain's attributes.
+/// Parses a base chain's type, hook and priority from its attributes.
 pub(super) fn hook_of(chain: &BTreeMap<u16, &[u8]>) -> Option<Hook> {
     let hook = attributes(chain.get(&4)?, 0);
     let priority = i32::from_be_bytes(hook.get(&2)?.get(..4)?.try_into().ok()?);
@@ -219,7 +219,7 @@ pub(super) fn hook_of(chain: &BTreeMap<u16, &[u8]>) -> Option<Hook> {
 fn set_of(answer: &Answer) -> Option<(String, Set)> {
     let found = attributes(&answer.body, HEADER);
     let flags = found.get(&3).and_then(|flags| be32(flags)).unwrap_or_default();
-    // An anonymous set is part of a rule that nft wrote: it cannot be changed, and is deleted with that rule.
+    // An anonymous set belongs to a rule added with `nft`. It cannot be changed and is deleted with that rule.
     if text(found.get(&1)?) != TABLE || flags & SET_FLAG_ANONYMOUS != 0 {
         return None;
     }

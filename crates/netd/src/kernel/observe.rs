@@ -1,4 +1,4 @@
-//! Reads what the kernel has, by dumps.
+//! Reads the kernel's current network state through netlink dumps.
 
 use crate::encryption::SeenEncryption;
 use crate::kernel::place::Place;
@@ -8,7 +8,7 @@ use crate::plan::{DefaultRoute, Forwarding, LinkKind, SeenPlace, WantedPlace};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
-/// One namespace as it is; only the sysctls that `want` names are read.
+/// Reads the current state of one network namespace. Only the sysctls named in `want` are read.
 ///
 /// # Errors
 /// A system call failed.

@@ -1,4 +1,4 @@
-//! A namespace with the sockets to act in it.
+//! A handle to a network namespace, with the netlink sockets that operate in it.
 
 use crate::kernel::netlink::Socket;
 use crate::kernel::netns::Namespace;
@@ -11,44 +11,44 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 
-/// Sockets into one network namespace. Holding it keeps the namespace alive.
+/// Netlink sockets opened in one network namespace. The handle keeps the namespace alive.
 pub struct Place {
-    /// `None` is the namespace netd runs in.
+    /// `None` for the namespace that netd runs in.
     namespace: Option<Namespace>,
     pub route: Socket,
     pub netfilter: Socket,
-    /// Opened at first use.
+    /// The conntrack socket, opened on first use.
     flows: Option<Flows>,
     indices: BTreeMap<String, u32>,
 }
 
 impl Place {
-    /// The namespace of the calling thread.
+    /// Opens a handle to the calling thread's namespace.
     ///
     /// # Errors
-    /// When netlink sockets cannot be opened.
+    /// The netlink sockets cannot be opened.
     pub fn host() -> io::Result<Self> {
         let (route, netfilter) = open_sockets()?;
         Ok(Self { namespace: None, route, netfilter, flows: None, indices: BTreeMap::new() })
     }
 
-    /// The namespace at a path; `None` when it is gone.
+    /// Opens a handle to the namespace at `path`, or returns `None` if the namespace is gone.
     ///
     /// # Errors
-    /// When it cannot be entered.
+    /// The namespace cannot be entered.
     pub fn open(path: &Path) -> io::Result<Option<Self>> {
         let Some(namespace) = Namespace::open(path)? else { return Ok(None) };
         let (route, netfilter) = namespace.run(open_sockets)?;
         Ok(Some(Self { namespace: Some(namespace), route, netfilter, flows: None, indices: BTreeMap::new() }))
     }
 
-    /// Whether a path leads to this place.
+    /// Returns whether `path` refers to this namespace.
     pub fn is_at(&self, path: &Path) -> bool {
         let inode = self.namespace.as_ref().and_then(|namespace| namespace.inode().ok());
         inode.is_some() && inode == std::fs::metadata(path).ok().map(|facts| facts.ino())
     }
 
-    /// Runs code that depends on the thread's namespace.
+    /// Runs `work` with the calling thread inside this namespace.
     ///
     /// # Errors
     /// `work` failed, or the namespace cannot be entered.
@@ -59,10 +59,10 @@ impl Place {
         }
     }
 
-    /// A socket of its own for the connections that are tracked here.
+    /// Returns the dedicated conntrack socket of this namespace, opening it on first use.
     ///
     /// # Errors
-    /// When it cannot be opened.
+    /// The socket cannot be opened.
     pub fn flows(&mut self) -> io::Result<Flows> {
         if let Some(flows) = &self.flows {
             return Ok(flows.clone());
@@ -72,10 +72,10 @@ impl Place {
         Ok(flows)
     }
 
-    /// The index of a link by name, remembered until [`Self::forget`].
+    /// Returns the interface index of a link, cached until [`Self::forget`].
     ///
     /// # Errors
-    /// No such link.
+    /// The link does not exist.
     pub fn index(&mut self, name: &str) -> io::Result<u32> {
         if let Some(index) = self.indices.get(name) {
             return Ok(*index);
@@ -86,7 +86,7 @@ impl Place {
         Ok(index)
     }
 
-    /// Forgets indices: links may have come and gone.
+    /// Clears the cached interface indices, because links may have been added or removed.
     pub fn forget(&mut self) {
         self.indices.clear();
     }
@@ -96,7 +96,7 @@ fn open_sockets() -> io::Result<(Socket, Socket)> {
     Ok((Socket::open(NETLINK_ROUTE)?, Socket::open(NETLINK_NETFILTER)?))
 }
 
-/// Brings up the loopback of the calling thread's namespace.
+/// Brings up the loopback interface in the calling thread's namespace.
 ///
 /// # Errors
 /// A system call failed.
@@ -105,5 +105,5 @@ pub fn loopback_up() -> io::Result<()> {
     Socket::open(NETLINK_ROUTE)?.send_one(&route::update_link("lo", &loopback, None))
 }
 
-/// Into one namespace.
+/// A shared conntrack socket for one network namespace.
 pub type Flows = Arc<Mutex<Socket>>;

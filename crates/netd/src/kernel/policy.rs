@@ -1,4 +1,4 @@
-//! Routing by mark: rules, and tables of one route each.
+//! Policy routing by packet mark: routing rules, and routing tables with one route each.
 
 use crate::kernel::netlink::{Answer, CREATE, EXCLUSIVE, REPLACE, Request};
 use crate::kernel::route::{family_number, ip};
@@ -15,7 +15,7 @@ const DELETE_RULE: u16 = 33;
 const GET_RULE: u16 = 34;
 const HEADER: usize = 12;
 
-/// Marks rules and routes as ours, as `proto` in listings.
+/// Routing protocol number that identifies skep's rules and routes; shown as `proto` in listings.
 const PROTOCOL: u8 = 83;
 
 const ACTION_TABLE: u8 = 1;
@@ -36,7 +36,7 @@ const ROUTE_DESTINATION: u16 = 1;
 const UNICAST: u8 = 1;
 const LOCAL: u8 = 2;
 const TABLE_LOCAL: u8 = 255;
-/// A single address of IPv6.
+/// Prefix length of a single IPv6 address.
 const LOOPBACK_LENGTH: u8 = 128;
 
 pub fn add_rule(rule: &PolicyRule) -> Request {
@@ -75,7 +75,7 @@ pub fn dump_rules() -> Request {
     Request::new(GET_RULE, 0, &[0; HEADER], &Attrs::new())
 }
 
-/// Our rules.
+/// Parses skep's policy routing rules from a dump.
 pub fn read_rules(answers: &[Answer]) -> Vec<PolicyRule> {
     answers.iter().filter_map(read_rule).collect()
 }
@@ -105,7 +105,7 @@ fn family(number: u8) -> Option<Family> {
     [Family::V4, Family::V6].into_iter().find(|family| family.number() == number)
 }
 
-/// Adds or replaces a table's default route.
+/// Builds the request that adds or replaces a routing table's default route.
 pub fn set_route(route: &TableRoute, index: u32) -> Request {
     route_request(NEW_ROUTE, CREATE | REPLACE, route, Some(index))
 }
@@ -124,7 +124,7 @@ fn route_request(kind: u16, flags: u16, route: &TableRoute, index: Option<u32>) 
     Request::new(kind, flags, &header, &a)
 }
 
-/// Our tables' routes of a dump of all routes.
+/// Parses the routes of skep's routing tables from a dump of all routes.
 pub fn read_routes(answers: &[Answer], links: &BTreeMap<u32, &String>) -> Vec<TableRoute> {
     answers.iter().filter_map(|answer| read_route(answer, links)).collect()
 }
@@ -141,17 +141,17 @@ fn read_route(answer: &Answer, links: &BTreeMap<u32, &String>) -> Option<TableRo
     })
 }
 
-/// Adds a link's route to `::1`.
+/// Builds the request that adds a local route to `::1` on a link.
 pub fn set_loopback_route(index: u32) -> Request {
     let family = Family::V6.number();
     let header = [family, LOOPBACK_LENGTH, 0, 0, TABLE_LOCAL, PROTOCOL, 0, LOCAL, 0, 0, 0, 0];
     let mut a = Attrs::new();
     a.bytes(ROUTE_DESTINATION, &Ipv6Addr::LOCALHOST.octets()).u32(ROUTE_INTERFACE, index);
-    // Each link has its own: it must not take another's place.
+    // No `REPLACE`: each link has its own route, which must not replace another link's.
     Request::new(NEW_ROUTE, CREATE, &header, &a)
 }
 
-/// The links that have such a route of ours, of a dump of all routes.
+/// Returns the links that have skep's route to `::1`, from a dump of all routes.
 pub fn read_loopback_routes(answers: &[Answer], links: &BTreeMap<u32, &String>) -> Vec<String> {
     let read = |answer: &Answer| {
         let is_ours = *answer.body.get(4)? == TABLE_LOCAL && *answer.body.get(5)? == PROTOCOL;

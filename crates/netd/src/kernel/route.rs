@@ -1,4 +1,4 @@
-//! Routing netlink: requests for links, addresses and routes, and readers of their dumps.
+//! rtnetlink: builds requests for links, addresses and routes, and parses their dumps.
 
 use crate::kernel::netlink::{Answer, CREATE, EXCLUSIVE, REPLACE, Request};
 use crate::nlattr::{Attrs, attributes, ne32, text};
@@ -42,7 +42,7 @@ const BRPORT_LEARNING: u16 = 8;
 const BRPORT_ISOLATED: u16 = 33;
 const VETH_PEER: u16 = 1;
 const VLAN_ID: u16 = 1;
-/// The same number for macvlan and ipvlan.
+/// The mode attribute, which has the same number for macvlan and ipvlan.
 const DIRECT_MODE: u16 = 1;
 const BRIDGE_STP_STATE: u16 = 5;
 const BRIDGE_FORWARD_DELAY: u16 = 1;
@@ -58,7 +58,7 @@ const IFA_ADDRESS: u16 = 1;
 const IFA_LOCAL: u16 = 2;
 const IFA_BROADCAST: u16 = 4;
 const IFA_FLAGS: u16 = 8;
-/// No duplicate-address detection: the address was allocated, and waiting a second is not an option.
+/// Skips duplicate address detection: IPAM allocated the address, and the one-second delay is unacceptable.
 const ADDRESS_NO_DAD: u32 = 2;
 const SCOPE_LINK: u8 = 253;
 
@@ -77,8 +77,8 @@ fn link_header(index: u32, flags: u32, change: u32) -> [u8; LINK_HEADER] {
     header
 }
 
-/// Creates a link, up. `bridge` is the index of its bridge; `peer_namespace` the open
-/// namespace of a container's leg.
+/// Builds the request that creates a link and brings it up. `bridge` is the index of its bridge; `target_namespace` is
+/// the namespace that receives the veth peer or the tunnel.
 pub fn create_link(name: &str, link: &Link, bridge: Option<u32>, target_namespace: Option<RawFd>) -> Request {
     let mut a = Attrs::new();
     a.text(IFLA_IFNAME, name);
@@ -88,7 +88,7 @@ pub fn create_link(name: &str, link: &Link, bridge: Option<u32>, target_namespac
     if let Some(bridge) = bridge {
         a.u32(IFLA_MASTER, bridge);
     }
-    // A tunnel moves there itself; of a pair only the peer does.
+    // A tunnel moves to the target namespace itself; for a veth pair, only the peer does.
     let mut flags = IFF_UP;
     match &link.kind {
         LinkKind::Bridge { mac } => {
@@ -99,7 +99,7 @@ pub fn create_link(name: &str, link: &Link, bridge: Option<u32>, target_namespac
             });
         }
         LinkKind::Port(port) => {
-            // The kernel refuses to create the peer up, because its pair is not complete yet.
+            // The kernel refuses to create the peer in the up state, because the pair is not complete yet.
             let mut peer = link_header(0, 0, 0).to_vec();
             let mut p = Attrs::new();
             p.text(IFLA_IFNAME, &port.interface).bytes(IFLA_ADDRESS, &port.mac);
@@ -120,13 +120,13 @@ pub fn create_link(name: &str, link: &Link, bridge: Option<u32>, target_namespac
             flags = 0;
             write_tunnel(&mut a, tunnel, target_namespace);
         }
-        // Made by a request of its own, as it needs its parent's number.
+        // These are created by separate requests, which need the parent's interface index.
         LinkKind::Direct { .. } | LinkKind::Vlan { .. } | LinkKind::Leg { .. } | LinkKind::Existing => {}
     }
     Request::new(NEW_LINK, CREATE | EXCLUSIVE, &link_header(0, flags, flags), &a)
 }
 
-/// Creates the part of link number `parent` with a tag, down.
+/// Builds the request that creates a VLAN sub-interface of the link with index `parent`. The new link is down.
 pub fn create_vlan(name: &str, parent: u32, id: u16) -> Request {
     let mut a = Attrs::new();
     a.text(IFLA_IFNAME, name).u32(IFLA_LINK, parent).nest(IFLA_LINKINFO, |info| {
@@ -137,8 +137,8 @@ pub fn create_vlan(name: &str, parent: u32, id: u16) -> Request {
     Request::new(NEW_LINK, CREATE | EXCLUSIVE, &link_header(0, 0, 0), &a)
 }
 
-/// Creates a container's own link on the network of the host's link number `parent`, in the
-/// container's namespace, down.
+/// Builds the request that creates a macvlan or ipvlan link in a container's namespace, on the host link with index
+/// `parent`. The new link is down.
 pub fn create_direct_link(name: &str, link: &Link, mode: DirectMode, parent: u32, target_namespace: RawFd) -> Request {
     let (kind, mode): (&[u8], &[u8]) = match mode {
         DirectMode::MacvlanPrivate => (b"macvlan", &1_u32.to_ne_bytes()),
@@ -169,8 +169,8 @@ fn write_tunnel(a: &mut Attrs, tunnel: &Tunnel, target_namespace: Option<RawFd>)
     if let Some(mac) = tunnel.mac {
         a.bytes(IFLA_ADDRESS, &mac);
     }
-    // It covers the addresses, which may be translated on the way, and nobody can correct it inside of what is
-    // encrypted. That has a check of its own.
+    // The UDP checksum covers the addresses, which NAT may change, and NAT cannot fix a checksum inside an encrypted
+    // payload. ESP has its own integrity check.
     let checksum = u8::from(!tunnel.encrypted);
     a.nest(IFLA_LINKINFO, |info| {
         info.bytes(INFO_KIND, b"vxlan").nest(INFO_DATA, |data| {
@@ -185,7 +185,8 @@ fn write_tunnel(a: &mut Attrs, tunnel: &Tunnel, target_namespace: Option<RawFd>)
     });
 }
 
-/// The settings that cannot be given at creation, and the repair of all settings.
+/// Builds the request that applies a link's settings, both those that cannot be set at creation and those that have
+/// drifted.
 pub fn update_link(name: &str, link: &Link, bridge: Option<u32>) -> Request {
     let mut a = Attrs::new();
     a.text(IFLA_IFNAME, name);
@@ -206,7 +207,7 @@ pub fn update_link(name: &str, link: &Link, bridge: Option<u32>) -> Request {
     Request::new(NEW_LINK, 0, &link_header(0, IFF_UP, IFF_UP), &a)
 }
 
-/// Sets the bridge port's flags; the link must be plugged in already.
+/// Builds the request that sets a bridge port's flags. The link must already be attached to the bridge.
 pub fn update_port(name: &str, port: &BridgePort) -> Request {
     let mut a = Attrs::new();
     a.text(IFLA_IFNAME, name).nest(IFLA_LINKINFO, |info| {
@@ -230,7 +231,7 @@ pub fn get_link(name: &str) -> Request {
     Request::new(GET_LINK, 0, &link_header(0, 0, 0), &a)
 }
 
-/// Has the kernel choose a number for a namespace, by which this one knows it.
+/// Builds the request that has the kernel assign a netns ID to `namespace` within the current namespace.
 pub fn number_namespace(namespace: RawFd) -> Request {
     const NUMBER: u16 = 1;
     const DESCRIPTOR: u16 = 3;
@@ -291,12 +292,12 @@ pub(super) fn family_number(address: IpAddr) -> u8 {
     crate::nft::expression::Family::of(address).number()
 }
 
-/// The index of a link in an answer.
+/// Returns the interface index in a link message.
 pub fn link_index(answer: &Answer) -> Option<u32> {
     ne32(answer.body.get(4..8)?)
 }
 
-/// Links by name; bridges are named, not numbered, in the result.
+/// Parses a link dump into a map by link name. Bridges are referred to by name instead of index.
 pub fn read_links(answers: &[Answer]) -> BTreeMap<String, SeenLink> {
     let names: BTreeMap<u32, String> = answers
         .iter()
@@ -346,7 +347,7 @@ fn read_tunnel(data: &[u8]) -> Option<Tunnel> {
     })
 }
 
-/// Addresses as (link index, address); link-local ones of IPv6 are the kernel's own.
+/// Parses an address dump into (link index, address) pairs. Skips IPv6 link-local addresses, which the kernel manages.
 pub fn read_addresses(answers: &[Answer]) -> Vec<(u32, IpNet)> {
     let read = |answer: &Answer| {
         let prefix = *answer.body.get(1)?;

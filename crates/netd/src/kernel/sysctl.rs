@@ -1,28 +1,31 @@
-//! `net.*` sysctls by `/proc/sys`; the calling thread's namespace is meant.
+//! Reads and writes `net.*` sysctls through `/proc/sys`, in the calling thread's network namespace.
 
 use crate::plan::{Changes, FORWARDING_IPV4, FORWARDING_IPV6};
 use std::io;
 
-/// The path of a sysctl: dots separate, except inside an interface name, where the
-/// slash form must be used (`net/ipv4/conf/eth0.1/rp_filter`).
+/// Returns the `/proc/sys` path of a sysctl. Dots separate components, so a key whose interface name contains a dot
+/// must use the slash form (`net/ipv4/conf/eth0.1/rp_filter`).
 fn path(key: &str) -> String {
     if key.contains('/') { format!("/proc/sys/{key}") } else { format!("/proc/sys/{}", key.replace('.', "/")) }
 }
 
-/// The value without surrounding white space; `None` when the kernel has no such key.
+/// Returns the trimmed value of a sysctl, or `None` if the kernel has no such key.
 pub fn read(key: &str) -> Option<String> {
     std::fs::read_to_string(path(key)).ok().map(|value| value.trim().to_owned())
 }
 
+/// Sets a sysctl.
+///
 /// # Errors
-/// The kernel's error, with the key.
+/// The write fails; the error names the key.
 pub fn write(key: &str, value: &str) -> io::Result<()> {
     std::fs::write(path(key), value)
         .map_err(|error| io::Error::new(error.kind(), format!("sysctl {key}={value}: {error}")))
 }
 
-/// All that writing a value to a key will set, also what is so already: writing the old value back
-/// sets it, too. `None` when the key itself has the value.
+/// Returns every sysctl that writing `value` to `key` will set, or `None` if `key` already has that value.
+///
+/// Sysctls that already have their new value are included, because restoring `key` overwrites them too.
 pub fn changes_by(key: &str, value: &str) -> Option<Changes> {
     if read(key)? == value {
         return None;
@@ -32,7 +35,7 @@ pub fn changes_by(key: &str, value: &str) -> Option<Changes> {
         changes.extend(read(&key).map(|before| (key, (before, after.to_owned()))));
     };
     note(key.to_owned(), value);
-    // The switches of all links.
+    // The global forwarding switch also sets the per-interface switches.
     if [FORWARDING_IPV4, FORWARDING_IPV6].contains(&key) {
         let family = if key == FORWARDING_IPV4 { "ipv4" } else { "ipv6" };
         let links = std::fs::read_dir(format!("/proc/sys/net/{family}/conf")).into_iter().flatten().flatten();
@@ -50,7 +53,7 @@ pub fn changes_by(key: &str, value: &str) -> Option<Changes> {
     Some(changes)
 }
 
-/// Undoes the changes that a write to a key made; what others changed since then stays.
+/// Reverts the changes made by a write to `key`, keeping values that others have changed since.
 ///
 /// # Errors
 /// A system call failed.
@@ -60,7 +63,7 @@ pub fn undo(key: &str, changes: &Changes) -> io::Result<()> {
         Some((key.clone(), if present == *ours { before.clone() } else { present }))
     };
     let mut targets: Vec<(String, String)> = changes.iter().filter_map(target).collect();
-    // It changes the others once more, and comes first.
+    // Restore `key` first, because writing it changes the other sysctls again.
     targets.sort_by_key(|(other, _)| other != key);
     for (key, value) in targets {
         if read(&key).is_some_and(|present| present != value) {
@@ -73,13 +76,14 @@ pub fn undo(key: &str, changes: &Changes) -> io::Result<()> {
 const LEARN: &str = "1";
 const LEARN_ALWAYS: &str = "2";
 
-/// Whether a link learns its routers only as long as it is none itself.
+/// Returns whether a link accepts router advertisements now but would stop once forwarding is enabled.
 fn learns_routers(link: &str) -> bool {
     let is = |key: &str, value| read(&format!("net/ipv6/conf/{link}/{key}")).as_deref() == Some(value);
     !is("forwarding", "1") && is("accept_ra", LEARN)
 }
 
-/// Links that learn their routers by advertisements would stop to, once they are a router's.
+/// Sets `accept_ra=2` on links that accept router advertisements, so that they keep doing so once forwarding is
+/// enabled.
 ///
 /// # Errors
 /// The setting of a link cannot be changed.
@@ -98,11 +102,12 @@ pub fn keep_learning_routers() -> std::io::Result<()> {
     Ok(())
 }
 
-/// How many neighbours the kernel may remember, for all namespaces together: every container knows
-/// some, and every overlay all of its members.
+/// Minimum sizes of the kernel's neighbour table, which all namespaces share. Every container adds some entries, and
+/// every overlay adds one per member.
 const NEIGHBOURS: [(&str, u32); 3] = [("gc_thresh1", 8192), ("gc_thresh2", 49_152), ("gc_thresh3", 65_536)];
 
-/// Raises what is lower. It stays so without us: a limit costs nothing, and others may count on it.
+/// Raises the neighbour table limits where they are lower. They are never restored: a higher limit costs nothing, and
+/// other software may rely on it.
 pub fn raise_neighbour_limits() {
     for (family, (limit, least)) in
         ["ipv4", "ipv6"].into_iter().flat_map(|family| NEIGHBOURS.map(|limit| (family, limit)))

@@ -1,4 +1,5 @@
-//! The host's IPsec over netlink: associations and policies of ours, told from others' by a number.
+//! IPsec configuration through XFRM netlink. skep's security associations and policies are recognised by a fixed
+//! request ID and mark.
 
 use crate::encryption::{Association, Change, MARK, Policy, SeenEncryption};
 use crate::kernel::netlink::{Answer, REPLACE, Request, Socket};
@@ -21,30 +22,30 @@ const ESP: u8 = 50;
 const UDP: u8 = 17;
 const INET: u16 = 2;
 const INET6: u16 = 10;
-/// `skep` as a number: marks our associations.
+/// The XFRM request ID that identifies skep's security associations: `skep` in ASCII.
 const REQUEST_ID: u32 = 0x736b_6570;
 const ALGORITHM: &str = "rfc4106(gcm(aes))";
 const CHECK_VALUE_BITS: u32 = 128;
 const PRIORITY_ENCRYPT: u32 = 100;
 const PRIORITY_DROP: u32 = 200;
-/// Addresses from a documentation range (RFC 5737): nobody has them.
+/// Addresses for the IPsec probe, from a documentation range (RFC 5737) that no host uses.
 const NOBODY: [IpAddr; 2] = [IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)), IpAddr::V4(Ipv4Addr::new(192, 0, 2, 2))];
 
-/// Whether the kernel can encrypt as we need it. Asking loads its modules.
+/// Returns whether the kernel supports the IPsec encryption that skep needs. The probe loads the kernel modules.
 pub fn is_usable() -> bool {
     let probe = Association { source: NOBODY[0], destination: NOBODY[1], spi: REQUEST_ID };
     let key = SecretBytes(vec![0; 20]);
-    // One that was interrupted has left it.
+    // An interrupted probe may have left its association behind.
     let remove = || Change::RemoveAssociation(probe);
     let tried = apply(&[remove(), Change::AddAssociation(probe, key), remove()]);
     match tried {
-        // The daemon and netd may probe at the same moment, and the other's association proves as much.
+        // The daemon and netd may probe at the same time, and the other's association also proves support.
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => true,
         tried => tried.map_err(|error| tracing::debug!(%error, "the kernel has no IPsec")).is_ok(),
     }
 }
 
-/// Reads our associations and policies; nothing where the kernel has no IPsec.
+/// Reads skep's security associations and policies. The result is empty if the kernel lacks IPsec.
 ///
 /// # Errors
 /// A system call failed.
@@ -56,10 +57,10 @@ pub fn read() -> io::Result<SeenEncryption> {
     Ok(SeenEncryption { associations, policies })
 }
 
-/// Does all changes in order.
+/// Applies all changes in order.
 ///
 /// # Errors
-/// The first refusal; the others were tried nevertheless.
+/// The first error that the kernel reports; the remaining changes are still attempted.
 pub fn apply(changes: &[Change]) -> io::Result<()> {
     let mut socket = Socket::open(NETLINK_XFRM)?;
     let mut outcome = Ok(());
@@ -70,7 +71,7 @@ pub fn apply(changes: &[Change]) -> io::Result<()> {
                 error.kind() == io::ErrorKind::NotFound || error.raw_os_error() == Some(nix::libc::ESRCH)
             }
         };
-        // The rest is done all the same; the first error is told.
+        // Continue after a failure and report the first error.
         if let Err(error) = socket.send_one(&request(change))
             && !is_fine(&error)
         {
@@ -112,9 +113,8 @@ fn mark() -> XfrmAttrs {
 }
 
 fn new_association(one: &Association, key: &SecretBytes) -> state::ModifyMessage {
-    // No replay window: a sender that lost its associations (a reboot, a flush) counts from one
-    // again, and its peers would drop what it sends until the next key. Inside travel datagrams,
-    // which come twice anyway now and then.
+    // No replay window: a sender that lost its associations (reboot, flush) restarts its sequence numbers, and peers
+    // would drop its packets until the next key rotation. The payloads are datagrams, which may be duplicated anyway.
     let mut info = UserSaInfo { reqid: REQUEST_ID, mode: XFRM_MODE_TRANSPORT, ..UserSaInfo::default() };
     info.source(&one.source);
     info.destination(&one.destination);
@@ -172,14 +172,14 @@ fn address(address: &Address, family: u16) -> IpAddr {
     if family == INET { IpAddr::V4(address.to_ipv4()) } else { IpAddr::V6(address.to_ipv6()) }
 }
 
-/// Ours among the kernel's answers.
+/// Parses a security association from a dump message, or returns `None` if it is not skep's.
 pub fn association_of(answer: &Answer) -> Option<Association> {
     let info = UserSaInfo::parse(&answer.body).ok().filter(|info| info.reqid == REQUEST_ID)?;
     let of = |one| address(one, info.family);
     Some(Association { source: of(&info.saddr), destination: of(&info.id.daddr), spi: info.id.spi })
 }
 
-/// Ours among the kernel's answers.
+/// Parses an IPsec policy from a dump message, or returns `None` if it is not skep's.
 pub fn policy_of(answer: &Answer) -> Option<Policy> {
     let info = UserPolicyInfo::parse(&answer.body).ok()?;
     let found = attributes(&answer.body, XFRM_USER_POLICY_INFO_LEN);

@@ -1,4 +1,4 @@
-//! The old packet filter, which `iptables-legacy` writes to and nftables knows nothing of. Read only.
+//! Read-only access to the legacy xtables packet filter, which `iptables-legacy` writes to and nftables cannot see.
 
 use crate::nft::expression::{Family, INTERFACE_NAME_LENGTH, interface_name};
 use nix::libc;
@@ -10,30 +10,30 @@ const GET_INFO: libc::c_int = 64;
 const GET_ENTRIES: libc::c_int = 65;
 const TABLE: &str = "filter";
 const NAME_LENGTH: usize = 32;
-/// `struct ipt_getinfo`: a name, valid hooks, five starts of chains, five ends, a count, a size.
+/// Size of `struct ipt_getinfo`: table name, valid hooks, five chain starts, five chain ends, entry count and size.
 const INFO_LENGTH: usize = NAME_LENGTH + 4 * 13;
 /// Offset of the rules in `struct ipt_get_entries`, after the name and the size.
 const ENTRIES_OFFSET: usize = 40;
 const VERDICT_DROP: i32 = -1;
 const VERDICT_ACCEPT: i32 = -2;
-/// More than any table that was written by hand.
+/// Maximum table size to read; larger than any hand-written table.
 const SIZE_MAX: usize = 64 << 20;
 
-/// A link that packets come from (`-i docker0`) or go to (`-o docker0`).
+/// An interface and a traffic direction: inbound (`-i docker0`) or outbound (`-o docker0`).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Way<'a> {
     pub is_input: bool,
     pub link: &'a str,
 }
 
-/// Which of these ways a chain of the table `filter` closes, because it refuses all that it does not
-/// accept; `None` where it refuses nothing in general. Of the calling thread's namespace.
+/// Returns which of `ways` a default-deny chain of the legacy `filter` table blocks, or `None` if the chain does not
+/// deny by default. Reads the calling thread's namespace.
 ///
 /// # Errors
 /// A system call failed.
 pub fn closed<'a>(family: Family, hook: u32, ways: Vec<Way<'a>>) -> io::Result<Option<Vec<Way<'a>>>> {
     let list = if family == Family::V4 { "ip_tables_names" } else { "ip6_tables_names" };
-    // To ask for a table would make it.
+    // Querying a table would create it, so check that it exists first.
     let tables = std::fs::read_to_string(format!("/proc/thread-self/net/{list}")).unwrap_or_default();
     if !tables.lines().any(|table| table == TABLE) {
         return Ok(None);
@@ -47,7 +47,7 @@ pub fn closed<'a>(family: Family, hook: u32, ways: Vec<Way<'a>>) -> io::Result<O
     Ok(closed_in(entries.get(ENTRIES_OFFSET..).unwrap_or_default(), start, family, ways))
 }
 
-/// Looks from the chain's first rule on; the last one is its policy.
+/// Evaluates a chain from its first rule at offset `start`. The last rule is the chain's policy.
 fn closed_in<'a>(entries: &[u8], start: usize, family: Family, mut ways: Vec<Way<'a>>) -> Option<Vec<Way<'a>>> {
     let layout = if family == Family::V4 { &LAYOUT_IPV4 } else { &LAYOUT_IPV6 };
     let mut position = start;
@@ -58,7 +58,7 @@ fn closed_in<'a>(entries: &[u8], start: usize, family: Family, mut ways: Vec<Way
         let name = target.get(2..31)?.split(|byte| *byte == 0).next()?;
         let verdict = u32_at(target, 32).map(u32::cast_signed).filter(|_| name.is_empty());
         let matches = entry.get(..layout.matches)?;
-        // One with extensions is about some packets only.
+        // A rule with match extensions applies only to some packets.
         if target_offset == layout.header {
             let is_for_all = matches.iter().all(|byte| *byte == 0);
             match verdict {
@@ -75,11 +75,11 @@ fn closed_in<'a>(entries: &[u8], start: usize, family: Family, mut ways: Vec<Way
 
 /// Offsets of a rule's fields.
 struct Layout {
-    /// Length of what it matches: `struct ipt_ip`.
+    /// Size of the match criteria, `struct ipt_ip`.
     matches: usize,
-    /// Length of all before extensions: `struct ipt_entry`.
+    /// Size of the part before the extensions, `struct ipt_entry`.
     header: usize,
-    /// Offset of the names of both links; their masks follow.
+    /// Offset of the input and output interface names, which are followed by their masks.
     links: usize,
 }
 
@@ -87,7 +87,7 @@ const LAYOUT_IPV4: Layout = Layout { matches: 84, header: 112, links: 16 };
 const LAYOUT_IPV6: Layout = Layout { matches: 136, header: 168, links: 64 };
 
 impl Layout {
-    /// Whether a rule takes all packets of a way.
+    /// Returns whether a rule matches all packets of the given interface and direction.
     fn is_for_way(&self, matches: &[u8], way: &Way<'_>) -> bool {
         let name = self.links + if way.is_input { 0 } else { INTERFACE_NAME_LENGTH };
         let mask = name + 2 * INTERFACE_NAME_LENGTH;
@@ -110,7 +110,7 @@ fn u32_at(bytes: &[u8], offset: usize) -> Option<u32> {
     Some(u32::from_ne_bytes(bytes.get(offset..offset + 4)?.try_into().ok()?))
 }
 
-/// Asks about the table; the buffer's beginning is the question.
+/// Queries the `filter` table with `getsockopt`. The start of `buffer` holds the query.
 fn option(family: Family, name: libc::c_int, mut buffer: Vec<u8>) -> io::Result<Vec<u8>> {
     let (address_family, level) = match family {
         Family::V4 => (AddressFamily::Inet, libc::IPPROTO_IP),
@@ -132,7 +132,7 @@ mod tests {
     use crate::nft::table::{HOOK_FORWARD, HOOK_INPUT};
     use std::process::Command;
 
-    /// In a namespace of the test's own; `expect` is of both families.
+    /// Runs the check in a private network namespace. `expect` has one entry per address family.
     fn check(lines: &[&'static str], expect: [Option<&[&str]>; 2]) {
         let lines = lines.to_vec();
         let found = std::thread::spawn(move || {

@@ -1,11 +1,11 @@
-//! Whether a rule that the kernel dumps is one that we sent.
+//! Compares an nftables rule dumped by the kernel with the rule that netd sent.
 
 use crate::nft::expression::{EXPRESSION_DATA, EXPRESSION_NAME};
 use crate::nlattr::attribute_list;
 
-/// Whether the kernel's dump of a rule says everything that we sent. A dump adds
-/// defaults that were not sent, so each sent attribute must be there with its value,
-/// expressions in the same number and order.
+/// Returns whether the kernel's dump of a rule contains everything that was sent. A dump adds default attributes, so
+/// the check is that each sent attribute is present with the same value and that the expressions match in number and
+/// order.
 pub fn covers(sent: &[u8], dumped: &[u8]) -> bool {
     if sent == dumped {
         return true;
@@ -30,7 +30,7 @@ fn data_covers(ours: &[u8], theirs: &[u8]) -> bool {
     })
 }
 
-/// Nested data may come back with the nesting flag set or not; compare what is inside.
+/// Compares nested attributes by content, because the kernel may return them with or without the nesting flag.
 fn nested_equal(ours: &[u8], theirs: &[u8]) -> bool {
     let (ours, theirs) = (attribute_list(ours), attribute_list(theirs));
     !ours.is_empty()

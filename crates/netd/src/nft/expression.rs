@@ -1,6 +1,6 @@
-//! The nftables expressions that our rules are made of, as the bytes the kernel
-//! takes. Registers are counted in 32-bit words from 0, so that a concatenated key
-//! is simply loaded word after word.
+//! Builders for the nftables expressions in skep's rules, encoded as netlink attributes.
+//!
+//! Registers are addressed as 32-bit words starting at 0, so a concatenated key is loaded into consecutive words.
 
 use crate::nlattr::Attrs;
 use ipnet::IpNet;
@@ -67,7 +67,7 @@ impl Family {
         if address.is_ipv4() { Self::V4 } else { Self::V6 }
     }
 
-    /// `NFPROTO_*`
+    /// Returns the family's `NFPROTO_*` number.
     pub fn number(self) -> u8 {
         match self {
             Self::V4 => 2,
@@ -94,7 +94,7 @@ pub enum Verdict {
 }
 
 impl Verdict {
-    /// The attributes of a verdict.
+    /// Appends the verdict as netlink attributes.
     pub fn write(&self, attrs: &mut Attrs) {
         let (code, chain) = match self {
             Self::Accept => (VERDICT_ACCEPT, None),
@@ -115,8 +115,8 @@ impl Verdict {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Rule(pub Vec<u8>);
 
-/// Kernel's number for the register that starts at a word. Whole 128-bit registers
-/// must be named by their old number because dumps do so.
+/// Returns the kernel's number for the register that starts at `word`. Words on a 128-bit boundary use the legacy
+/// register numbers, because dumps do.
 pub(super) fn register(word: u32) -> u32 {
     if word.is_multiple_of(4) { 1 + word / 4 } else { 8 + word }
 }
@@ -158,7 +158,7 @@ impl Rule {
         self.mask_and_flip(mask, &vec![0; mask.len()])
     }
 
-    /// Replaces the value at word 0 by `value & mask ^ flip`.
+    /// Replaces the value in register word 0 with `value & mask ^ flip`.
     pub(super) fn mask_and_flip(self, mask: &[u8], flip: &[u8]) -> Self {
         let length = u32::try_from(mask.len()).unwrap_or_default();
         self.push("bitwise", |a| {
@@ -172,27 +172,27 @@ impl Rule {
         })
     }
 
-    /// Puts the input interface's name at a word.
+    /// Loads the input interface name into the register at `word`.
     pub fn load_iif_name(self, word: u32) -> Self {
         self.meta(META_IIFNAME, word)
     }
 
-    /// Puts the output interface's name at a word.
+    /// Loads the output interface name into the register at `word`.
     pub fn load_oif_name(self, word: u32) -> Self {
         self.meta(META_OIFNAME, word)
     }
 
-    /// Puts the transport protocol's number at a word.
+    /// Loads the transport protocol number into the register at `word`.
     pub fn load_protocol(self, word: u32) -> Self {
         self.meta(META_L4PROTO, word)
     }
 
-    /// Puts the transport's destination port at a word.
+    /// Loads the destination port into the register at `word`.
     pub fn load_destination_port(self, word: u32) -> Self {
         self.payload(BASE_TRANSPORT, 2, 2, word)
     }
 
-    /// Puts the destination address at a word; the rule must match the family before.
+    /// Loads the destination address into the register at `word`. The rule must already match the address family.
     pub fn load_destination(self, family: Family, word: u32) -> Self {
         match family {
             Family::V4 => self.payload(BASE_NETWORK, 16, 4, word),
@@ -228,23 +228,23 @@ impl Rule {
         self.load_destination_port(0).compare(true, &port.to_be_bytes())
     }
 
-    /// A VXLAN packet of this network; the rule must match UDP and the port before.
+    /// Matches VXLAN packets with this VNI. The rule must already match UDP and the VXLAN port.
     pub fn tunnel_identifier_is(self, vni: u32) -> Self {
         let [_, identifier @ ..] = vni.to_be_bytes();
         self.load_vni().compare(true, &identifier)
     }
 
-    /// IPsec did not decrypt it.
+    /// Matches packets that were not decrypted by IPsec.
     pub fn came_in_clear(self) -> Self {
         self.meta(META_DECRYPTED, 0).compare(true, &[0])
     }
 
-    /// The source address lies in a range; implies the family.
+    /// Matches packets whose source address is in `net`, including a match on the address family.
     pub fn source_in(self, net: IpNet) -> Self {
         self.address_in(net, 12, 8)
     }
 
-    /// The destination address lies in a range; implies the family.
+    /// Matches packets whose destination address is in `net`, including a match on the address family.
     pub fn destination_in(self, net: IpNet) -> Self {
         self.address_in(net, 16, 24)
     }
@@ -258,17 +258,17 @@ impl Rule {
         };
         let length = family.words() * 4;
         let rule = rule.payload(BASE_NETWORK, offset, length, 0);
-        // The kernel keeps a full mask as it is sent, but it would be work per packet.
+        // Omit an all-ones mask: the kernel would keep it and apply it to every packet.
         let rule = if mask.iter().all(|byte| *byte == 255) { rule } else { rule.mask(&mask) };
         rule.compare(true, &address)
     }
 
-    /// Any of the connection-state bits.
+    /// Matches packets with any of these conntrack state bits.
     pub fn ct_state_any(self, bits: u32) -> Self {
         self.ct_bits(CT_STATE, bits)
     }
 
-    /// Any of the connection-status bits.
+    /// Matches packets with any of these conntrack status bits.
     pub fn ct_status_any(self, bits: u32) -> Self {
         self.ct_bits(CT_STATUS, bits)
     }
@@ -281,36 +281,36 @@ impl Rule {
         .compare(false, &[0; 4])
     }
 
-    /// The key that starts at word 0 is in the set.
+    /// Matches if the key in the register at word 0 is in `set`.
     pub fn in_set(self, set: &str) -> Self {
         self.push("lookup", |a| {
             a.text(1, set).be32(2, register(0));
         })
     }
 
-    /// Replaces the key that starts at word 0 by the map's value; no entry ends the rule.
+    /// Replaces the key at register word 0 with its value in `map`. The rule stops if the key is missing.
     pub fn map_value(self, map: &str) -> Self {
         self.push("lookup", |a| {
             a.text(1, map).be32(2, register(0)).be32(3, register(0));
         })
     }
 
-    /// Follows the verdict that the map has for the key at word 0, if any.
+    /// Applies the verdict that `map` holds for the key at register word 0, if any.
     pub fn map_verdict(self, map: &str) -> Self {
         self.push("lookup", |a| {
             a.text(1, map).be32(2, register(0)).be32(3, 0);
         })
     }
 
-    /// Counts 0, 1, ... `modulus - 1` and again, one step for each packet, at word 0.
+    /// Loads a per-packet counter modulo `modulus` into register word 0 (`numgen inc`).
     pub fn round_robin(self, modulus: u32) -> Self {
         self.push("numgen", |a| {
             a.be32(1, register(0)).be32(2, modulus).be32(3, 0).be32(4, 0);
         })
     }
 
-    /// Puts a number below `modulus` at word 0, the same for all packets from one address; the
-    /// rule must match the family before.
+    /// Loads a hash of the source address modulo `modulus` into register word 0 (`jhash`). The rule must already match
+    /// the address family.
     pub fn number_of_source(self, family: Family, modulus: u32) -> Self {
         const JENKINS: u32 = 0;
         let (length, seed) = (family.words() * 4, 0);
@@ -320,7 +320,7 @@ impl Rule {
         })
     }
 
-    /// The source address is in the set; the rule must match the family before.
+    /// Matches packets whose source address is in `set`. The rule must already match the address family.
     pub fn source_in_set(self, family: Family, set: &str) -> Self {
         self.load_source_address(family).in_set(set)
     }
@@ -330,7 +330,7 @@ impl Rule {
         self.payload(BASE_NETWORK, offset, family.words() * 4, 0)
     }
 
-    /// A segment that opens a connection announces no larger segments than its route takes.
+    /// Clamps the TCP MSS of SYN packets to what the route's MTU allows.
     pub fn clamp_segment_size(self) -> Self {
         const FLAGS_OFFSET: u32 = 13;
         const SYN: u8 = 2;
@@ -351,7 +351,7 @@ impl Rule {
             })
     }
 
-    /// Puts bytes at a word.
+    /// Loads a constant into the register at `word`.
     pub fn immediate(self, word: u32, value: &[u8]) -> Self {
         self.push("immediate", |a| {
             a.be32(1, register(word)).nest(2, |data| {
@@ -360,8 +360,7 @@ impl Rule {
         })
     }
 
-    /// Translates the destination to the address at word 0 and, with `port`, to the
-    /// port in the word behind it.
+    /// Applies DNAT to the address in register word 0 and, if `port` is true, to the port in the following word.
     pub fn destination_nat(self, family: Family, port: bool) -> Self {
         self.push("nat", |a| {
             a.be32(1, NAT_DESTINATION).be32(2, u32::from(family.number())).be32(3, register(0));
@@ -371,7 +370,7 @@ impl Rule {
         })
     }
 
-    /// Translates the source to the address at word 0.
+    /// Applies SNAT to the address in register word 0.
     pub fn source_nat(self, family: Family) -> Self {
         self.push("nat", |a| {
             a.be32(1, NAT_SOURCE).be32(2, u32::from(family.number())).be32(3, register(0));
@@ -382,14 +381,14 @@ impl Rule {
         self.push("masq", |_| {})
     }
 
-    /// Answers a TCP segment with a reset.
+    /// Rejects the packet with a TCP reset.
     pub fn reject_tcp_reset(self) -> Self {
         self.push("reject", |a| {
             a.be32(1, REJECT_TCP_RESET);
         })
     }
 
-    /// Answers with "port unreachable".
+    /// Rejects the packet with ICMP "port unreachable".
     pub fn reject_port_unreachable(self) -> Self {
         self.push("reject", |a| {
             a.be32(1, REJECT_ICMPX_UNREACHABLE).u8(2, ICMPX_PORT_UNREACHABLE);
@@ -403,7 +402,7 @@ impl Rule {
     }
 }
 
-/// An interface's name as a register holds it.
+/// Encodes an interface name as a zero-padded register value.
 pub fn interface_name(name: &str) -> [u8; INTERFACE_NAME_LENGTH] {
     let mut padded = [0; INTERFACE_NAME_LENGTH];
     for (slot, byte) in padded.iter_mut().zip(name.bytes().take(INTERFACE_NAME_LENGTH - 1)) {
@@ -412,7 +411,7 @@ pub fn interface_name(name: &str) -> [u8; INTERFACE_NAME_LENGTH] {
     padded
 }
 
-/// An address's bytes.
+/// Returns the bytes of an address in network order.
 pub fn octets(address: IpAddr) -> Vec<u8> {
     match address {
         IpAddr::V4(v4) => v4.octets().to_vec(),

@@ -1,10 +1,10 @@
-//! Expressions about frames on a bridge, counters, and zones of connections.
+//! nftables expressions for bridged frames, counters and conntrack zones.
 
 use crate::nft::expression::{BASE_LINK, BASE_NETWORK, BASE_TRANSPORT, Family, Rule, register};
 use crate::nlattr::{attribute_list, attributes};
 use ipnet::IpNet;
 
-/// Ethernet's numbers for what a frame carries.
+/// EtherType values.
 pub const PROTOCOL_IPV4: u16 = 0x0800;
 pub const PROTOCOL_ARP: u16 = 0x0806;
 pub const PROTOCOL_IPV6: u16 = 0x86dd;
@@ -27,67 +27,67 @@ impl Rule {
         self.meta(META_PROTOCOL, 0).compare(true, &protocol.to_be_bytes())
     }
 
-    /// Puts the frame's source station at a word.
+    /// Loads the frame's source MAC address into the register at `word`.
     pub fn load_station(self, word: u32) -> Self {
         self.payload(BASE_LINK, 6, 6, word)
     }
 
-    /// Puts the source address at a word; the rule must match what the frame carries before.
+    /// Loads the source IP address into the register at `word`. The rule must already match the EtherType.
     pub fn load_source(self, family: Family, word: u32) -> Self {
         let offset = if family == Family::V4 { 12 } else { 8 };
         self.payload(BASE_NETWORK, offset, family.words() * 4, word)
     }
 
-    /// Puts the address that an ARP message speaks for at a word.
+    /// Loads the sender IP address of an ARP message into the register at `word`.
     pub fn load_arp_sender(self, word: u32) -> Self {
         self.payload(BASE_NETWORK, 14, 4, word)
     }
 
-    /// The ICMP message's type; the rule must match the protocol before.
+    /// Matches the ICMP message type. The rule must already match the protocol.
     pub fn icmp_type_is(self, kind: u8) -> Self {
         self.payload(BASE_TRANSPORT, 0, 1, 0).compare(true, &[kind])
     }
 
-    /// Puts the address that a neighbour advertisement speaks for at a word.
+    /// Loads the target address of a neighbour advertisement into the register at `word`.
     pub fn load_advertised(self, word: u32) -> Self {
         self.payload(BASE_TRANSPORT, 8, 16, word)
     }
 
-    /// A neighbour advertisement speaks for an address in a range.
+    /// Matches neighbour advertisements whose target address is in `net`.
     pub fn advertises_in(self, net: IpNet) -> Self {
         let (address, mask) =
             (crate::nft::expression::octets(net.network()), crate::nft::expression::octets(net.netmask()));
         self.load_advertised(0).mask(&mask).compare(true, &address)
     }
 
-    /// The source address of the frame's IPv6 packet lies in a range.
+    /// Matches frames whose IPv6 source address is in `net`.
     pub fn frame_source_in(self, net: IpNet) -> Self {
         let (address, mask) =
             (crate::nft::expression::octets(net.network()), crate::nft::expression::octets(net.netmask()));
         self.load_source(Family::of(net.addr()), 0).mask(&mask).compare(true, &address)
     }
 
-    /// The key that starts at word 0 is not in the set.
+    /// Matches if the key in the register at word 0 is not in `set`.
     pub fn not_in_set(self, set: &str) -> Self {
         self.push("lookup", |a| {
             a.text(1, set).be32(2, register(0)).be32(5, LOOKUP_INVERTED);
         })
     }
 
-    /// Has the connection's first direction told apart by the number at word 0, so that equal
-    /// addresses and ports with another number are another connection.
+    /// Sets the conntrack zone of the original direction to the value in register word 0, so that identical addresses
+    /// and ports in different zones are separate connections.
     pub fn set_original_zone(self) -> Self {
         self.push("ct", |a| {
             a.be32(4, register(0)).be32(2, CT_ZONE).u8(3, CT_DIRECTION_ORIGINAL);
         })
     }
 
-    /// Counts what has come so far in the rule.
+    /// Adds a counter for the packets that reach this point in the rule.
     pub fn counter(self) -> Self {
         self.push("counter", |_| {})
     }
 
-    /// The first counter of a rule that the kernel gave.
+    /// Returns the values of the first counter in a rule dumped by the kernel.
     pub fn counted(&self) -> Option<Counted> {
         let be64 = |bytes: &[u8]| Some(u64::from_be_bytes(bytes.get(..8)?.try_into().ok()?));
         attribute_list(&self.0).into_iter().find_map(|(_, expression)| {

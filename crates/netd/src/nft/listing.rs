@@ -20,16 +20,16 @@ const EXPRESSION_CT: u32 = 12;
 const EXPRESSION_CONCATENATION: u32 = 13;
 const EXPRESSION_NUMGEN: u32 = 23;
 
-/// Payload expressions, as nft's numbers of a header and of a field in it.
+/// Payload expressions, as nft's numbers for a header and a field within it.
 const ETHER_SADDR: [u32; 2] = [17, 2];
 const IP_DADDR: [u32; 2] = [12, 12];
 const IP6_DADDR: [u32; 2] = [13, 9];
 const TH_DPORT: [u32; 2] = [11, 2];
-/// The destination port by protocol, each with the word that stands for the protocol in the name of a set.
+/// The destination port expression for each protocol, with the word that identifies the protocol in set names.
 const DPORTS: [(&str, [u32; 2]); 3] = [("tcp", [8, 2]), ("udp", [6, 2]), ("sctp", [10, 2])];
 /// `@th,96,24`: no header, no field, then base, offset and length.
 const RAW_VNI: [u32; 5] = [0, 0, 3, 96, 24];
-/// The key, and no direction.
+/// The `ct zone` expression: the conntrack key, with no direction.
 const CT_ZONE: [u32; 2] = [17, u32::MAX];
 /// `numgen inc mod 2`: kind, modulus and offset. Only its type matters.
 const NUMGEN: [u32; 3] = [0, 2, 0];
@@ -44,7 +44,8 @@ pub fn user_data(name: &str, key: DataType, kind: SetKind) -> Vec<u8> {
     data.extend(value.into_iter().flat_map(|value| byte_order(VALUE_BYTE_ORDER, value)));
     if key.number == TYPE_INTEGER || value.is_some_and(|value| value.number == TYPE_INTEGER) {
         let verdict = (kind == SetKind::VerdictMap).then(|| expression(EXPRESSION_VERDICT, &[]));
-        // On top of the running ruleset, nft 1.0.6 loads a map of ports only if it has the protocol of its rule.
+        // When loading on top of the running ruleset, nft 1.0.6 accepts a map of ports only if its type uses the same
+        // protocol as its rule.
         let named = DPORTS.into_iter().find(|(protocol, _)| name.split('_').any(|word| word == *protocol));
         let type_of = |data| type_of(data, named.map_or(TH_DPORT, |(_, port)| port));
         let expressions = [(KEY_TYPEOF, type_of(key)), (VALUE_TYPEOF, value.and_then(type_of).or(verdict))];
@@ -53,7 +54,7 @@ pub fn user_data(name: &str, key: DataType, kind: SetKind) -> Vec<u8> {
     data
 }
 
-/// Without the byte order, names and numbers are listed backwards.
+/// Encodes the byte order attribute. Without it, nft lists names and numbers byte-reversed.
 fn byte_order(tag: u8, data: DataType) -> Vec<u8> {
     let order = match data {
         DataType::INTERFACE | DataType::MARK | DataType::ZONE | DataType::INDEX => HOST_ORDER,
@@ -63,7 +64,7 @@ fn byte_order(tag: u8, data: DataType) -> Vec<u8> {
     attribute(tag, &order.to_ne_bytes())
 }
 
-/// Returns an expression of the type, for each type that shares a set with an integer.
+/// Returns a `typeof` expression for `data`. Only types that share a set with an integer are supported.
 fn type_of(data: DataType, port: [u32; 2]) -> Option<Vec<u8>> {
     let payload = |fields: &[u32]| expression(EXPRESSION_PAYLOAD, &numbers(fields));
     for (family, field) in [(Family::V4, IP_DADDR), (Family::V6, IP6_DADDR)] {

@@ -1,4 +1,4 @@
-//! nftables as values: expressions, tables, and the difference between two tables.
+//! nftables as plain data: expressions, tables, and the diff between two tables.
 
 pub mod compare;
 pub mod expression;

@@ -1,4 +1,4 @@
-//! Expressions about a packet's links, route, marks and connection.
+//! nftables expressions for a packet's interfaces, route, marks and conntrack entry.
 
 use crate::nft::expression::{BASE_LINK, BASE_TRANSPORT, Rule, interface_name, register};
 
@@ -53,17 +53,17 @@ impl Rule {
         self.meta(META_IIFTYPE, 0).compare(true, &LINK_ETHERNET.to_ne_bytes())
     }
 
-    /// Puts the frame's source MAC address at word 0.
+    /// Loads the frame's source MAC address into register word 0.
     pub fn load_source_station(self) -> Self {
         self.iif_is_ethernet().payload(BASE_LINK, 6, 6, 0)
     }
 
-    /// Puts a VXLAN packet's network identifier at word 0; the rule must match UDP and the port before.
+    /// Loads a VXLAN packet's VNI into register word 0. The rule must already match UDP and the VXLAN port.
     pub fn load_vni(self) -> Self {
         self.payload(BASE_TRANSPORT, VNI_OFFSET, 3, 0)
     }
 
-    /// The packet is for an address of this namespace.
+    /// Matches packets addressed to a local address of this namespace.
     pub fn destination_is_local(self) -> Self {
         self.fib(FIB_RESULT_ADDRESS_TYPE, FIB_DESTINATION).compare(true, &ADDRESS_TYPE_LOCAL.to_ne_bytes())
     }
@@ -72,7 +72,8 @@ impl Rule {
         self.fib(FIB_RESULT_ADDRESS_TYPE, FIB_SOURCE).compare(false, &ADDRESS_TYPE_LOCAL.to_ne_bytes())
     }
 
-    /// No route to the source address uses the input link. Only valid in prerouting.
+    /// Matches packets that fail the reverse path check: no route to the source address uses the input interface. Only
+    /// valid in prerouting.
     pub fn lacks_reverse_path(self) -> Self {
         self.fib(FIB_RESULT_LINK, FIB_SOURCE | FIB_INPUT_LINK | FIB_PRESENT).compare(true, &[0; 4])
     }
@@ -83,17 +84,17 @@ impl Rule {
         })
     }
 
-    /// The packet's mark has this value in the masked bits.
+    /// Matches packets whose mark equals `value` in the bits of `mask`.
     pub fn mark_is(self, value: u32, mask: u32) -> Self {
         self.meta(META_MARK, 0).mask(&mask.to_ne_bytes()).compare(true, &value.to_ne_bytes())
     }
 
-    /// The packet carries a mark.
+    /// Matches packets with a non-zero mark.
     pub fn is_marked(self) -> Self {
         self.meta(META_MARK, 0).compare(false, &[0; 4])
     }
 
-    /// Marks the packet with the number at word 0.
+    /// Sets the packet mark to the value in register word 0.
     pub fn set_mark(self) -> Self {
         self.push("meta", |a| {
             a.be32(3, register(0)).be32(2, META_MARK);
@@ -105,19 +106,19 @@ impl Rule {
         self.meta(META_MARK, 0).mask_and_flip(&(!mask).to_ne_bytes(), &value.to_ne_bytes()).set_mark()
     }
 
-    /// Marks the connection with the number at word 0.
+    /// Sets the connection mark to the value in register word 0.
     pub fn set_connection_mark(self) -> Self {
         self.push("ct", |a| {
             a.be32(4, register(0)).be32(2, CT_MARK);
         })
     }
 
-    /// The packet goes in the direction in which its connection was opened.
+    /// Matches packets in the original direction of their connection.
     pub fn is_original(self) -> Self {
         self.direction_is(ORIGINAL)
     }
 
-    /// The packet goes against the direction in which its connection was opened.
+    /// Matches packets in the reply direction of their connection.
     pub fn is_reply(self) -> Self {
         self.direction_is(REPLY)
     }
@@ -129,8 +130,8 @@ impl Rule {
         .compare(true, &[direction])
     }
 
-    /// Puts the zone that [`Rule::set_original_zone`] gave the connection at word 0. A connection with a zone in
-    /// both directions, as other programs set it, ends the rule.
+    /// Loads the conntrack zone set by [`Rule::set_original_zone`] into register word 0. The rule stops if the
+    /// connection has a zone in both directions, which is how other programs set zones.
     pub fn load_original_zone(self) -> Self {
         self.zone(REPLY).compare(true, &[0; 2]).zone(ORIGINAL)
     }
@@ -141,7 +142,7 @@ impl Rule {
         })
     }
 
-    /// Adds the key at word 0 to a set of recent keys. A full set ends the rule.
+    /// Adds the key in register word 0 to a dynamic set of recent keys. The rule stops if the set is full.
     pub fn remember_in(self, set: &str) -> Self {
         self.push("dynset", |a| {
             a.text(1, set).be32(3, DYNSET_UPDATE).be32(4, register(0));

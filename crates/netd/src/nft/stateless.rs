@@ -1,27 +1,27 @@
-//! Expressions that lead packets elsewhere without the kernel remembering a connection.
+//! nftables expressions for stateless NAT, which rewrites packets without connection tracking.
 
 use crate::nft::expression::{BASE_TRANSPORT, PROTOCOL_ICMP, PROTOCOL_TCP, PROTOCOL_UDP, Rule, register};
 
 const SOURCE_PORT: u32 = 0;
 const DESTINATION_PORT: u32 = 2;
-/// In an ICMP error, the destination port of the packet it is about: behind the ICMP header and
-/// that packet's IP header without options.
+/// Offset, in an ICMP error, of the destination port of the embedded packet: after the ICMP header and an IP header
+/// without options.
 const REFUSED_PORT: u32 = 8 + 20 + 2;
 const CHECKSUM_INTERNET: u32 = 1;
 
 impl Rule {
-    /// No connection is remembered for the packet. Only before tracking, in chains of the
-    /// priority "raw".
+    /// Disables connection tracking for the packet (`notrack`). Only effective in chains with priority "raw", which run
+    /// before conntrack.
     pub fn untracked(self) -> Self {
         self.push("notrack", |_| {})
     }
 
-    /// The rule must match the protocol before, here and below.
+    /// Matches the source port. For this and the following methods, the rule must already match the protocol.
     pub fn source_port_is(self, port: u16) -> Self {
         self.payload(BASE_TRANSPORT, SOURCE_PORT, 2, 0).compare(true, &port.to_be_bytes())
     }
 
-    /// An ICMP error is about a packet to this port.
+    /// Matches ICMP errors caused by a packet sent to this port.
     pub fn refused_port_is(self, port: u16) -> Self {
         self.payload(BASE_TRANSPORT, REFUSED_PORT, 2, 0).compare(true, &port.to_be_bytes())
     }

@@ -1,5 +1,5 @@
-//! A whole nftables table as a value, and the pure difference between the wanted
-//! table and the one at hand, in an order the kernel accepts as one transaction.
+//! An nftables table as plain data, and a pure diff between the wanted and the current table, ordered so that the
+//! kernel accepts it as one transaction.
 
 use crate::nft::compare::covers;
 use crate::nft::expression::{Family, INTERFACE_NAME_LENGTH, Rule, Verdict};
@@ -16,7 +16,7 @@ pub const TYPE_MARK: u32 = 19;
 pub const TYPE_INTERFACE: u32 = 41;
 const TYPE_BITS: u32 = 6;
 
-/// Types and byte lengths of a set's key or a map's value.
+/// The type and byte length of a set's key or a map's value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct DataType {
     pub number: u32,
@@ -37,10 +37,10 @@ impl DataType {
     pub const INTERFACE: Self = Self::single(TYPE_INTERFACE, INTERFACE_NAME_LENGTH as u32);
     /// A MAC address.
     pub const STATION: Self = Self::single(TYPE_STATION, 6);
-    /// The same as a part of a key.
+    /// A MAC address padded to 8 bytes, for use in a concatenated key.
     pub const PADDED_STATION: Self = Self::single(TYPE_STATION, 8);
     pub const MARK: Self = Self::single(TYPE_MARK, 4);
-    /// Tells connections apart that are equal otherwise.
+    /// A conntrack zone, which separates otherwise identical connections.
     pub const ZONE: Self = Self::single(TYPE_INTEGER, 2);
     /// A number from `numgen`.
     pub const INDEX: Self = Self::single(TYPE_INTEGER, 4);
@@ -61,14 +61,14 @@ pub enum SetKind {
     Set,
     Map(DataType),
     VerdictMap,
-    /// A set that rules fill with the keys of recent packets. Its elements belong to the kernel.
+    /// A dynamic set that rules fill with keys from recent packets. The kernel manages its elements.
     Recent,
 }
 
 /// How long an element stays in a [`SetKind::Recent`] set after its last packet.
 pub const RECENT_MINUTES: u64 = 10;
 
-/// One element's value.
+/// The value of a set or map element.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Value {
     None,
@@ -89,7 +89,7 @@ impl Set {
     }
 }
 
-/// A chain's place in the packet's path.
+/// The type, netfilter hook and priority of a base chain.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Hook {
     pub chain_type: String,
@@ -120,7 +120,7 @@ impl Chain {
 }
 
 impl Table {
-    /// Does to the value what the kernel does to the table.
+    /// Applies `changes` to this in-memory table the way the kernel would.
     pub fn change(&mut self, changes: &[Change]) {
         for change in changes {
             match change {
@@ -149,12 +149,12 @@ impl Table {
     }
 }
 
-/// The nftables family of a table of ours.
+/// The nftables family of one of skep's tables.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum TableFamily {
     /// Routed IPv4 and IPv6 packets.
     Inet,
-    /// Frames, where they are bridged.
+    /// Bridged Ethernet frames.
     Bridge,
 }
 
@@ -165,7 +165,7 @@ pub struct Table {
     pub chains: BTreeMap<String, Chain>,
 }
 
-/// One step of a transaction.
+/// One operation in an nftables transaction.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Change {
     DeleteTable,
@@ -201,7 +201,8 @@ fn create(want: &Table) -> Vec<Change> {
     changes
 }
 
-/// A set's types and a base chain's hook cannot be changed in place.
+/// Returns whether the table must be recreated, because a set's types and a base chain's hook cannot be changed in
+/// place.
 fn incompatible(want: &Table, have: &Table) -> bool {
     let set_differs = want
         .sets

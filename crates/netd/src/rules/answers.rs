@@ -1,6 +1,8 @@
-//! Clients whose address lies in the range of another network that the container is on: it would answer
-//! them there, where they are not. To the container such a connection comes from this host, and the answer
-//! takes the way back.
+//! Masquerade rules that prevent asymmetric routing for published ports.
+//!
+//! If a client's address lies in the subnet of another network that the container is attached to, the container would
+//! send its replies into that network. Masquerading makes such connections appear to come from this host, so the
+//! replies return the same way.
 
 use super::marked;
 use crate::nft::expression::{CT_STATUS_DNAT, Family, Rule, octets};
@@ -9,11 +11,12 @@ use ipnet::IpNet;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-/// A container's address that published ports lead to, and a range that it answers elsewhere.
+/// Pairs of a subnet that a container routes through another interface, and the container address that published ports
+/// lead to.
 pub type Astray = BTreeSet<(IpNet, IpAddr)>;
 
-/// Adds the ranges, and returns the rules for them: one for each length of a prefix, however many
-/// containers there are.
+/// Adds the sets for `astray` to the table and returns the masquerade rules: one per prefix length, regardless of the
+/// number of containers.
 pub(super) fn add(astray: &Astray, bridges: &str, is_marked: bool, table: &mut Table) -> Vec<Rule> {
     let lengths: BTreeSet<(Family, u8)> = astray.iter().map(|(net, _)| length(net)).collect();
     let mut rules = Vec::new();

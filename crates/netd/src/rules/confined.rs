@@ -1,6 +1,7 @@
-//! Rules for confined endpoints, which may reply but not open a connection: see [`crate::confinement`].
+//! Rules for confined endpoints, which may reply to connections but not open them: see [`crate::confinement`].
 //!
-//! The host's table knows such a container by its MAC address, and a bridge table ties that address to its port.
+//! The host's table identifies such a container by its MAC address, and a bridge table binds that address to the
+//! container's bridge port.
 
 use super::PRIORITY_BRIDGE_FILTER;
 use crate::confinement::Confined;
@@ -78,7 +79,7 @@ fn guard_rules() -> Vec<Rule> {
     ]
 }
 
-/// Returns a set of links, each with a MAC address.
+/// Returns a set of (interface name, MAC address) pairs.
 fn stations(pairs: impl Iterator<Item = (String, [u8; 6])>) -> Set {
     let mut set = Set::new(DataType::INTERFACE.and(DataType::PADDED_STATION), SetKind::Set);
     let keys = pairs.map(|(link, mac)| [interface_name(&link).as_slice(), &mac, &[0, 0]].concat());

@@ -1,16 +1,16 @@
-//! Tunnels of encrypted networks: what leaves by one is marked, which leads it to encryption
-//! ([`crate::encryption`]), and what comes in clear is dropped.
+//! Rules for the tunnels of encrypted networks. Outgoing packets get the mark that selects IPsec encryption
+//! ([`crate::encryption`]), and incoming unencrypted packets are dropped.
 
 use super::{PRIORITY_LAST, PRIORITY_MANGLE};
 use crate::encryption::MARK;
 use crate::nft::expression::{PROTOCOL_UDP, Rule, Verdict};
 use crate::nft::table::{Chain, HOOK_INPUT, HOOK_OUTPUT, Table};
 
-/// By which a packet of a tunnel is known.
+/// The VNI and UDP port that identify a tunnel's packets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct TunnelId {
     pub vni: u32,
-    /// UDP port of both ends.
+    /// UDP port used by both ends of the tunnel.
     pub port: u16,
 }
 
@@ -24,8 +24,8 @@ pub(super) fn add(tunnels: &[TunnelId], table: &mut Table) {
     let mark = |tunnel| of(tunnel).immediate(0, &MARK.to_ne_bytes()).set_mark();
     let refuse = |tunnel| of(tunnel).came_in_clear().verdict(&Verdict::Drop);
     let (out, back) = (tunnels.iter().map(mark).collect(), tunnels.iter().map(refuse).collect());
-    // A new mark has the kernel look for the way again, and encryption is a part of that. The chain
-    // comes last: a rule of the host that changed the mark afterwards would send the packet in clear.
+    // Changing the mark makes the kernel repeat the route lookup, including the IPsec policy lookup. The chain runs
+    // last, because a host rule that changed the mark afterwards would send the packet unencrypted.
     table.chains.insert("encrypted_out".into(), Chain::at("route", HOOK_OUTPUT, PRIORITY_LAST, out));
     table.chains.insert("encrypted_in".into(), Chain::at("filter", HOOK_INPUT, PRIORITY_MANGLE, back));
 }

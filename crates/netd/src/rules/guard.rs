@@ -19,7 +19,7 @@ const REDIRECT: u8 = 137;
 const CHAIN: &str = "from_tasks";
 const STATIONS: &str = "stations";
 
-/// The bridge table of one overlay, for the endpoints on it.
+/// Builds the anti-spoofing bridge table of one overlay for its local endpoints.
 pub fn table<'a>(endpoints: impl Iterator<Item = &'a DesiredEndpoint>) -> Table {
     let mut stations = Set::new(DataType::INTERFACE.and(DataType::PADDED_STATION), SetKind::Set);
     let mut addresses = [Family::V4, Family::V6]
@@ -42,7 +42,7 @@ pub fn table<'a>(endpoints: impl Iterator<Item = &'a DesiredEndpoint>) -> Table 
     table
 }
 
-/// Frames that were dropped, as the kernel counted them in a table of ours.
+/// Returns the number of dropped frames, from the counters of a table read from the kernel.
 pub fn dropped(table: &Table) -> u64 {
     let rules = table.chains.get(CHAIN).map_or(&[][..], |chain| &chain.rules);
     rules.iter().filter_map(Rule::counted).map(|counted| counted.packets).sum()
@@ -56,14 +56,14 @@ fn rules() -> Vec<Rule> {
     let unspecified = Ipv6Net::new_assert(Ipv6Addr::UNSPECIFIED, 128);
     let link_local = Ipv6Net::new_assert(Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 0), 10);
     vec![
-        // Other nodes have looked at what their tasks send.
+        // Other nodes have already checked their own tasks' frames.
         Rule::new().iif_is(OVERLAY_TUNNEL).verdict(&Verdict::Accept),
         drop(Rule::new().load_iif_name(0).load_station(4).not_in_set(STATIONS)),
         drop(of(PROTOCOL_IPV4).load_iif_name(0).load_source(Family::V4, 4).not_in_set(addresses_set(Family::V4))),
-        // Most of all frames: they need not meet the others' rules.
+        // Accept IPv4 early: it is most of the traffic and need not pass the remaining rules.
         of(PROTOCOL_IPV4).verdict(&Verdict::Accept),
         drop(of(PROTOCOL_ARP).load_iif_name(0).load_arp_sender(4).not_in_set(addresses_set(Family::V4))),
-        // Who answers for an address, as by ARP; only a router may send the others.
+        // Neighbour advertisements are checked like ARP. Only a router may send router advertisements and redirects.
         drop(discovery(ROUTER_ADVERTISEMENT)),
         drop(discovery(REDIRECT)),
         discovery(NEIGHBOUR_ADVERTISEMENT).advertises_in(link_local.into()).verdict(&Verdict::Accept),
@@ -73,13 +73,13 @@ fn rules() -> Vec<Rule> {
                 .load_advertised(4)
                 .not_in_set(addresses_set(Family::V6)),
         ),
-        // The kernel's own talk on every link.
+        // The kernel uses these source addresses on every link.
         in_net(unspecified).verdict(&Verdict::Accept),
         in_net(link_local).verdict(&Verdict::Accept),
         drop(of(PROTOCOL_IPV6).load_iif_name(0).load_source(Family::V6, 4).not_in_set(addresses_set(Family::V6))),
         of(PROTOCOL_ARP).verdict(&Verdict::Accept),
         of(PROTOCOL_IPV6).verdict(&Verdict::Accept),
-        // In a VLAN or another protocol nobody would look inside.
+        // Drop VLAN-tagged frames and other protocols, whose contents would go unchecked.
         drop(Rule::new()),
     ]
 }

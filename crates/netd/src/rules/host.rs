@@ -1,8 +1,7 @@
-//! The host's table: isolation of bridges, masquerading, published ports, ingress.
+//! The host's nftables table: bridge isolation, masquerading, published ports and ingress.
 //!
-//! Per-network rules are few and change with networks only; what changes with every
-//! container is an element of a map, so that connecting costs the same however many
-//! containers there are.
+//! The few per-network rules change only when networks do. Per-container state is held in map elements, so the cost of
+//! connecting a container does not depend on the number of containers.
 
 use super::answers::{self, Astray};
 use super::loopback::{loopback, loopbacks};
@@ -30,30 +29,30 @@ const OPEN_BRIDGES: &str = "open_bridges";
 const INTERNAL: &str = "internal";
 const PUBLISH: &str = "publish";
 
-/// The inputs of the host's table besides its bridges.
+/// The inputs for building the host's table, other than networks and endpoints.
 pub struct Facts<'a> {
     pub ingress: &'a [IngressPort],
-    /// This node's view of the mesh, `None` when it is not on it.
+    /// This node's view of the routing mesh; `None` if the node is not part of it.
     pub mesh: Option<&'a Mesh<'a>>,
-    /// `None` without overlays, or while it is not known where they end here.
+    /// This node's tunnel endpoint; `None` if there are no overlays or the local address is not known yet.
     pub tunnels: Option<Tunnels>,
     /// Tunnels whose packets are encrypted.
     pub encrypted: Vec<encrypted::TunnelId>,
-    /// IPVS balances the mesh's ports.
+    /// Whether IPVS load-balances the ingress ports.
     pub marked: bool,
     pub routed: Routed<'a>,
     pub confined: &'a [Confined<'a>],
-    /// A version before 0.4 is about to take over.
+    /// Whether a downgrade to a version before 0.4 is being prepared.
     pub prepares_downgrade: bool,
-    /// Clients whose replies would take a route that does not lead back to them.
+    /// Client subnets whose replies would be routed through the wrong container interface.
     pub astray: Astray,
-    /// Answers from containers to `::1` do not arrive: where bridged frames pass the rules for
-    /// routed ones, they are translated back before the kernel looks for `::1` on the wire. The
-    /// socket that holds the port passes them on instead.
+    /// Whether connections to `::1` go through the user-space proxy instead of DNAT. With `br_netfilter`, replies from
+    /// containers are un-NATed while still on the bridge, and the kernel then looks for `::1` on the wire, so they
+    /// never arrive.
     pub relays_loopback_ipv6: bool,
 }
 
-/// The host's table; `None` when there is nothing to rule.
+/// Builds the host's nftables table, or returns `None` if no rules are needed.
 pub fn table<'a>(
     networks: impl Iterator<Item = &'a DesiredNetwork>,
     published: impl Iterator<Item = &'a DesiredEndpoint>,
@@ -85,7 +84,8 @@ pub fn table<'a>(
     Some(table)
 }
 
-/// Returns how many packets for the tunnels came from no node of the swarm. Only those rules have counters.
+/// Returns the number of tunnel packets dropped because they did not come from a swarm node. Only those rules have
+/// counters.
 pub fn dropped(table: &Table) -> u64 {
     let rules = table.chains.values().flat_map(|chain| &chain.rules);
     rules.filter_map(Rule::counted).map(|counted| counted.packets).sum()
@@ -161,8 +161,8 @@ fn add_published<'a>(endpoints: impl Iterator<Item = &'a DesiredEndpoint>, table
     }
 }
 
-/// The map, key and value of a published port in one family; a host address is taken
-/// exactly, never widened.
+/// Returns the map name, key and value for a published port in one address family. A specific host address is matched
+/// exactly, never widened to all addresses.
 fn published_element(
     endpoint: &DesiredEndpoint,
     port: &DesiredPort,
@@ -191,7 +191,7 @@ fn add_base_chains(bridges: &[Bridge<'_>], facts: &Facts<'_>, table: &mut Table)
     let mut output: Vec<Rule> = facts.relays_loopback_ipv6.then(to_relay).into_iter().collect();
     output.push(jump());
     let mut publish = publish_rules();
-    // What comes in stays for IPVS then.
+    // With IPVS, only locally originated traffic uses this rule; incoming traffic is left for IPVS.
     if marked { &mut output } else { &mut publish }.push(ingress::publish_rule());
     let tunnels = facts.tunnels.iter();
     let confined = confined::add(facts.confined, table);
@@ -216,7 +216,8 @@ fn add_base_chains(bridges: &[Bridge<'_>], facts: &Facts<'_>, table: &mut Table)
     table.chains.extend(chains.into_iter().map(|(name, chain)| (name.to_owned(), chain)));
 }
 
-/// `route_localnet` on our links would let a container reach the host's loopback.
+/// Returns rules that drop packets from skep's links to loopback addresses, which `route_localnet` would otherwise let
+/// a container reach.
 fn loopback_guards() -> [Rule; 2] {
     let to_loopback = || Rule::new().destination_in(loopback());
     [to_loopback().load_iif_name(0).in_set(BRIDGES), to_loopback().iif_is(MESH_TUNNEL)]
@@ -256,9 +257,8 @@ fn forward_rules(bridges: &[Bridge<'_>], facts: &Facts<'_>, table: &mut Table) -
         Rule::new().load_iif_name(0).in_set(INTERNAL).verdict(&Verdict::Drop),
         Rule::new().load_oif_name(0).in_set(INTERNAL).verdict(&Verdict::Drop),
         Rule::new().ct_status_any(CT_STATUS_DNAT).verdict(&Verdict::Accept),
-        // Into a bridge only what is published or answers: neither other bridges nor
-        // the outside reach a container's other ports, nor each other without
-        // inter-container traffic.
+        // Only published ports and replies may enter a bridge. This keeps other bridges and the outside from a
+        // container's other ports, and separates containers when inter-container traffic is off.
         Rule::new().load_oif_name(0).in_set(BRIDGES).verdict(&Verdict::Drop),
     ]);
     let ours: Vec<&str> = bridges.iter().map(|bridge| bridge.name).chain([MESH_TUNNEL]).collect();
@@ -275,13 +275,14 @@ fn postrouting_rules(bridges: &[Bridge<'_>], mesh: bool, marked: bool) -> Vec<Ru
     if mesh {
         rules.extend(ingress::postrouting_rules(marked));
     }
-    // With br_netfilter, frames inside a foreign bridge come here too, and their addresses may be in our ranges.
+    // With `br_netfilter`, frames on other programs' bridges pass here too, and their addresses may overlap skep's
+    // subnets.
     let in_foreign_bridge = Rule::new().oif_is_bridge().load_oif_name(0).not_in_set(BRIDGES).has_no_iif();
     rules.push(in_foreign_bridge.source_is_not_local().verdict(&Verdict::Accept));
     for bridge in bridges {
         for subnet in &bridge.network.subnets {
-            // A container that comes back to its own bridge by a published port: the
-            // answer must take the same way back.
+            // Hairpin NAT: when a container reaches its own bridge through a published port, the reply must return the
+            // same way.
             let comes_back = || Rule::new().source_in(subnet.net).oif_is(bridge.name);
             rules.push(comes_back().ct_status_any(CT_STATUS_DNAT).masquerade());
             rules.extend(marked.then(|| marked::is_balanced(comes_back()).masquerade()));

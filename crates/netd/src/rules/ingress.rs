@@ -1,5 +1,5 @@
-//! The routing mesh's share of the host's table: published ports spread over tasks here
-//! and on other nodes, and the way back of what came through the tunnel.
+//! The routing mesh's part of the host's table: load-balances published ports across local and remote tasks, and routes
+//! replies back through the tunnel.
 
 use super::spread::Spread;
 use super::{PRIORITY_LAST, PRIORITY_RAW, address_port, protocol_number, protocol_port_key};
@@ -18,7 +18,7 @@ const REPLIES: &str = "mesh_replies";
 /// The connection mark by which versions before 0.4 route replies; the lower half is the node's number.
 const CONNECTION_MARK_BEFORE_0_4: u32 = 0x7946_0000;
 
-/// Adds the maps of all ports.
+/// Adds the maps and load-balancing chains for all ingress ports.
 pub(super) fn add_ports(ports: &[IngressPort], table: &mut Table) {
     let key = DataType::PROTOCOL.and(DataType::PORT);
     let mut everywhere = Set::new(key, SetKind::VerdictMap);
@@ -42,7 +42,8 @@ pub(super) fn add_ports(ports: &[IngressPort], table: &mut Table) {
     table.sets.insert(INGRESS_PORTS.into(), reserved);
 }
 
-/// A chain that spreads connections over the targets of a packet's family; `None` without any.
+/// Adds a chain that load-balances connections across the targets of the packet's address family, and returns the
+/// verdict that jumps to it. Returns `None` if there are no targets.
 fn add_balancer(chain: &str, port: &IngressPort, targets: &[Target], table: &mut Table) -> Option<Value> {
     let mut rules = Vec::new();
     for (family, ending) in [(Family::V4, ""), (Family::V6, "_ipv6")] {
@@ -52,7 +53,7 @@ fn add_balancer(chain: &str, port: &IngressPort, targets: &[Target], table: &mut
         let mut backends = Set::new(DataType::INDEX, SetKind::Map(DataType::address(family).and(DataType::PORT)));
         backends.elements = spread.elements(|target| address_port(target.address, target.port));
         table.sets.insert(map.clone(), backends);
-        // nft loads a translation of the port only after a match of the protocol.
+        // nft only loads a port translation that follows a protocol match.
         let rule = Rule::new().family_is(family).protocol_is(protocol_number(port.protocol));
         rules.push(spread.pick(rule, family).map_value(&map).destination_nat(family, true));
     }
@@ -63,12 +64,12 @@ fn add_balancer(chain: &str, port: &IngressPort, targets: &[Target], table: &mut
     Some(Value::Verdict(Verdict::Jump(chain.to_owned())))
 }
 
-/// For connections to this host's addresses that did not come through the tunnel.
+/// Returns the rule that load-balances connections to this host's addresses that did not arrive through the tunnel.
 pub(super) fn publish_rule() -> Rule {
     Rule::new().destination_is_local().load_protocol(0).load_destination_port(1).map_verdict(INGRESS)
 }
 
-/// Returns the rules that lead packets from the tunnel to a local task, or nowhere.
+/// Returns the prerouting rules that send packets from the tunnel to a local task and never to another node.
 pub(super) fn prerouting_rules() -> Vec<Rule> {
     let from_tunnel = || Rule::new().iif_is(MESH_TUNNEL);
     vec![
@@ -77,9 +78,11 @@ pub(super) fn prerouting_rules() -> Vec<Rule> {
     ]
 }
 
-/// Returns the rules for packets that were not led to a task: a mesh port without a backend. The reserving socket
-/// would let the client wait; a refusal is better. Nothing else comes in by the tunnel but answers to what this
-/// host itself asked.
+/// Returns the input rules for packets that were not sent to a task, such as those for an ingress port without a
+/// backend.
+///
+/// These are rejected, because the socket that reserves the port would leave the client waiting. From the tunnel, only
+/// replies to this host's own connections are accepted.
 pub(super) fn input_rules(mesh: bool, marked: bool) -> Vec<Rule> {
     let reserved = || Rule::new().load_protocol(0).load_destination_port(1).in_set(INGRESS_PORTS);
     let mut rules: Vec<Rule> = marked.then(super::marked::input_rule).into_iter().collect();
@@ -92,13 +95,13 @@ pub(super) fn input_rules(mesh: bool, marked: bool) -> Vec<Rule> {
     rules
 }
 
-/// A node must not be a router for what others put into the tunnel.
+/// Returns the rule that keeps a node from routing arbitrary packets that arrive through the tunnel.
 pub(super) fn forward_guard() -> Rule {
     Rule::new().iif_is(MESH_TUNNEL).verdict(&Verdict::Drop)
 }
 
-/// Adds the chains of the way through the tunnel and back. A connection's zone remembers the node that it came
-/// through, so the connection mark is left to the host.
+/// Adds the chains that handle traffic through the mesh tunnel and its replies. A connection's conntrack zone records
+/// the node it came through, which leaves the connection mark free for the host.
 pub(super) fn add_mesh(mesh: &Mesh<'_>, table: &mut Table) {
     let mut zones = Set::new(DataType::STATION, SetKind::Map(DataType::ZONE));
     let mut replies = Set::new(DataType::ZONE, SetKind::VerdictMap);
@@ -106,7 +109,7 @@ pub(super) fn add_mesh(mesh: &Mesh<'_>, table: &mut Table) {
     for peer in &mesh.peers {
         let zone = peer.number.to_ne_bytes().to_vec();
         zones.elements.insert(peer.mac.to_vec(), Value::Data(zone.clone()));
-        // A map's value can only replace the whole mark, so each node has a rule that sets some bits.
+        // A map value can only replace the whole mark, so each node gets a rule that sets only some bits.
         let chain = format!("mesh_reply_{}", peer.number);
         table.chains.insert(chain.clone(), Chain::plain(vec![Rule::new().set_mark_bits(peer.mark(), MARK_MASK)]));
         replies.elements.insert(zone, Value::Verdict(Verdict::Goto(chain)));
@@ -122,7 +125,7 @@ pub(super) fn add_mesh(mesh: &Mesh<'_>, table: &mut Table) {
         table.sets.insert(nodes_set(family).into(), set);
     }
     let mark_reply = |rule: Rule| vec![rule.is_reply().load_original_zone().map_verdict(REPLIES)];
-    // A client may use one port of its own for connections through several nodes.
+    // A client may use the same source port for connections through several nodes, so each node gets its own zone.
     let apart = Rule::new().iif_is(MESH_TUNNEL).load_source_station().map_value(ZONES).set_original_zone();
     let chains = [
         ("mesh_zone", Chain::at("filter", HOOK_PREROUTING, PRIORITY_RAW, vec![apart])),
@@ -130,7 +133,7 @@ pub(super) fn add_mesh(mesh: &Mesh<'_>, table: &mut Table) {
             "mesh_in",
             Chain::at("filter", HOOK_PREROUTING, PRIORITY_LAST, mark_reply(Rule::new().iif_is_not(MESH_TUNNEL))),
         ),
-        // Refusals are this host's own packets.
+        // Rejections are generated locally, so they pass the output hook.
         ("mesh_own", Chain::at("route", HOOK_OUTPUT, PRIORITY_LAST, mark_reply(Rule::new()))),
         ("mesh_out", Chain::at("filter", HOOK_POSTROUTING, PRIORITY_LAST, last_rules())),
     ];
@@ -151,15 +154,15 @@ pub(super) fn add_old_connection_marks(mesh: &Mesh<'_>, table: &mut Table) {
     table.chains.insert("mesh_downgrade".into(), Chain::at("filter", HOOK_PREROUTING, PRIORITY_LAST, vec![rule]));
 }
 
-/// The tunnel would route its outer packet by the inner one's mark, which leads into the
-/// tunnel again.
+/// Returns the final rules for packets entering the tunnel: clamp the MSS and clear the mark. Otherwise the outer
+/// packet would inherit the mark and be routed into the tunnel again.
 fn last_rules() -> Vec<Rule> {
     let into_tunnel = || Rule::new().oif_is(MESH_TUNNEL);
     vec![into_tunnel().clamp_segment_size(), into_tunnel().immediate(0, &[0; 4]).set_mark()]
 }
 
-/// Another node's own connection may be led back to that node, which would take a packet
-/// with its own source for a forgery.
+/// Returns the masquerade rules for traffic entering the tunnel. A connection from another node may be balanced back to
+/// that node, which would drop a packet with its own source address as spoofed.
 pub(super) fn postrouting_rules(marked: bool) -> Vec<Rule> {
     let from_node =
         |family: Family| Rule::new().oif_is(MESH_TUNNEL).family_is(family).source_in_set(family, nodes_set(family));

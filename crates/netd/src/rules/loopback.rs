@@ -7,7 +7,7 @@ pub(super) fn loopback() -> IpNet {
     Ipv4Net::new_assert(Ipv4Addr::new(127, 0, 0, 0), 8).into()
 }
 
-/// Returns the IPv4 and IPv6 loopback ranges. The kernel itself guards the second.
+/// Returns the IPv4 and IPv6 loopback ranges. The kernel itself blocks outside access to the IPv6 one.
 pub(super) fn loopbacks() -> [IpNet; 2] {
     [loopback(), Ipv6Net::new_assert(Ipv6Addr::LOCALHOST, 128).into()]
 }

@@ -1,6 +1,7 @@
-//! The routing mesh's ports where IPVS balances them: what comes in for one is marked,
-//! and IPVS has a service for each mark. What this host itself asks for stays with the
-//! packet rules: IPVS does not lead connections from the loopback elsewhere.
+//! Packet marking for ingress ports that IPVS load-balances. Incoming packets get a per-port mark, and IPVS has a
+//! fwmark service for each mark.
+//!
+//! Locally originated connections still use nftables DNAT, because IPVS does not forward connections from loopback.
 
 use super::{PRIORITY_MANGLE, protocol_port_key};
 use crate::ingress_port::IngressPort;
@@ -9,13 +10,14 @@ use crate::nft::expression::{Family, Rule, Verdict};
 use crate::nft::table::{Chain, DataType, HOOK_INPUT, Set, SetKind, Table, Value};
 use crate::plan::MESH_TUNNEL;
 
-/// The host's filters accept by the mark, and its mangle rules must not overwrite it before.
+/// Before the host's filter rules, which accept by the mark, and after its mangle rules, which could overwrite it.
 const PRIORITY_BEFORE_FILTERS: i32 = PRIORITY_MANGLE + 10;
-/// IPVS (at 98 and 99) compares all 32 bits, and a filter of the host may have changed some.
+/// Just before IPVS (priorities 98 and 99), which compares all 32 bits of the mark after a host filter may have changed
+/// some.
 const PRIORITY_BEFORE_IPVS: i32 = 90;
 
-/// Adds the marking. A port without a target of a packet's family is left alone, and refused as
-/// everywhere.
+/// Adds the marking rules. Packets for a port with no target in their address family stay unmarked and are rejected as
+/// usual.
 pub(super) fn add(ports: &[IngressPort], table: &mut Table) {
     let rules = [Family::V4, Family::V6].map(|family| {
         let mut marks = Set::new(DataType::PROTOCOL.and(DataType::PORT), SetKind::Map(DataType::MARK));
@@ -38,18 +40,18 @@ pub(super) fn add(ports: &[IngressPort], table: &mut Table) {
     }
 }
 
-/// Matches packets from neither the tunnel nor this host. The former end here or nowhere; the latter, if they still
-/// come in, were not led anywhere, and IPVS would drop them silently.
+/// Matches packets that come from neither the tunnel nor this host. Tunnel packets must not be forwarded again. Local
+/// packets that reach the input hook were not translated, and IPVS would drop them silently.
 fn from_others() -> Rule {
     Rule::new().iif_is_not(MESH_TUNNEL).iif_is_not("lo")
 }
 
-/// On its way to IPVS, which looks behind the filters.
+/// Returns the rule that accepts marked packets so that they reach IPVS, which runs after the filter chains.
 pub(super) fn input_rule() -> Rule {
     is_balanced(Rule::new()).verdict(&Verdict::Accept)
 }
 
-/// The packet belongs to a connection that IPVS leads.
+/// Extends `rule` to match packets of connections that IPVS load-balances.
 pub(super) fn is_balanced(rule: Rule) -> Rule {
     rule.mark_is(MARK, MARK_MASK)
 }

@@ -1,4 +1,4 @@
-//! Desired state to nftables tables: pure functions, one per kind of namespace.
+//! Pure functions that build nftables tables from the desired state, one for each kind of namespace.
 
 pub mod answers;
 pub mod confined;
@@ -18,10 +18,10 @@ use crate::nft::expression::{Family, PROTOCOL_SCTP, PROTOCOL_TCP, PROTOCOL_UDP, 
 use skep_model::network::Protocol;
 use std::net::IpAddr;
 
-/// The set of our bridges in the host's table.
+/// Name of the set of skep's bridges in the host's table.
 const BRIDGES: &str = "bridges";
 
-/// Priorities of the base chains, by nftables' names.
+/// Base chain priorities, named as in nftables.
 const PRIORITY_RAW: i32 = -300;
 const PRIORITY_MANGLE: i32 = -150;
 const PRIORITY_DESTINATION_NAT: i32 = -100;
@@ -41,13 +41,13 @@ pub fn protocol_number(protocol: Protocol) -> u8 {
     }
 }
 
-/// `protocol . port` as a key.
+/// Encodes `protocol . port` as a set key.
 fn protocol_port_key(protocol: Protocol, port: u16) -> Vec<u8> {
     let [high, low] = port.to_be_bytes();
     vec![protocol_number(protocol), 0, 0, 0, high, low, 0, 0]
 }
 
-/// `address . port` as a map's value or a key's part.
+/// Encodes `address . port` as a map value or part of a key.
 fn address_port(address: IpAddr, port: u16) -> Vec<u8> {
     let mut bytes = octets(address);
     bytes.extend_from_slice(&port.to_be_bytes());
@@ -55,7 +55,7 @@ fn address_port(address: IpAddr, port: u16) -> Vec<u8> {
     bytes
 }
 
-/// The first address of a family.
+/// Returns the first address of the given family.
 pub(crate) fn address_of(addresses: &[ipnet::IpNet], family: Family) -> Option<IpAddr> {
     addresses.iter().map(ipnet::IpNet::addr).find(|address| Family::of(*address) == family)
 }

@@ -1,8 +1,7 @@
-//! The table of an overlay's namespace: virtual addresses spread over backends.
+//! The nftables table of an overlay's namespace, which load-balances virtual IPs across backends.
 //!
-//! A task asks for the virtual address by ARP, this namespace answers and translates
-//! to a backend; the source becomes the balancer's own address, so that the answer
-//! comes back this way wherever the backend runs.
+//! This namespace responds to a task's ARP request for a virtual IP and DNATs the traffic to a backend. It also SNATs
+//! to the load balancer's own address, so that replies return through it wherever the backend runs.
 
 use super::spread::Spread;
 use super::{PRIORITY_DESTINATION_NAT, PRIORITY_SOURCE_NAT};
@@ -11,10 +10,11 @@ use crate::nft::table::{Chain, DataType, HOOK_POSTROUTING, HOOK_PREROUTING, Set,
 use skep_model::netstate::{Backend, DesiredService};
 use std::net::IpAddr;
 
-/// Weights are reduced to fit this many slots of a round.
+/// Maximum number of slots in one round-robin cycle; weights are scaled down to fit.
 const SLOTS_MAX: u32 = 1024;
 
-/// The balancing table of one overlay. `balancer` are this node's own addresses there.
+/// Builds the load-balancing table of one overlay. `balancer` holds this node's load balancer addresses on that
+/// network.
 pub fn table(services: &[&DesiredService], balancer: &[IpAddr]) -> Table {
     let mut table = Table::default();
     for family in [Family::V4, Family::V6] {
@@ -27,7 +27,7 @@ pub fn table(services: &[&DesiredService], balancer: &[IpAddr]) -> Table {
     }
     let dispatch = [Family::V4, Family::V6]
         .map(|family| Rule::new().family_is(family).load_destination(family, 0).map_verdict(vip_map(family)));
-    // A ping is answered by the address itself.
+    // Pings are not load-balanced; the namespace replies for the virtual IP itself.
     let mut prerouting: Vec<Rule> = [PROTOCOL_ICMP, PROTOCOL_ICMPV6]
         .map(|protocol| Rule::new().protocol_is(protocol).verdict(&Verdict::Accept))
         .into();
@@ -54,7 +54,7 @@ fn vip_map(family: Family) -> &'static str {
 fn add_service(service: &DesiredService, vip: IpAddr, table: &mut Table) {
     let family = Family::of(vip);
     let Some(spread) = Spread::over(slots(&service.backends, family), service.by_source) else {
-        // The address itself refuses the connection.
+        // Without backends, the namespace's own network stack refuses the connection.
         return;
     };
     let chain = format!("service_{}_{}", service.id, if family == Family::V4 { 4 } else { 6 });
@@ -69,8 +69,8 @@ fn add_service(service: &DesiredService, vip: IpAddr, table: &mut Table) {
     }
 }
 
-/// One round of the round robin: each backend as often as its weight says, in turns.
-/// A weight of 0 takes no new connection; open ones are the kernel's memory.
+/// Returns one cycle of weighted round robin, with backends interleaved and repeated according to their weight. A
+/// backend with weight 0 gets no new connections; conntrack keeps its existing ones working.
 pub fn slots(backends: &[Backend], family: Family) -> Vec<IpAddr> {
     let mut live: Vec<_> = backends
         .iter()

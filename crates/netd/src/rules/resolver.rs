@@ -1,9 +1,8 @@
-//! The table of a container's namespace: the resolver's well-known address leads to
-//! the port that netd listens on there, so that port 53 stays free for the container.
+//! The nftables table of a container's namespace. It redirects DNS traffic for the embedded resolver's address to the
+//! port that netd listens on, so port 53 stays free for the container.
 //!
-//! Both ends are on the loopback, so changing a port each way is enough. Translating
-//! connections would have the kernel track everything else that the container sends
-//! and receives as well, at a price for every packet.
+//! Both ends are on loopback, so statelessly rewriting the port in each direction is enough. NAT would make the kernel
+//! track all of the container's other traffic too, at a cost for every packet.
 
 use super::{PRIORITY_DESTINATION_NAT, PRIORITY_RAW};
 use crate::nft::expression::{Family, PROTOCOL_ICMP, PROTOCOL_TCP, PROTOCOL_UDP, Rule, Verdict};
@@ -11,12 +10,12 @@ use crate::nft::table::{Chain, HOOK_OUTPUT, Table};
 use ipnet::{IpNet, Ipv4Net};
 use std::net::Ipv4Addr;
 
-/// The resolver's address inside containers.
+/// The address of the embedded DNS resolver inside containers.
 pub const ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 11);
 const PORT: u16 = 53;
 const DESTINATION_UNREACHABLE: u8 = 3;
 
-/// The same at that price.
+/// Builds a variant of the resolver table that uses DNAT, and therefore turns on connection tracking in the container.
 pub fn table_by_translation(port: u16) -> Table {
     let net: IpNet = Ipv4Net::new_assert(ADDRESS, 32).into();
     let question = |protocol: u8| {
@@ -38,7 +37,7 @@ pub fn table(port: u16) -> Table {
         let answers = Rule::new().source_in(net).protocol_is(protocol).source_port_is(port);
         answers.untracked().write_source_port(protocol, PORT)
     };
-    // While netd is away the kernel refuses for it, and clients need not wait.
+    // While netd is down, pass on the kernel's ICMP errors so that clients fail fast.
     let refusal = Rule::new().source_in(net).protocol_is(PROTOCOL_ICMP).icmp_type_is(DESTINATION_UNREACHABLE);
     let rules = vec![
         Rule::new().oif_is_not("lo").verdict(&Verdict::Accept),

@@ -1,5 +1,5 @@
-//! The guard against becoming an open router: turning on forwarding for containers must not make the host route
-//! between its other links, present or future.
+//! Rules that keep the host from becoming an open router: enabling forwarding for containers must not make the host
+//! route between its other interfaces, present or future.
 
 use crate::nft::expression::{Family, INTERFACE_NAME_LENGTH, Rule, Verdict, interface_name};
 use crate::nft::table::{Chain, DataType, Set, SetKind, Table, Value};
@@ -10,7 +10,7 @@ const NOT_ROUTED: &str = "not_routed";
 const FOREIGN_BRIDGES: &str = "foreign_bridges";
 const BLOCKED: &str = "blocked_links";
 
-/// Links of the host that it routed for before, for IPv4 and IPv6; `None`: it routes for all of them.
+/// The interfaces that the host was already forwarding for before skep, for IPv4 and IPv6. `None` means all interfaces.
 pub type Routed<'a> = [Option<BTreeSet<&'a str>>; 2];
 
 /// Adds the guard and returns its rules for the forward chain. `ours` are the links that skep routes for.
@@ -41,7 +41,7 @@ fn not_routed_rules() -> Vec<Rule> {
         // from a new bridge's first frame, and while netd is not running.
         Rule::new().iif_is_bridge().load_iif_name(0).load_iif_name(4).remember_in(FOREIGN_BRIDGES),
         both_links().in_set(FOREIGN_BRIDGES).verdict(&Verdict::Accept),
-        // A rule of its own, so that a full set does not stop the drop.
+        // A separate rule, so that a full set does not prevent the drop.
         both_links().remember_in(BLOCKED),
         Rule::new().verdict(&Verdict::Drop),
     ]

@@ -1,21 +1,23 @@
-//! How connections are spread over backends by a map of numbers.
+//! Load balancing with an nftables map from slot numbers to backends.
 
 use crate::nft::expression::{Family, Rule};
 use crate::nft::table::Value;
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher, Hash};
 
-/// Clients are told apart by as many numbers; more would make the shares of few backends more even.
+/// Number of buckets that client addresses are hashed into. More buckets would spread load more evenly over few
+/// backends.
 const SOURCES: u32 = 512;
 
-/// One backend for each number, and where the numbers come from.
+/// The backend for each slot number, and whether slots are chosen by source hash or round robin.
 pub(super) struct Spread<T> {
     places: Vec<T>,
     by_source: bool,
 }
 
 impl<T: Copy + Hash> Spread<T> {
-    /// Each backend as often as it is named; `None` without any.
+    /// Distributes slots over `backends`, weighting each by how often it is listed. Returns `None` if the list is
+    /// empty.
     pub(super) fn over(backends: Vec<T>, by_source: bool) -> Option<Self> {
         let places = match by_source {
             true => (0..SOURCES).filter_map(|number| favourite(number, &backends)).collect(),
@@ -24,21 +26,21 @@ impl<T: Copy + Hash> Spread<T> {
         (!places.is_empty()).then_some(Self { places, by_source })
     }
 
-    /// The map's elements.
+    /// Returns the elements of the slot-to-backend map.
     pub(super) fn elements(&self, bytes: impl Fn(&T) -> Vec<u8>) -> BTreeMap<Vec<u8>, Value> {
         let element = |(number, backend): (u32, &T)| (number.to_ne_bytes().to_vec(), Value::Data(bytes(backend)));
         (0..).zip(&self.places).map(element).collect()
     }
 
-    /// Has a rule get the number of the connection at hand.
+    /// Extends `rule` to load the slot number for the current connection.
     pub(super) fn pick(&self, rule: Rule, family: Family) -> Rule {
         let count = u32::try_from(self.places.len()).unwrap_or(u32::MAX);
         if self.by_source { rule.number_of_source(family, count) } else { rule.round_robin(count) }
     }
 }
 
-/// Each number has an order of its own of all backends there may be, and takes the first that is
-/// there: one that goes moves only its own clients, and one that comes only those that it gets.
+/// Picks the backend for a bucket by rendezvous hashing. Removing a backend moves only its own clients, and adding one
+/// moves only the clients it takes over.
 fn favourite<T: Copy + Hash>(number: u32, backends: &[T]) -> Option<T> {
     let (hasher, mut named) = (BuildHasherDefault::<DefaultHasher>::new(), BTreeMap::new());
     let rank = |backend: &T| {

@@ -1,6 +1,7 @@
-//! Packets between the ends of the overlays' tunnels. Only nodes of the swarm may send them, and the kernel need
-//! not track them as connections: each inner connection would be another one, with a look at every rule that
-//! translates. The host's own VXLAN links may use the same port, so our packets are known by their VNI.
+//! Rules for the outer VXLAN packets of overlay networks.
+//!
+//! Only swarm nodes may send them. They bypass conntrack, because each inner connection would create an outer one that
+//! passes every NAT rule. The host's own VXLAN links may use the same port, so skep's packets are identified by VNI.
 
 use super::BRIDGES;
 use crate::nft::expression::{Family, PROTOCOL_UDP, Rule, Verdict, octets};
@@ -12,16 +13,16 @@ const PEERS: &str = "tunnel_peers";
 const VNIS: &str = "tunnel_vnis";
 const SENDERS: &str = "tunnel_senders";
 
-/// This node's end of all tunnels.
+/// This node's tunnel endpoint, shared by all overlay networks.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Tunnels {
     pub address: IpAddr,
-    /// Other nodes know this one by an address that is translated on the way, to any of the host's addresses.
+    /// Whether this node is behind NAT, so that tunnel packets may arrive at any of the host's addresses.
     pub is_translated: bool,
     /// UDP ports, the same on both ends.
     pub ports: BTreeSet<u16>,
     pub vnis: BTreeSet<u32>,
-    /// The other ends.
+    /// The tunnel endpoints of the other nodes.
     pub peers: BTreeSet<IpAddr>,
 }
 
@@ -29,7 +30,7 @@ impl Tunnels {
     /// Adds the sets and the chain that the other rules refer to.
     pub(super) fn add(&self, table: &mut Table) {
         let mut set = Set::new(DataType::address(self.family()), SetKind::Set);
-        // One of another family is not reached at all.
+        // A peer of another address family is unreachable.
         let peers = self.peers.iter().filter(|peer| Family::of(**peer) == self.family());
         set.elements.extend(peers.map(|peer| (octets(*peer), Value::None)));
         table.sets.insert(PEERS.into(), set);
@@ -50,7 +51,7 @@ impl Tunnels {
         let forged = self.ours(Rule::new).map(|rule| {
             counted_drop(rule.load_iif_name(0).in_set(BRIDGES).destination_is_local().lacks_reverse_path())
         });
-        // Others may tunnel through this host, and need what it translates for them.
+        // Untrack only packets addressed to this host: others may tunnel through it and depend on its NAT.
         forged.chain(self.ours(|| Rule::new().destination_in(self.address.into())).map(Rule::untracked))
     }
 
@@ -59,8 +60,8 @@ impl Tunnels {
         self.ours(Rule::new).map(|rule| rule.verdict(&Verdict::Goto(SENDERS.into())))
     }
 
-    /// Returns the rules that keep containers from the tunnel port of other nodes, which would take the masqueraded
-    /// packets for this node's. They cover every VNI, since other nodes have networks that this one lacks.
+    /// Returns the rules that block containers from the tunnel port of other nodes, which would mistake the masqueraded
+    /// packets for this node's. The rules cover every VNI, since other nodes have networks that this node lacks.
     pub(super) fn forward_rules(&self, more_nodes: &[(Family, &str)]) -> Vec<Rule> {
         let sets = || more_nodes.iter().copied().chain([(self.family(), PEERS)]);
         let to_nodes = |port: u16, (family, set): (Family, &str)| {
@@ -74,7 +75,7 @@ impl Tunnels {
         self.ours(|| Rule::new().source_in(self.address.into())).map(Rule::untracked)
     }
 
-    /// Matches the packets of our networks, a rule for each port.
+    /// Returns one rule per VXLAN port that matches the packets of skep's networks.
     fn ours(&self, start: impl Fn() -> Rule) -> impl Iterator<Item = Rule> {
         self.ports.iter().map(move |port| to_port(start(), *port).load_vni().in_set(VNIS))
     }

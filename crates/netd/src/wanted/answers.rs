@@ -1,4 +1,5 @@
-//! Which clients of published ports a container would answer by a way that does not lead back to them.
+//! Finds the client subnets for which a container's replies on a published port would leave through the wrong
+//! interface.
 
 use crate::desired::Desired;
 use crate::rules::answers::Astray;
@@ -6,7 +7,7 @@ use skep_model::id::ContainerId;
 use skep_model::netstate::{DesiredEndpoint, NetworkKind};
 use std::collections::BTreeMap;
 
-/// For each leg that published ports lead to, the ranges of the container's other legs.
+/// For each endpoint that published ports lead to, returns the subnets of the container's other endpoints.
 pub(super) fn astray(desired: &Desired) -> Astray {
     let mut legs: BTreeMap<&ContainerId, Vec<&DesiredEndpoint>> = BTreeMap::new();
     for endpoint in &desired.local.endpoints {

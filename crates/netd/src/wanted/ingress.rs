@@ -1,4 +1,4 @@
-//! Which backends a published port's connections are spread over, on this node.
+//! Computes the backends that this node load-balances each ingress port across.
 
 use crate::desired::Desired;
 use crate::ingress_port::{IngressPort, Target};
@@ -11,8 +11,8 @@ use skep_model::netstate::{DesiredEndpoint, DesiredIngress, IngressBackend, Netw
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-/// All ports; other programs serve the `foreign` ones on this host. What cannot be had is said in
-/// `impossible`.
+/// Computes the targets of all ingress ports. `foreign` holds the ports that other programs on this host listen on.
+/// Backends that cannot be reached are reported in `impossible`.
 pub(super) fn ports(
     desired: &Desired,
     mesh: Option<&Mesh<'_>>,
@@ -31,7 +31,7 @@ pub(super) fn ports(
     desired.cluster.ingress.iter().map(port_here).collect()
 }
 
-/// Containers of each service here, whether managers know already that they run or not.
+/// Returns the local containers of each service, including those that the managers do not yet know are running.
 fn tasks(desired: &Desired) -> BTreeMap<&ServiceId, BTreeSet<&ContainerId>> {
     let mut tasks: BTreeMap<_, BTreeSet<_>> = BTreeMap::new();
     for endpoint in &desired.local.endpoints {
@@ -55,7 +55,7 @@ fn port_of<'a>(
         match backend {
             IngressBackend::Local { task, container, draining: is_draining, target_port } => {
                 let addresses = local_addresses(desired, container);
-                // It is on its way out, and its container may be gone before its state is known.
+                // A draining task's container may be gone before its state is updated.
                 if addresses.is_empty() && !*is_draining {
                     impossible.push(format!("ingress {published_port}: task {task} has no leg on the gateway bridge"));
                 }
@@ -78,8 +78,7 @@ fn port_of<'a>(
     local.sort_unstable();
     draining.sort_unstable();
     remote.sort_unstable();
-    // Other nodes may send for a moment what they think is still welcome here, or know sooner than this
-    // one that a task runs.
+    // Other nodes may briefly keep sending to a draining task, or learn that a task is running before this node does.
     let addresses = tasks.flat_map(|container| local_addresses(desired, container));
     let targets = addresses.map(|address| Target { address, port: port.target_port });
     let fresh: Vec<Target> = targets.filter(|target| !local.contains(target) && !draining.contains(target)).collect();
@@ -103,7 +102,7 @@ fn port_of<'a>(
     }
 }
 
-/// Where a task's container answers on the gateway bridge, at most one address of each family.
+/// Returns a container's addresses on the gateway bridge, at most one per address family.
 fn local_addresses(desired: &Desired, container: &ContainerId) -> Vec<IpAddr> {
     let on_bridge = |endpoint: &&DesiredEndpoint| {
         endpoint.container == *container

@@ -1,12 +1,11 @@
-//! The routing mesh's way between nodes: a tunnel in the host's namespace.
+//! The routing mesh's path between nodes: a VXLAN tunnel in the host namespace.
 //!
-//! The node that a connection came to translates its destination to the *hop* address
-//! of a node with a task and leaves the client's address alone. The task's node gives the
-//! connection the number of the node it came through as its conntrack zone. Replies get a
-//! packet mark with that number, which selects a routing table back through the tunnel.
+//! The node that receives a connection DNATs it to the *hop* address of a node with a task and keeps the client's
+//! source address. The task's node uses the number of the receiving node as the connection's conntrack zone. Replies
+//! get a packet mark with that number, which selects a routing table that leads back through the tunnel.
 //!
-//! Hop addresses are the tunnel's own, outside of every range that networks use: the
-//! mesh's network is often the same as the one that the hosts are in.
+//! Hop addresses exist only on the tunnel and lie outside every range that networks use, because the ingress network's
+//! subnet often overlaps the hosts' own.
 
 use super::{Circumstances, alias, mtu};
 use crate::mesh::{MARK, MARK_MASK, MARK_PREFIX_MASK, Mesh, Peer, hop, own_hops};
@@ -42,7 +41,8 @@ pub(super) fn add(mesh: &Mesh<'_>, circumstances: &Circumstances<'_>, wanted: &m
         host.sysctls.insert(FORWARDING_IPV6.into(), "1".into());
     }
     for (key, value) in [
-        // Clients' addresses come out of the tunnel, which lead elsewhere by the routes.
+        // Loose reverse path filtering: client addresses arrive through the tunnel although their routes point
+        // elsewhere.
         ("rp_filter", "2"),
         // The host's own connections to its loopback may lead into the tunnel.
         ("route_localnet", "1"),
@@ -63,7 +63,7 @@ pub(super) fn add(mesh: &Mesh<'_>, circumstances: &Circumstances<'_>, wanted: &m
     }
 }
 
-/// Packets without a mark of ours need not pass a rule for each node.
+/// Adds rules that let packets without a mesh mark skip the per-node routing rules.
 fn add_skip(host: &mut WantedPlace, family: Family) {
     let rule = |priority, mark, mask, action| PolicyRule { family, priority, mark, mask, action };
     host.policy_rules.insert(rule(PRIORITY_SKIP, MARK, MARK_PREFIX_MASK, RuleAction::OthersGoto(PRIORITY_END)));

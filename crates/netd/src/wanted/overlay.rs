@@ -1,4 +1,5 @@
-//! An overlay's namespace: bridge, tunnel, balancer, and the way to what other nodes have.
+//! The target state of an overlay's namespace: bridge, tunnel, load balancer, and forwarding entries for remote
+//! endpoints.
 
 use super::{Circumstances, LOOPBACK, OVERLAY_BRIDGE, alias, existing_link, gateway_addresses, mtu};
 use crate::desired::Desired;
@@ -13,7 +14,7 @@ use skep_model::netstate::{DesiredNetwork, DesiredService, RemoteEndpoint};
 use skep_model::network::mac_of;
 use std::net::IpAddr;
 
-/// A MAC address for a bridge that has no address to derive it from.
+/// Fallback MAC address for a bridge that has no IP address to derive one from.
 const NAMELESS_MAC: [u8; 6] = [0x02, 0x42, 0, 0, 0, 1];
 
 pub(super) fn add(
@@ -39,7 +40,7 @@ pub(super) fn add(
         kind: LinkKind::Vxlan(Tunnel { vni, port, local, mac: None, encrypted: network.encrypted }),
         mtu: mtu(network, circumstances),
         alias: alias("network", network.id.as_str()),
-        // Who is behind the tunnel is told, not learned: nobody there can pose as another.
+        // Remote MAC addresses are configured statically, not learned, so that they cannot be spoofed.
         port: Some(BridgePort { bridge: OVERLAY_BRIDGE.into(), hairpin: false, isolated: false, learning: false }),
     };
     place.links.insert(OVERLAY_TUNNEL.into(), tunnel);
@@ -77,8 +78,8 @@ pub(super) fn add(
     wanted.places.insert(id, place);
 }
 
-/// The bridge answers for this node's balancer, so its MAC address is that one's: the
-/// gateway's address is the same on every node.
+/// Returns the overlay's bridge. Its MAC address derives from this node's load balancer address, because the gateway
+/// address is the same on every node.
 fn bridge_link(network: &DesiredNetwork, own: Option<IpNet>, circumstances: &Circumstances<'_>) -> Link {
     let gateway = || network.subnets.iter().find_map(|subnet| subnet.gateway);
     let mac = own.map(|own| own.addr()).or_else(gateway).map_or(NAMELESS_MAC, mac_of);
@@ -115,11 +116,12 @@ fn add_settings(network: &DesiredNetwork, place: &mut WantedPlace) {
 
     let settings = [
         (FORWARDING_IPV4, "1"),
-        // The balancer sends a packet out where it came from; nobody needs to be told.
+        // The load balancer sends packets back out of the interface they arrived on, which must not trigger ICMP
+        // redirects.
         ("net.ipv4.conf.all.send_redirects", "0"),
         ("net.ipv4.conf.br0.send_redirects", "0"),
         ("net.ipv4.conf.all.rp_filter", "0"),
-        // Nearly all that comes here is led on: no socket needs to be looked for. Of IPv6 as well.
+        // Almost all traffic here is forwarded, so skip the early socket lookup. This setting covers IPv6 too.
         ("net.ipv4.ip_early_demux", "0"),
     ];
     place.sysctls.extend(settings.map(|(key, value)| (key.to_owned(), value.to_owned())));

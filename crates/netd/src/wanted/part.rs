@@ -1,6 +1,7 @@
-//! The part of the desired state that a change is about. What must be in the kernel for one
-//! service, port or remote endpoint does not depend on the others, so the difference between
-//! this part before and after the change is the difference between the wholes.
+//! Extracts the part of the desired state that a change affects, for incremental updates.
+//!
+//! The kernel state for one service, port or remote endpoint is independent of the others, so diffing this part before
+//! and after the change gives the same result as diffing the whole state.
 
 use crate::balance::Balancer;
 use crate::desired::Desired;
@@ -12,8 +13,8 @@ use skep_model::netstate::{
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-/// Whether the change can be made by looking at its part alone. Networks and the node's own
-/// addresses matter to everything there; ports that come or go need a socket.
+/// Returns whether the change can be applied incrementally. Changes to networks or the node's own addresses affect
+/// everything, and adding or removing a port needs a socket.
 pub fn is_apart(desired: &Desired, change: &ClusterNetChange, balancer: &dyn Balancer) -> bool {
     let ingress = &desired.cluster.ingress;
     let keeps_ports = change.ingress.gone.is_empty()
@@ -22,7 +23,7 @@ pub fn is_apart(desired: &Desired, change: &ClusterNetChange, balancer: &dyn Bal
             .changed
             .iter()
             .all(|(port, _)| find(ingress, port).is_some_and(|known| known.has_same_head(port)));
-    // IPVS has each node of the mesh in each of its services.
+    // Every IPVS service lists every node of the mesh.
     let balances_mesh = balancer.mesh(&[], &[], &[]).is_some();
     let mesh = desired.cluster.networks.iter().find(|network| is_mesh(network));
     let keeps_mesh = mesh.is_none_or(|mesh| !change.remotes.contains_key(&mesh.id));
@@ -33,7 +34,7 @@ fn is_mesh(network: &DesiredNetwork) -> bool {
     matches!(network.kind, NetworkKind::Mesh { .. })
 }
 
-/// That part of the present state.
+/// Returns the part of the current desired state that `change` affects.
 pub fn of(desired: &Desired, change: &ClusterNetChange) -> Desired {
     let all = &desired.cluster;
     let services = touched(&change.services, &all.services);
@@ -46,7 +47,8 @@ pub fn of(desired: &Desired, change: &ClusterNetChange) -> Desired {
         .iter()
         .map(|(id, change)| (id.clone(), members(change, |member| all.remotes_on(id).binary_search(member).is_ok())))
         .collect();
-    // Those of before and after the change, both times: what else leads to them stays.
+    // Include the backends from both before and after the change each time, so that other state that refers to them is
+    // kept.
     let listed = change.ingress.changed.iter().flat_map(|(_, backends)| backends.gone.iter().chain(&backends.new));
     let behind_ports: Vec<&IngressBackend> = ingress.iter().flat_map(|port| &port.backends).chain(listed).collect();
     if let Some(mesh) = all.networks.iter().find(|network| is_mesh(network)) {
@@ -111,7 +113,7 @@ fn container_of(backend: &IngressBackend) -> Option<&ContainerId> {
     }
 }
 
-/// The containers' legs on bridges, by which published ports reach them.
+/// Returns the local state restricted to these containers' bridge endpoints, which published ports lead to.
 fn bridged(desired: &Desired, containers: &BTreeSet<&ContainerId>) -> LocalNetState {
     if containers.is_empty() {
         return LocalNetState::default();
@@ -227,7 +229,7 @@ mod tests {
         state
     }
 
-    /// Every task of this node has its legs already.
+    /// Returns a local state in which every task of this node already has its endpoints.
     fn local() -> LocalNetState {
         let mut bridge = network(2);
         bridge.kind = NetworkKind::Bridge { bridge: "br".into(), inter_container: false, masquerade: true };
@@ -261,7 +263,7 @@ mod tests {
         ops
     }
 
-    /// For many pairs of states: what is done for the part is what would be done for all.
+    /// Checks for many pairs of states that the incremental diff equals the full diff.
     #[test]
     fn the_difference_of_a_part_is_that_of_the_whole() {
         for balancer in [&Nftables as &dyn Balancer, &Ipvs] {
@@ -278,7 +280,7 @@ mod tests {
             };
             let (mut tasks, mut apart) = (0x0421_u16, 0);
             for round in 0..60_u64 {
-                // A walk through all kinds of neighbours: each step brings or takes up to three.
+                // Walks through neighbouring states; each step adds or removes up to three tasks.
                 let next = tasks ^ (1 << (round * 5 % 12)) ^ (1 << (round * 7 % 12)) ^ (1 << (round / 12 % 12));
                 let next = next & 0x0fff;
                 let mut desired = Desired { local: local(), ..Desired::default() };

@@ -1,4 +1,4 @@
-//! Large messages from other managers, which come in parts.
+//! Receives large messages that other managers send in chunks.
 
 use super::{RaftService, SNAPSHOT_BYTES_MAX};
 use crate::raft::carry::Purpose;
@@ -10,13 +10,13 @@ use std::pin::Pin;
 use std::time::Duration;
 use tonic::{Request, Status, Streaming};
 
-/// A sender that is silent for so long has given up.
+/// Timeout for the next chunk, after which the sender is assumed to have given up.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
 
-/// An answer for each part, then one for the whole.
+/// The response stream: an acknowledgement for each chunk, then the response to the whole message.
 pub(crate) type Carried = Pin<Box<dyn Stream<Item = Result<CarriedAnswer, Status>> + Send>>;
 
-/// A message of which a part has come.
+/// A partly received chunked message.
 struct Arriving {
     service: RaftService,
     parts: Streaming<CarriedPart>,

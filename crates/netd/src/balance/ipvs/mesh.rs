@@ -1,4 +1,4 @@
-//! The routing mesh's ports as services of IPVS on the host.
+//! Maps the routing mesh's ports to IPVS services on the host.
 
 use crate::ingress_port::{IngressPort, mark_of};
 use crate::ipvs::table::{Balanced, Destination, Service, Services};
@@ -7,12 +7,13 @@ use skep_model::network::Protocol;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-/// All ports with their targets, in each of the host's `families`; a target that is named several
-/// times weighs as much. `hops` lead to the other nodes of the mesh.
+/// Builds an IPVS service for each port in each of the host's `families`. A target listed several times gets that
+/// weight. `hops` are the addresses of the other mesh nodes.
 pub fn services(ports: &[IngressPort], hops: &[IpAddr], families: &[Family]) -> Services {
     let of_port = |port: &'_ IngressPort| {
         let service = |family: &Family| {
-            // Also without a target: with the service would go what is open on other nodes.
+            // Keep the service even without targets, since removing it would cut connections that are open to other
+            // nodes.
             let balanced = Balanced { by_source: port.by_source, destinations: destinations(port, hops, *family) };
             (Service { mark: mark_of(port), family: *family }, balanced)
         };
@@ -24,8 +25,8 @@ pub fn services(ports: &[IngressPort], hops: &[IpAddr], families: &[Family]) -> 
 fn destinations(port: &IngressPort, hops: &[IpAddr], family: Family) -> BTreeMap<Destination, u32> {
     let mut weights = BTreeMap::new();
     let is_meant = |address: &IpAddr| Family::of(*address) == family;
-    // Removing a destination cuts its connections: they may end in peace where a task is
-    // told to stop, here or on another node. Of UDP nobody knows when it ends.
+    // Removing a destination cuts its connections, so keep idle ones at weight 0 and let connections to stopping tasks
+    // finish. UDP has no end to wait for.
     if port.protocol != Protocol::Udp {
         let idle =
             hops.iter().filter(|hop| is_meant(hop)).map(|hop| Destination { address: *hop, port: port.published_port });

@@ -1,6 +1,5 @@
-//! Balancing by IPVS: a rule marks the packets to a virtual address, IPVS has a service
-//! for each mark and picks the backend, and the source becomes the balancer's own
-//! address, so that the answer comes back this way wherever the backend runs.
+//! Load balancing with IPVS. A rule sets a firewall mark on packets to a VIP, IPVS has a service per mark and picks the
+//! backend, and SNAT to the balancer's own address makes replies return this way wherever the backend runs.
 
 pub mod mesh;
 
@@ -12,19 +11,19 @@ use crate::nft::table::{Chain, DataType, HOOK_INPUT, HOOK_POSTROUTING, Set, SetK
 use skep_model::netstate::DesiredService;
 use std::net::IpAddr;
 
-/// Before IPVS, which looks where packets come in.
+/// Hook priority for marking, which must run before IPVS in the input hook.
 const PRIORITY_MANGLE: i32 = -150;
 const PRIORITY_SOURCE_NAT: i32 = 100;
-/// Behind everything that may ask for the mark.
+/// Hook priority for clearing the mark, after everything that may use it.
 const PRIORITY_LAST: i32 = 300;
 
-/// IPVS sysctls for a namespace where we balance.
+/// IPVS sysctls for a namespace with a load balancer.
 const SETTINGS: [(&str, &str); 4] = [
-    // Its connections are the packet filter's as well: else their source could not be translated.
+    // Track IPVS connections in conntrack, which SNAT requires.
     ("net/ipv4/vs/conntrack", "1"),
-    // A client whose backend was removed is led to another one at once.
+    // A client whose backend was removed is sent to another one immediately.
     ("net/ipv4/vs/expire_nodest_conn", "1"),
-    // A client that takes a port again may get another backend, a draining one never.
+    // A client that reuses a port may get another backend, and never a draining one.
     ("net/ipv4/vs/conn_reuse_mode", "1"),
     ("net/ipv4/vs/expire_quiescent_template", "1"),
 ];
@@ -94,15 +93,16 @@ fn marks_map(family: Family) -> &'static str {
     }
 }
 
-/// The mark is the address itself, or its last four bytes: nothing to remember, and
-/// unique, as virtual addresses are given out from one subnet.
+/// Returns the IPVS service for a VIP. The mark is the last four bytes of the address, which needs no state and is
+/// unique because VIPs come from one subnet.
 fn service_of(vip: IpAddr) -> Service {
     let bytes = octets(vip);
     let last = bytes.last_chunk::<4>().copied().unwrap_or_default();
     Service { mark: u32::from_be_bytes(last), family: Family::of(vip) }
 }
 
-/// Without a backend for new connections the address itself refuses them.
+/// Returns a service's VIP and IPVS service if it has a backend for new connections. Otherwise the VIP itself rejects
+/// them.
 fn takes_connections(service: &DesiredService, family: Family) -> Option<(IpAddr, Service)> {
     let vip = service.vips().find(|vip| Family::of(*vip) == family)?;
     let is_open = service.backends.iter().any(|backend| backend.weight > 0 && Family::of(backend.address) == family);
