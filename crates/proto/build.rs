@@ -7,7 +7,7 @@ use std::path::PathBuf;
 const FILES: [&str; 4] = ["dispatcher.proto", "ca.proto", "raft.proto", "netd.proto"];
 
 fn main() -> Result<(), Box<dyn Error>> {
-    // Asked for now, not when this was compiled: the folder may have moved since.
+    // Read at run time, not compile time, because the directory may have moved.
     let root = PathBuf::from(std::env::var("CARGO_MANIFEST_DIR")?).join("../../proto");
     println!("cargo:rerun-if-changed={}", root.display());
     let descriptors = protox::compile(FILES, [&root])?;

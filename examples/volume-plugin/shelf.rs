@@ -1,10 +1,10 @@
-//! A volume plugin: HTTP on a unix socket, as Docker's protocol wants it.
+//! An example volume plugin that speaks Docker's plugin protocol: HTTP on a Unix socket.
 //!
-//! `shelf [SOCKET [FOLDER]]`: volumes are directories in `FOLDER/kept`, and are shown in
-//! `FOLDER/shelves` while somebody uses them. As a managed plugin it needs neither argument.
-//! An option `greeting=TEXT` of a volume is written into its file GREETING.
+//! `shelf [SOCKET [FOLDER]]`: volumes are directories in `FOLDER/kept`, and are mounted in `FOLDER/shelves` while in
+//! use. As a managed plugin it needs neither argument. The volume option `greeting=TEXT` is written to the volume's
+//! file GREETING.
 //!
-//! Standard library only. One request at a time is enough for an example.
+//! Uses only the standard library and serves one request at a time, which is enough for an example.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::{CString, c_char, c_int, c_ulong, c_void};
@@ -29,7 +29,7 @@ unsafe extern "C" {
 struct Shelf {
     kept: PathBuf,
     shown: PathBuf,
-    /// Who uses a volume: the last one out unmounts it.
+    /// The users of each volume. It is unmounted when the last one leaves.
     users: BTreeMap<String, BTreeSet<String>>,
 }
 
@@ -56,13 +56,13 @@ fn main() -> io::Result<()> {
     Ok(())
 }
 
-/// Needed as process 1 of a container: it gets no default actions for signals.
+/// Signal handler, needed because PID 1 of a container gets no default signal actions.
 extern "C" fn stop(_: c_int) {
-    // SAFETY: ends the process and returns to nobody.
+    // SAFETY: `_exit` terminates the process and never returns.
     unsafe { _exit(0) }
 }
 
-/// One request and its answer; the connection is closed then.
+/// Serves one request and then closes the connection.
 fn serve(shelf: &mut Shelf, stream: &UnixStream) -> io::Result<()> {
     let mut reader = BufReader::new(stream);
     let mut first = String::new();
@@ -128,7 +128,7 @@ impl Shelf {
                 let users = self.users.entry(name).or_default();
                 if users.remove(&field(body, "ID")) && users.is_empty() {
                     let path = text(&shown)?;
-                    // SAFETY: a path that lives until the call returns.
+                    // SAFETY: the path stays valid until the call returns.
                     check(unsafe { umount(path.as_ptr()) })?;
                     fs::remove_dir(&shown)?;
                 }
@@ -154,7 +154,7 @@ impl Shelf {
     }
 }
 
-/// The text of a field, wherever it stands. Enough for what engines send.
+/// Returns the value of a JSON string field at any depth. Sufficient for what engines send.
 fn field(json: &str, name: &str) -> String {
     let Some(at) = json.find(&format!("\"{name}\"")) else { return String::new() };
     let rest = json[at + name.len() + 2..].trim_start_matches([':', ' ']);
@@ -163,7 +163,7 @@ fn field(json: &str, name: &str) -> String {
 
 fn bind(from: &Path, to: &Path) -> io::Result<()> {
     let (from, to) = (text(from)?, text(to)?);
-    // SAFETY: both paths live until the call returns; a bind mount reads neither kind nor data.
+    // SAFETY: both paths stay valid until the call returns; a bind mount ignores the type and data arguments.
     check(unsafe { mount(from.as_ptr(), to.as_ptr(), std::ptr::null(), MS_BIND, std::ptr::null()) })
 }
 

@@ -1,11 +1,11 @@
-//! A small web server that tells who answered: host name, addresses, the client and its request.
+//! A small web server that reports its host name, its addresses, the client and the request.
 //!
-//! `/` and any other path: the answer above. `/health`: 200. `/bench`: one byte.
-//! `WHOAMI_PORT` (80) is the port, `WHOAMI_NAME` a name to show. SIGTERM ends it with status 0 once
-//! its clients have their answers: each is asked to close with the next one.
+//! `/` and any other path return that report, `/health` returns 200, and `/bench` returns one byte. `WHOAMI_PORT` (80)
+//! is the port, `WHOAMI_NAME` a name to show. On SIGTERM it exits with status 0 once its clients have their responses;
+//! each connection is closed after its next response.
 //!
-//! Standard library only. A few threads, each with a poll loop over its own connections,
-//! so that hundreds of idle keep-alive connections cost no thread.
+//! Uses only the standard library. A few threads each poll their own connections, so hundreds of idle keep-alive
+//! connections need no extra threads.
 
 use std::ffi::{c_int, c_short, c_ulong};
 use std::io::{ErrorKind, Read, Write};
@@ -21,10 +21,10 @@ const THREADS_MAX: usize = 4;
 const CONNECTIONS_PER_THREAD_MAX: usize = 1024;
 const REQUEST_HEAD_BYTES_MAX: usize = 16 * 1024;
 const IDLE_TIMEOUT: Duration = Duration::from_secs(75);
-/// For clients that ask nothing more. `docker stop` waits for ten seconds.
+/// How long shutdown waits for idle clients. `docker stop` waits for ten seconds.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL_TIMEOUT_MS: c_int = 5_000;
-/// While it ends.
+/// Poll timeout during shutdown.
 const STOP_POLL_TIMEOUT_MS: c_int = 100;
 const STACK_BYTES: usize = 256 * 1024;
 
@@ -46,10 +46,10 @@ unsafe extern "C" {
     fn write(fd: c_int, bytes: *const u8, count: usize) -> isize;
 }
 
-/// What the signal handler writes to, and every thread waits for.
+/// The file descriptor that the signal handler writes to in order to wake all threads.
 static STOP: AtomicI32 = AtomicI32::new(-1);
 
-/// What does not change while the program runs.
+/// The server's host name and display name, fixed at startup.
 struct Identity {
     hostname: String,
     name: Option<String>,
@@ -92,9 +92,9 @@ fn main() {
     }
 }
 
-/// Needed as process 1 of a container: it gets no default actions for signals.
+/// Signal handler, needed because PID 1 of a container gets no default signal actions.
 extern "C" fn stop(_: c_int) {
-    // SAFETY: the pointer is that of one byte. Nobody ever reads it, so all threads see it.
+    // SAFETY: the pointer refers to one valid byte. The byte is never consumed, so all threads see it.
     unsafe { write(STOP.load(Ordering::Relaxed), [1].as_ptr(), 1) };
 }
 
@@ -103,14 +103,14 @@ fn fail(message: String) -> ! {
     process::exit(1)
 }
 
-/// Both address families, or IPv4 alone where IPv6 is switched off.
+/// Listens on IPv4 and IPv6, or on IPv4 only if IPv6 is disabled.
 fn listen(port: u16) -> io::Result<TcpListener> {
     let listener = TcpListener::bind(("::", port)).or_else(|_| TcpListener::bind(("0.0.0.0", port)))?;
     listener.set_nonblocking(true)?;
     Ok(listener)
 }
 
-/// One thread's loop; it ends some time after `told` has something to read.
+/// One thread's event loop. It shuts down gracefully once `told` becomes readable.
 fn serve(listener: &TcpListener, told: c_int, identity: &Identity) {
     let mut connections: Vec<Connection> = Vec::new();
     let mut polled = Vec::new();
@@ -172,7 +172,7 @@ struct Connection {
     /// Bytes of a request's body still to be skipped.
     body_left: u64,
     closes: bool,
-    /// The next answer is the last.
+    /// Whether to close the connection after the next response.
     closes_next: bool,
     last_used: Instant,
 }
@@ -183,7 +183,8 @@ impl Connection {
         Self { stream, peer, input, output, body_left: 0, closes: false, closes_next: false, last_used: now }
     }
 
-    /// Reads, answers and writes as far as it goes without waiting. False ends the connection.
+    /// Reads, responds and writes as much as possible without blocking. Returns false if the connection should be
+    /// closed.
     fn advance(&mut self, identity: &Identity, now: Instant) -> bool {
         self.last_used = now;
         loop {
@@ -223,7 +224,7 @@ impl Connection {
         true
     }
 
-    /// Answers one request of the input, if a whole head is there.
+    /// Responds to the next buffered request, if its headers are complete.
     fn answer_next(&mut self, identity: &Identity) -> bool {
         let skipped = self.body_left.min(self.input.len() as u64);
         self.input.drain(..skipped as usize);
@@ -311,7 +312,7 @@ impl Connection {
     }
 }
 
-/// This machine's addresses now, as the kernel lists them below /proc: networks come and go.
+/// Reads the current addresses from `/proc`, because networks can be connected and disconnected at any time.
 fn addresses() -> Vec<IpAddr> {
     let mut found = Vec::new();
     let mut last = None;

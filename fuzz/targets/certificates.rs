@@ -1,4 +1,4 @@
-//! Join tokens, unlock keys, certificate requests and roots.
+//! Fuzzes join tokens, unlock keys, certificate requests and root certificates.
 
 #![no_main]
 

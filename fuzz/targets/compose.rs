@@ -1,4 +1,4 @@
-//! Compose files and `.env` files, up to the objects of a stack and of one machine.
+//! Fuzzes Compose and `.env` files, through to their conversion into stack and single-host objects.
 
 #![no_main]
 
@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
 
-/// A folder with two files.
+/// An in-memory project directory with two files.
 struct Memory<'a> {
     compose: &'a str,
     dotenv: &'a str,

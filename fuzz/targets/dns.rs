@@ -1,4 +1,4 @@
-//! What containers send to the name server, and what servers beyond it answer.
+//! Fuzzes DNS queries from containers and responses from upstream servers.
 
 #![no_main]
 

@@ -1,4 +1,4 @@
-//! A Dockerfile, its `.dockerignore`, patterns and variables.
+//! Fuzzes Dockerfiles, `.dockerignore` files, patterns and variables.
 
 #![no_main]
 

@@ -1,4 +1,4 @@
-//! What registries and archives say of images: manifests, indexes, configurations, names.
+//! Fuzzes image documents from registries and archives: manifests, indexes, configurations and names.
 
 #![no_main]
 

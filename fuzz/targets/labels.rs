@@ -1,4 +1,4 @@
-//! The `skep.*` labels of services: schedules and HTTPS routes.
+//! Fuzzes the `skep.*` service labels: schedules and HTTPS routes.
 
 #![no_main]
 

@@ -1,4 +1,4 @@
-//! Layers: compressed or not, unpacked into a folder of memory.
+//! Fuzzes compressed and uncompressed layers, unpacked into a memory-backed directory.
 
 #![no_main]
 

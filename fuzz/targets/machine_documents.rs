@@ -1,4 +1,4 @@
-//! Configs of managed plugins, and vendors' descriptions of devices.
+//! Fuzzes managed plugin configs and vendors' device descriptions.
 
 #![no_main]
 

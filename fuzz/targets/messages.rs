@@ -1,4 +1,4 @@
-//! Every message that a worker can send, and the values inside them.
+//! Fuzzes every message that a worker can send, and the values inside them.
 
 #![no_main]
 

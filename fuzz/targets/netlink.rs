@@ -1,4 +1,4 @@
-//! What the kernel answers over netlink.
+//! Fuzzes the parsers of netlink responses.
 
 #![no_main]
 

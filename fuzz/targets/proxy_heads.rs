@@ -1,4 +1,4 @@
-//! Heads of requests from the internet, as the HTTPS proxy rewrites them.
+//! Fuzzes the HTTPS proxy's rewriting of request headers.
 
 #![no_main]
 

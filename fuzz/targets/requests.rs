@@ -1,4 +1,4 @@
-//! Query strings, filters, times, detach keys and JSON bodies of the HTTP API.
+//! Fuzzes query strings, filters, timestamps, detach keys and JSON bodies of the HTTP API.
 
 #![no_main]
 

@@ -1,4 +1,4 @@
-//! Templates of `--format`; those of secrets and task specs are evaluated by the same library.
+//! Fuzzes `--format` templates. Templates in secrets and task specs use the same library.
 
 #![no_main]
 

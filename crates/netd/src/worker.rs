@@ -1,5 +1,5 @@
-//! The one owner of the desired state and of the kernel: takes commands, converges,
-//! repairs what others changed, retries what failed.
+//! The worker thread, sole owner of the desired state and of kernel access. It handles commands, reconciles the kernel,
+//! repairs external changes and retries failed operations.
 
 use crate::balance::Balancer;
 use crate::command::{Command, Input};
@@ -27,33 +27,33 @@ use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
 
-/// Failed operations are retried this often.
+/// Interval between retries of failed operations.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
-/// Changes that no event announces are found at the latest after this long.
+/// Interval between full checks, which catch changes that produce no kernel event.
 const FULL_CHECK_INTERVAL: Duration = Duration::from_secs(30);
-/// Changes come in bursts; one look after a burst is enough.
+/// Delay between a kernel event and the check it triggers, so that a burst of events causes one check.
 const DEBOUNCE: Duration = Duration::from_millis(200);
-/// Without a command for this long a burst of them has ended.
+/// A burst of commands is considered over after this long without a command.
 const QUIET: Duration = Duration::from_millis(500);
-/// Looking takes at most about one part in this many of the time.
+/// The pause after a check is this multiple of the check's duration, so checks use about a tenth of the time at most.
 const CHECK_SHARE: u32 = 10;
-/// However long a look takes, the next one comes within this.
+/// Maximum pause between checks, however long a check takes.
 const CHECK_PAUSE_MAX: Duration = Duration::from_secs(3);
 
-/// Which namespaces a convergence looks at.
+/// Which network namespaces a reconciliation covers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Scope {
-    /// Not the containers'.
+    /// The host and overlay namespaces, but not the containers'.
     Networks,
     Everything,
 }
 
-/// Why a difference is there, which decides whether it is news.
+/// The reason for a reconciliation, which determines whether differences are logged and counted as repairs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Cause {
     /// The desired state was just edited.
     Edit,
-    /// Nobody asked for a change: somebody else made one.
+    /// The desired state did not change, so any difference was caused externally.
     Drift,
 }
 
@@ -70,34 +70,35 @@ pub struct Worker {
     files: Files,
     names_directory: PathBuf,
     overlay_directory: PathBuf,
-    /// Only the worker writes; the resolvers read.
+    /// The desired state. Only the worker writes it; the DNS resolvers read it.
     desired: Arc<RwLock<Desired>>,
     kernel: Kernel,
     ports: Ports,
     resolvers: Resolvers,
     balancer: Box<dyn Balancer>,
-    /// Seen at the last convergence.
+    /// The link that carries the tunnels, as of the last reconciliation.
     underlay: Option<Underlay>,
     /// See [`Circumstances::source`].
     source: Option<IpAddr>,
-    /// The host's own VXLAN links, as seen at the last convergence.
+    /// VXLAN links on the host that skep did not create, as of the last reconciliation.
     foreign_tunnels: BTreeMap<String, TunnelId>,
     /// See [`Circumstances::prepares_downgrade`].
     prepares_downgrade: bool,
     /// Endpoints that [`confinement::without_default_route`] returned last.
     routeless: BTreeSet<EndpointId>,
-    /// Found by the last verification.
+    /// Host configuration conflicts found by the last verification.
     host_findings: Vec<HostFinding>,
-    /// The kernel can encrypt overlays; asked when one is wanted, for asking loads modules.
+    /// Whether the kernel supports overlay encryption. Probed only when first needed, because probing loads kernel
+    /// modules.
     encrypts: OnceLock<bool>,
     runtime: tokio::runtime::Handle,
-    /// The kernel's tables as last written, to send differences only.
+    /// The nftables tables as last written, so that only differences need to be sent.
     tables: BTreeMap<(PlaceId, TableFamily), Table>,
-    /// The UDP destinations that the kernel translates: see [`Wanted::entrances`].
+    /// The UDP destinations that currently have DNAT rules: see [`Wanted::entrances`].
     entrances: Flows,
     kernel_changed: Arc<AtomicBool>,
     repairs: u64,
-    /// Seen at the last look.
+    /// Number of spoofed frames dropped per network, as of the last check.
     forged_frames: BTreeMap<NetworkId, u64>,
     foreign_tunnel_packets: u64,
     failing: Failing,
@@ -108,10 +109,10 @@ pub struct Worker {
 }
 
 impl Worker {
-    /// Reads the state file and takes up where the last netd ended.
+    /// Loads the state file and resumes from the previous netd's state.
     ///
     /// # Errors
-    /// When the state file or netlink cannot be opened, or the balancer cannot be had.
+    /// The state file or netlink cannot be opened, or the requested load balancer is unavailable.
     pub fn open(config: &NetdConfig, kernel_changed: Arc<AtomicBool>, runtime: tokio::runtime::Handle) -> Result<Self> {
         if let Some(directory) = config.state.parent() {
             std::fs::create_dir_all(directory)?;
@@ -149,13 +150,13 @@ impl Worker {
             last_check: Instant::now(),
             last_check_took: Duration::ZERO,
         };
-        // An earlier netd led there.
+        // The previous netd already had DNAT rules for these destinations.
         worker.entrances = worker.wanted_now().entrances;
         worker.converge(Scope::Everything, Cause::Drift);
         Ok(worker)
     }
 
-    /// Serves until all senders are gone.
+    /// Processes inputs until all senders are dropped.
     pub fn run(mut self, mut inputs: mpsc::Receiver<Input>) {
         loop {
             let wait = self.next_wake().saturating_duration_since(Instant::now());
@@ -190,8 +191,8 @@ impl Worker {
         self.check_deadline = self.check_deadline.or_else(|| Some(Instant::now() + CHECK_PAUSE_MAX));
     }
 
-    /// Most changes during a burst of commands are our own: the look waits for its end,
-    /// but not for ever.
+    /// Postpones a pending check until a burst of commands ends, up to a deadline. Most kernel changes during a burst
+    /// are netd's own.
     fn postpone_check(&mut self) {
         if let (Some(check), Some(deadline)) = (self.next_check, self.check_deadline) {
             self.next_check = Some(check.max(Instant::now() + QUIET).min(deadline.max(check)));
@@ -202,9 +203,9 @@ impl Worker {
         (self.last_check_took * CHECK_SHARE).min(CHECK_PAUSE_MAX)
     }
 
-    /// Whether the command may have changed the kernel.
+    /// Executes a command and returns whether it may have changed the kernel.
     fn handle(&mut self, command: Command) -> bool {
-        // A caller that went away has no use for its answer.
+        // Send errors are ignored: the caller is no longer waiting for the response.
         match command {
             Command::SyncLocal(state, reply) => drop(reply.send(self.sync_local(state))),
             Command::PutNetwork(network, reply) => drop(reply.send(self.put_network(network))),
@@ -250,7 +251,7 @@ impl Worker {
                 self.write(|desired| desired.namespaces.insert(path, inode));
             }
         }
-        // What cannot be made now is retried; the daemon must be able to start.
+        // Failures are retried later instead of returned, because the daemon must be able to start.
         self.converge(Scope::Everything, Cause::Edit);
         self.save()
     }
@@ -288,7 +289,8 @@ impl Worker {
         Ok(())
     }
 
-    /// Looks, compares and acts; returns what failed and did not fail before.
+    /// Reads the kernel state, compares it with the desired state and applies the difference. Returns the operations
+    /// that newly failed.
     fn converge(&mut self, scope: Scope, cause: Cause) -> Vec<(Op, String)> {
         let started = Instant::now();
         self.converge_resolvers();
@@ -315,7 +317,7 @@ impl Worker {
             wanted.places.retain(|place, _| !matches!(place, PlaceId::Container(_)));
         }
         let new_failures = match self.kernel.observe_all(&wanted) {
-            // The rules depend on them.
+            // The rules depend on the host's other VXLAN links, so start over.
             Ok(seen) if self.note_foreign_tunnels(&seen) => return self.converge(scope, cause),
             Ok(seen) => {
                 self.failing.unreadable.clone_from(&seen.unreadable);
@@ -351,7 +353,7 @@ impl Worker {
     }
 
     fn act(&mut self, wanted: &Wanted, seen: &Seen, cause: Cause) -> Vec<(Op, String)> {
-        // Without a look into the containers no port is made or broken.
+        // If container namespaces were not observed, the diff neither creates nor removes their ports.
         let ops = diff::difference(wanted, seen);
         let failed = self.kernel.apply(&ops);
         let failed_ops: BTreeSet<String> = failed.iter().map(|(op, _)| op.to_string()).collect();
@@ -377,7 +379,7 @@ impl Worker {
         new
     }
 
-    /// Remembers what the kernel's tables are now.
+    /// Updates the cache of the nftables tables that are now in the kernel.
     fn note_tables(&mut self, wanted: &Wanted, seen: &Seen, failed: &[(Op, std::io::Error)]) {
         let has_failed = |place: &PlaceId, which: TableFamily| {
             failed.iter().any(
@@ -389,7 +391,7 @@ impl Worker {
             let want = wanted.places.get(place);
             for family in [TableFamily::Inet, TableFamily::Bridge] {
                 let table = want.and_then(|want| match (place, family) {
-                    // Only the host's and the guards are changed by what was remembered.
+                    // Only the host's table and the bridge tables are updated incrementally from the cache.
                     (PlaceId::Host, TableFamily::Inet) => want.table.clone(),
                     (_, TableFamily::Inet) => None,
                     (_, TableFamily::Bridge) => want.guard.clone(),
@@ -409,14 +411,14 @@ impl Worker {
         for path in wanted {
             match self.open_resolver(&path) {
                 Ok(()) => {}
-                // The namespace died; its container will be disconnected.
+                // The namespace is gone; its container will be disconnected.
                 Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
                 Err(error) => self.failing.resolvers.push(format!("resolver of {}: {error}", path.display())),
             }
         }
     }
 
-    /// Has the resolver of a namespace listen, if one is wanted there.
+    /// Starts the DNS resolver in a namespace, if it needs one and has none yet.
     fn open_resolver(&mut self, path: &PathBuf) -> std::io::Result<()> {
         let (is_wanted, port) =
             self.read(|desired| (desired.wants_resolver(path), desired.resolver_ports.get(path).copied()));
@@ -444,13 +446,13 @@ impl Worker {
         }
     }
 
-    /// Whether an encrypted overlay is wanted and can be had.
+    /// Returns whether an encrypted overlay is requested and the kernel supports it.
     fn encrypts(&self) -> bool {
         let is_wanted = self.read(|desired| desired.cluster.networks.iter().any(|network| network.encrypted));
         is_wanted && *self.encrypts.get_or_init(xfrm::is_usable)
     }
 
-    /// All but the swarm's section.
+    /// Saves the desired state, except for the swarm section.
     fn save(&self) -> Result<()> {
         self.read(|desired| self.files.save_local(desired)).map_err(|error| cannot_save(&error))
     }
@@ -472,13 +474,13 @@ fn cannot_save(error: &std::io::Error) -> Error {
     Error::internal(format!("cannot save the network state: {error}"))
 }
 
-/// Whether bridged frames pass the rules for routed packets.
+/// Returns whether bridged frames pass the IP netfilter hooks (`br_netfilter`).
 fn bridges_are_filtered() -> bool {
     let is_on = |key| sysctl::read(key).as_deref() == Some("1");
     ["net.bridge.bridge-nf-call-iptables", "net.bridge.bridge-nf-call-ip6tables"].into_iter().all(is_on)
 }
 
-/// Whether the host's new links have IPv6.
+/// Returns whether IPv6 is enabled on new links of the host.
 fn has_ipv6() -> bool {
     let is_on = |which| sysctl::read(&format!("net/ipv6/conf/{which}/disable_ipv6")).as_deref() == Some("0");
     ["all", "default"].into_iter().all(is_on)

@@ -1,4 +1,4 @@
-//! Bridge networks, containers' legs and published ports, judged by the kernel.
+//! Tests of bridge networks, container endpoints and published ports against the real kernel.
 
 #![allow(clippy::unwrap_used, clippy::print_stdout, reason = "tests")]
 
@@ -135,7 +135,7 @@ async fn a_taken_port_is_a_conflict_and_undoes_the_whole_request() {
     let mut leg = endpoint(1, 2, &first.path());
     leg.ports = vec![port(None, 8080, 80, Protocol::Tcp)];
     lab.client.connect(connect_request(vec![leg.clone()])).await.unwrap();
-    // Again: nothing changes.
+    // Connecting again changes nothing.
     lab.client.connect(connect_request(vec![leg])).await.unwrap();
 
     let mut leg = endpoint(1, 3, &second.path());
@@ -155,7 +155,7 @@ async fn a_taken_port_is_a_conflict_and_undoes_the_whole_request() {
     assert!(lab.host.enter(|| TcpListener::bind("0.0.0.0:8080")).is_err(), "a published port is held");
     lab.assert_converged().await;
     drop(foreign);
-    // A program that another test starts at this moment may hold it until it has begun.
+    // A process that another test is spawning may hold the inherited socket until it calls exec.
     let deadline = std::time::Instant::now() + std::time::Duration::from_secs(5);
     while let Err(error) = lab.client.connect(connect_request(vec![leg.clone()])).await {
         assert!(std::time::Instant::now() < deadline, "{error}");

@@ -1,4 +1,4 @@
-//! The embedded resolver as containers meet it.
+//! Tests of the embedded DNS resolver from a container's point of view.
 
 #![allow(clippy::unwrap_used, clippy::print_stdout, reason = "tests")]
 
@@ -27,7 +27,7 @@ fn query(name: &str, kind: TYPE) -> Vec<u8> {
     packet.build_bytes_vec().unwrap()
 }
 
-/// The code and the records' texts of an answer.
+/// Formats the response code and records of a DNS response.
 fn text(reply: &[u8]) -> String {
     let packet = Packet::parse(reply).unwrap();
     assert_eq!(packet.id(), 99);
@@ -74,12 +74,12 @@ fn ask_tcp(namespace: &Namespace, name: &str, kind: TYPE) -> String {
     })
 }
 
-/// A name server that gives every name the address of who asks.
+/// Starts a DNS server that resolves every name to the client's address.
 fn serve_names(namespace: &Namespace) {
     serve_names_after(namespace, "0.0.0.0", Duration::ZERO);
 }
 
-/// The same on one address; each answer takes a while.
+/// Starts a DNS server on `own` that resolves every name to the client's address after `delay`.
 fn serve_names_after(namespace: &Namespace, own: &str, delay: Duration) {
     let socket = namespace.enter(|| UdpSocket::bind((own, 53)).unwrap());
     std::thread::spawn(move || {
@@ -123,7 +123,7 @@ async fn a_slow_name_server_is_waited_for_and_the_next_one_asked_meanwhile() {
     let begin = Instant::now();
     assert_eq!(ask_udp(&one, "example.com", TYPE::A), HOST);
     assert!(begin.elapsed() >= SLOW);
-    // The answer was late, and who has given up asks again.
+    // The response came late, and the client that gave up retries.
     let begin = Instant::now();
     assert_eq!(ask_udp(&one, "example.com", TYPE::A), HOST);
     assert!(begin.elapsed() < SLOW / 2, "{:?}", begin.elapsed());
@@ -148,7 +148,7 @@ async fn containers_resolve_each_other_and_the_world() {
         ..connect_request(vec![leg])
     };
     lab.client.connect(with_upstream(endpoint(1, 2, &one.path()), OUTSIDE)).await.unwrap();
-    // A container may serve names itself, and to others.
+    // A container may run its own DNS server, also for other containers.
     serve_names(&two);
     lab.client.connect(with_upstream(endpoint(1, 3, &two.path()), OUTSIDE)).await.unwrap();
     lab.client.connect(with_upstream(endpoint(1, 4, &three.path()), "172.30.1.3")).await.unwrap();
@@ -167,7 +167,7 @@ async fn containers_resolve_each_other_and_the_world() {
     assert_eq!(ask_udp(&one, "c3", TYPE::A), HOST);
 }
 
-/// Connections that the kernel remembers in a namespace.
+/// Returns the number of conntrack entries in a namespace.
 fn tracked(namespace: &Namespace) -> String {
     namespace.run("cat /proc/sys/net/netfilter/nf_conntrack_count").trim().to_owned()
 }
@@ -185,7 +185,7 @@ async fn asking_for_names_has_no_price_for_other_packets_and_leaves_own_rules_al
     assert_eq!(one.get("172.30.1.3", 80).unwrap(), "two 172.30.1.2");
     assert_eq!([tracked(&one), tracked(&two)], ["0", "0"]);
 
-    // As a container does that holds containers.
+    // Like a container that runs nested containers.
     one.run(
         "nft 'table ip own { chain out { type nat hook output priority -100; ip daddr 172.30.1.9 dnat to 172.30.1.3; }; \
          chain last { type nat hook postrouting priority 100; masquerade; }; }'",
@@ -195,7 +195,7 @@ async fn asking_for_names_has_no_price_for_other_packets_and_leaves_own_rules_al
     assert_eq!(ask_tcp(&one, "c3", TYPE::A), "172.30.1.3");
     assert_eq!(tracked(&one), "1");
 
-    // Who asks while netd is away hears so at once.
+    // A query sent while netd is down is refused immediately.
     lab.kill_netd();
     let refused = one.enter(|| {
         let socket = UdpSocket::bind("0.0.0.0:0").unwrap();

@@ -1,5 +1,4 @@
-//! Overlays whose packets are encrypted between hosts. Where the kernel has no IPsec, nothing is
-//! made at all.
+//! Tests of overlays encrypted between hosts. On a kernel without IPsec, such a network is not created at all.
 
 #![allow(clippy::unwrap_used, clippy::print_stdout, reason = "tests")]
 
@@ -18,7 +17,7 @@ fn main() {
         Ok(())
     };
     let trials = vec![
-        // Is netd itself, started by the lab.
+        // Not a test: runs netd when started by the lab.
         Trial::test("netd_process", netd_process).with_ignored_flag(true),
         trial(
             "only_encrypted_packets_travel_between_hosts_also_while_keys_change",
@@ -31,10 +30,10 @@ fn main() {
     libtest_mimic::run(&Arguments::from_args(), trials).exit();
 }
 
-/// A test that is reported as skipped unless the kernel's support for IPsec is as it needs.
+/// Builds a test that is skipped unless the kernel's IPsec support matches `needs_ipsec`.
 fn trial(name: &str, needs_ipsec: bool, test: impl AsyncFnOnce() + Send + 'static) -> Trial {
     Trial::ignorable_test(name, move || {
-        // Here, and not first where a client waits: an emulated machine takes long to load the modules.
+        // Probe here instead of while a client waits: an emulated machine loads the modules slowly.
         match (needs_ipsec, skep_netd::kernel::xfrm::is_usable()) {
             (true, false) => Ok(Completion::ignored_with("needs a kernel with IPsec: cargo xtask stock-kernel")),
             (false, true) => Ok(Completion::ignored_with("needs a kernel without IPsec")),
@@ -56,7 +55,7 @@ fn encrypted(generation: u64, own: u8, keys: &[u8]) -> ClusterNetState {
     state
 }
 
-/// How many packets of a kind passed the switch since the last question.
+/// Counts packets of each kind that passed the switch since the last query.
 struct Wire<'a>(&'a Namespace);
 
 impl<'a> Wire<'a> {
@@ -88,16 +87,16 @@ async fn only_encrypted_packets_travel() {
         host.client.connect(connect_request(legs(last, namespace))).await.unwrap();
         namespace.serve_tcp(80, &last.to_string());
         assert!(namespace.run("ip link show eth0").contains("mtu 1416"));
-        // It was told of the task's ports before there was the task.
+        // The host received the task's ports before the task existed.
         host.wait_converged().await;
     }
     let answers = || tasks[0].get("10.0.1.12", 80).unwrap() == "12 10.0.1.10";
     assert!(answers());
-    // Full packets fit too.
+    // Full-size packets fit too.
     tasks[0].run("busybox ping -c 2 -W 5 -s 1388 10.0.1.12");
     assert!(wire.passed("esp") > 10);
 
-    // Nodes hear of a new key one after the other, and understand each other all the time.
+    // Nodes receive a new key one after another and stay connected throughout.
     for (generation, keys) in (2..).zip([&[7, 8][..], &[7, 8, 9], &[8, 9, 10]]) {
         for (host, own) in hosts.iter().zip(1..) {
             host.client.set_cluster(encrypted(generation, own, keys)).await.unwrap();
@@ -113,20 +112,20 @@ async fn only_encrypted_packets_travel() {
         assert!(!bytes.windows(16).any(|window| window == [9; 16]), "a key is in {}", file.display());
     }
 
-    // A restarted netd has no keys until it is told, and leaves the kernel's alone.
+    // A restarted netd has no keys until it receives them, and leaves the kernel's keys in place.
     hosts[0].kill_netd();
     hosts[0].start_netd();
     hosts[0].assert_converged().await;
     assert!(answers());
     hosts[0].client.set_cluster(encrypted(4, 1, &[8, 9, 10])).await.unwrap();
     hosts[0].assert_converged().await;
-    // What somebody took away comes back; meanwhile nothing leaves in clear.
+    // Flushed associations are restored, and nothing is sent unencrypted meanwhile.
     hosts[0].host.run("ip xfrm state flush");
     hosts[0].wait_converged().await;
     assert!(answers());
     assert_eq!(wire.passed("clear"), 0);
 
-    // Packets in clear, as a node that was told otherwise would send them, are not taken.
+    // Unencrypted packets, as a misconfigured node would send, are dropped.
     hosts[1].kill_netd();
     hosts[1].host.run("nft delete chain inet skep encrypted_out");
     assert!(tasks[1].get("10.0.1.10", 80).is_err());
@@ -134,7 +133,7 @@ async fn only_encrypted_packets_travel() {
     assert_eq!(hosts[0].host.run("ip xfrm state; ip xfrm policy"), "");
 }
 
-/// As machines of a cloud are that know their public addresses by name only.
+/// Models cloud machines behind NAT, whose public addresses are not on any interface.
 async fn packets_pass_a_translation_of_addresses() {
     let hosts = Lab::several(2);
     hosts[1]
@@ -158,7 +157,7 @@ async fn packets_pass_a_translation_of_addresses() {
     assert_eq!(tasks[1].get("10.0.1.10", 80).unwrap(), "10 10.0.1.12");
 }
 
-/// The network is not there, and who needs it is told why.
+/// The network is not created, and a container that needs it gets an explanatory error.
 async fn refused() {
     let hosts = Lab::several(2);
     let host = &hosts[0];

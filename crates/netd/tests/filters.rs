@@ -1,4 +1,4 @@
-//! Hosts with packet filters of their own, which drop what they forward.
+//! Tests on hosts whose own firewall drops forwarded traffic.
 
 #![allow(clippy::unwrap_used, clippy::print_stdout, reason = "tests")]
 
@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 const REPAIR_TIME_MAX: Duration = Duration::from_secs(10);
 
-/// As firewalld writes it: a zone refuses for itself, the chain once more.
+/// A firewalld-style ruleset, in which both the zone and the base chain reject.
 const ZONES: &str = "nft -f - <<END
 table inet zones {
     chain public { jump allow; reject with icmpx type admin-prohibited; }
@@ -28,7 +28,7 @@ table inet zones {
 }
 END";
 
-/// As ufw writes it, in short.
+/// An abridged ufw-style ruleset.
 const UFW: &str = "iptables-restore <<END
 *filter
 :FORWARD DROP [0:0]
@@ -80,18 +80,18 @@ fn rules(lab: &Lab) -> String {
         .run("for t in $(nft list tables | grep -v ' skep$' | tr ' ' ,); do nft -s list $(echo $t | tr , ' '); done")
 }
 
-/// Containers are reached and reach others whatever `load` drops, before and after it is loaded anew, and
-/// nothing stays in its tables.
+/// Checks that containers keep inbound and outbound connectivity under the ruleset `load`, also after it is reloaded,
+/// and that skep leaves nothing behind in its tables.
 async fn check(load: &str) {
     let lab = Lab::new();
     lab.host.run(load);
-    // It makes what it lists.
+    // Listing creates the tables.
     lab.host.run("iptables -S");
     let before = rules(&lab);
     let web = published(&lab).await;
     assert!(is_open(&lab, &web), "{}", lab.host.run("nft list ruleset"));
     lab.assert_converged().await;
-    // Others' tools go on understanding their tables.
+    // Other tools can still parse their tables.
     lab.host.run("iptables -S >&2");
     lab.host.run(&format!("nft delete table inet zones 2>/dev/null; {load}"));
     wait_open(&lab, &web).await;
@@ -127,7 +127,7 @@ async fn what_operators_forbid_stays_forbidden() {
         page.is_ok_and(|page| page.ends_with(from))
     };
     assert!(!ask("10.99.0.66") && ask("10.99.0.67"));
-    // By the chain that Docker has for it, also where nothing else is dropped.
+    // Through Docker's `DOCKER-USER` chain, even when nothing else is dropped.
     for policy in ["DROP", "ACCEPT"] {
         lab.host.run(&format!(
             "iptables -F; iptables -X; iptables -P FORWARD {policy}; \

@@ -1,4 +1,4 @@
-//! skep beside the host's own links, rules and marks, and the limits that containers must not pass.
+//! Tests that skep coexists with the host's own links, rules and marks, and that containers stay isolated.
 
 #![allow(clippy::unwrap_used, reason = "tests")]
 
@@ -37,7 +37,7 @@ async fn findings(lab: &Lab) -> Vec<HostFinding> {
     lab.client.status().await.unwrap().host_findings
 }
 
-/// Plugs a new machine into a link of the host's.
+/// Creates a machine connected to a new link on the host.
 fn guest(host: &Namespace, link: &str, address: &str) -> Namespace {
     let guest = Namespace::new();
     host.run(&format!("ip link add {link} type veth peer name eth0 netns {} && ip link set {link} up", guest.pid()));
@@ -148,7 +148,7 @@ async fn frames_inside_a_foreign_bridge_are_left_alone() {
     let mut lab = Lab::new();
     lab.host.run("sysctl -qw net.ipv4.ip_forward=0; sysctl -qew net.bridge.bridge-nf-call-iptables=1");
     lab.client.put_network(bridge_network(1)).await.unwrap();
-    // The rules alone must do, without a reaction to the new bridge.
+    // The rules must work without netd reacting to the new bridge.
     lab.kill_netd();
     lab.host.run("ip link add virbr0 type bridge && ip link set virbr0 up");
     // The guests have addresses in the range of one of our networks.

@@ -1,5 +1,5 @@
-//! The swarm's networks across hosts: tunnels, virtual addresses, the routing mesh. Each
-//! host is a network namespace with a netd of its own.
+//! Tests of swarm networking across hosts: tunnels, virtual IPs and the routing mesh. Each host is a network namespace
+//! with its own netd.
 
 #![allow(clippy::unwrap_used, clippy::print_stdout, reason = "tests")]
 
@@ -25,7 +25,7 @@ fn even(tasks: &[Task], count: usize) -> BTreeMap<String, usize> {
     tasks.iter().map(|task| (task.last.to_string(), count)).collect()
 }
 
-/// The fixed entries of the overlay's tunnel: (MAC, node) and (address, MAC).
+/// Returns the static entries of the overlay's tunnel: (MAC, node) and (address, MAC).
 fn entries(host: &Lab) -> (BTreeSet<String>, BTreeSet<String>) {
     let fdb = host.run_in_overlay(&overlay_id(), "bridge fdb show dev vxlan0 | grep dst | awk '{print $1, $3}'");
     let neighbours =
@@ -65,7 +65,7 @@ async fn tasks_on_three_hosts_share_an_overlay() {
     assert_eq!(stations, BTreeSet::from([station(12, 2), station(13, 3), station(202, 2), station(203, 3)]));
     let neighbour = |last: u8| format!("10.0.1.{last} 02:42:0a:00:01:{last:02x}");
     assert_eq!(neighbours, [12, 13, 202, 203].map(neighbour).into());
-    // Nobody is asked for an address that nobody has.
+    // No query is sent for an unassigned address.
     let before = packets_sent(first);
     assert!(cluster.tasks[&10].get("10.0.1.99", 80).is_err());
     assert_eq!(packets_sent(first), before, "frames for unknown stations go nowhere");
@@ -97,7 +97,7 @@ async fn a_client_with_an_address_of_the_overlays_range_is_answered() {
         assert_eq!(pages, ["10 172.30.9.1".to_owned(), "12 172.30.9.1".to_owned()].into());
         let answers = (0..4).map(|_| cluster.outside().get_udp(&address, 5353));
         assert_eq!(spread(answers.map(Result::unwrap)), even(&tasks, 2));
-        // Others are seen as they are.
+        // Other clients keep their source address.
         let page = cluster.outside().get(&format!("10.99.0.{number}"), 8080).unwrap();
         assert!(page.ends_with(OUTSIDE), "{page}");
         cluster.host(number).assert_converged().await;
@@ -140,7 +140,7 @@ async fn foreign_changes_of_the_tunnel_are_repaired() {
     for damage in damages {
         let repairs = first.client.status().await.unwrap().repairs;
         first.run_in_overlay(&overlay_id(), &damage);
-        // By the kernel's word alone: the regular check is half a minute away.
+        // Only a kernel event can trigger the repair in time: the periodic check is half a minute away.
         let deadline = std::time::Instant::now() + std::time::Duration::from_secs(10);
         while first.client.status().await.unwrap().repairs == repairs {
             assert!(std::time::Instant::now() < deadline, "not repaired: {damage}");
@@ -156,7 +156,7 @@ async fn foreign_changes_of_the_tunnel_are_repaired() {
 async fn a_task_that_poses_as_another_takes_nothing_away() {
     let tasks = [task(10, 1), task(11, 1), task(12, 2)];
     let cluster = Cluster::start(2, &tasks).await;
-    // The neighbour claims the remote task's station, and sends from it.
+    // A neighbouring task takes the remote task's MAC address and sends from it.
     cluster.tasks[&11].run("ip link set eth0 down; ip link set eth0 address 02:42:0a:00:01:0c; ip link set eth0 up");
     let _ = cluster.tasks[&11].get("10.0.1.10", 80);
     for _ in 0..5 {
@@ -176,7 +176,7 @@ async fn forged_frames_are_dropped_and_counted() {
     };
     assert_eq!(forged().await, 0);
     let hostile = &cluster.tasks[&11];
-    // The addresses of a neighbour, of a remote task and of the service, by its own station.
+    // The task claims the IP addresses of a neighbour, a remote task and the service, using its own MAC address.
     for (number, victim) in [(1, "10.0.1.10"), (2, "10.0.1.12"), (3, VIP)] {
         hostile.run(&format!(
             "ip address add {victim}/24 dev eth0; busybox arping -U -c 2 -I eth0 -s {victim} {victim} >/dev/null; \
@@ -184,7 +184,7 @@ async fn forged_frames_are_dropped_and_counted() {
         ));
         assert!(forged().await >= number * 2, "{victim}: {}", forged().await);
     }
-    // The others' caches lead where they did.
+    // The other tasks' ARP caches are unaffected.
     for (from, target, expect) in [(10, "10.0.1.12", "12 10.0.1.10"), (12, "10.0.1.10", "10 10.0.1.12")] {
         assert_eq!(cluster.tasks[&from].get(target, 80).unwrap(), expect);
     }
@@ -193,7 +193,7 @@ async fn forged_frames_are_dropped_and_counted() {
         cluster.host(1).run_in_overlay(&overlay_id(), damage);
         cluster.host(1).wait_converged().await;
     }
-    // A task that goes takes its place with it.
+    // A removed task's entries are removed too.
     cluster.tell(&[tasks[0], tasks[2]]).await;
     cluster.host(1).client.disconnect(&container(11)).await.unwrap();
     cluster.host(1).assert_converged().await;
@@ -206,7 +206,7 @@ async fn a_machine_that_is_no_node_is_not_heard_on_an_overlay() {
     let cluster = Cluster::start(2, &[task(10, 1), task(12, 2)]).await;
     let hostile = [2, 0, 0, 0, 0, 66];
     let (victim, posed_as) = (mac_of("10.0.1.10".parse().unwrap()), [10, 0, 1, 12]);
-    // VXLAN with the network's identifier, a frame to the first task, and in it an answer of ARP.
+    // A VXLAN packet with the network's VNI, holding an ARP reply addressed to the first task.
     let forged = [
         &[8, 0, 0, 0, 0, 0x10, 0x01, 0][..],
         &victim,
@@ -254,7 +254,7 @@ async fn a_trace_shows_every_hop_and_what_is_missing() {
     assert_eq!(port.backends[1].way, Way::Tunnel { node: host_address(2) });
     assert_eq!(first.client.trace("service1").await.unwrap().name, "web");
     assert_eq!(first.client.trace("nosuch").await.unwrap().id.as_str(), "");
-    // The same on a host that is told of a task which nobody told where it is.
+    // Trace on a host that knows a task but not its location.
     let mut lost = state(100, 1, 2, &tasks);
     lost.remotes.clear();
     first.client.set_cluster(lost).await.unwrap();
@@ -307,13 +307,13 @@ async fn a_port_that_a_program_serves_stays_with_it_on_its_node() {
     }
     let reason = "Bind for 0.0.0.0:8080 failed: listen tcp4 0.0.0.0:8080: bind: address already in use";
     assert!(second.client.verify().await.unwrap().iter().any(|line| line == reason));
-    // Others lead to the task there.
+    // Other nodes still forward to the task on that node.
     assert_eq!(cluster.outside().get("10.99.0.1", 8080).unwrap(), format!("12 {OUTSIDE}"));
     drop(program);
     wait_for("the task", || cluster.outside().get("10.99.0.2", 8080).is_ok_and(|answer| answer.starts_with("12 ")));
 }
 
-/// A client's port is its own for each destination, so it may meet itself on the task's node.
+/// A client may use the same source port for different destinations, so the connections can collide on the task's node.
 #[tokio::test]
 async fn one_port_of_a_client_leads_through_several_nodes_at_once() {
     let cluster = Cluster::start(3, &[task(12, 2)]).await;
@@ -342,7 +342,7 @@ async fn one_port_of_a_client_leads_through_several_nodes_at_once() {
     }
 }
 
-/// A connection from a chosen port, which others of the same machine may use elsewhere.
+/// Connects from a chosen source port, which other connections from the same machine may also use.
 fn connect_from(port: u16, target: &str) -> TcpStream {
     use nix::sys::socket::{self, AddressFamily, SockFlag, SockType, SockaddrIn, sockopt};
     use std::os::fd::AsRawFd;
@@ -457,7 +457,7 @@ async fn a_draining_task_keeps_what_it_has_and_serves_late_comers_from_other_nod
         words.insert(word);
     }
     assert_eq!(words, BTreeSet::from([*b"11", *b"12"]), "open connections live on");
-    // Gone: clients of UDP, which knows no end, go elsewhere.
+    // Once the task is gone, UDP clients move to another task.
     cluster.tell(&live[..1]).await;
     wait_for("the other task", || ask_udp(&socket, udp).is_ok_and(|answer| answer.starts_with("11 ")));
 }
@@ -533,7 +533,7 @@ fn settings(host: &Lab) -> String {
     host.host.run("sysctl -a 2>/dev/null | grep '^net\\.' | grep -v 'nf_conntrack_count\\|stable_secret'")
 }
 
-/// `5: eth0 ...` without the link's number.
+/// Strips the interface index from a line like `5: eth0 ...`.
 fn without_number(line: &str) -> &str {
     match line.split_once(": ") {
         Some((number, rest)) if number.parse::<u32>().is_ok() => rest,
@@ -541,7 +541,7 @@ fn without_number(line: &str) -> &str {
     }
 }
 
-/// Rules and routing tables as well.
+/// Returns the host's kernel state, including routing rules and tables.
 fn all_state(host: &Lab) -> String {
     let text = host.kernel_state()
         + &host.host.run(
@@ -549,7 +549,7 @@ fn all_state(host: &Lab) -> String {
              ip -6 route show table all | grep -v 'fe80\\|^multicast\\|^local\\|^anycast'; ip -o link | awk '{print $2, $3}'; \
              bridge fdb | grep dst; ip neigh show nud permanent",
         );
-    // Links that were made again have other numbers.
+    // Recreated links have different indices.
     let mut lines: Vec<&str> = text.lines().map(without_number).collect();
     lines.sort_unstable();
     lines.join("\n")

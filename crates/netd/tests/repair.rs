@@ -1,4 +1,4 @@
-//! netd repairs foreign changes, and its own crash leaves the kernel untouched.
+//! Tests that netd repairs external changes and that its own crash leaves the kernel untouched.
 
 #![allow(clippy::unwrap_used, clippy::print_stdout, reason = "tests")]
 
@@ -10,7 +10,7 @@ use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::time::{Duration, Instant};
 
-/// The promise to users.
+/// The repair time promised to users.
 const REPAIR_TIME_MAX: Duration = Duration::from_secs(5);
 
 #[test]
@@ -32,7 +32,7 @@ async fn published(lab: &Lab) -> Namespace {
     web
 }
 
-/// Destroys something and waits until the container answers again and nothing differs.
+/// Runs `destroy` and waits until the container responds again and the kernel matches the desired state.
 async fn check_repair(destroy: impl FnOnce(&Lab, &Namespace)) {
     let lab = Lab::new();
     let web = published(&lab).await;

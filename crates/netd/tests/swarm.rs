@@ -1,4 +1,4 @@
-//! The swarm's section: overlays on one node, virtual addresses, the routing mesh.
+//! Tests of the swarm section on one node: overlays, virtual IPs and the routing mesh.
 
 #![allow(clippy::unwrap_used, clippy::print_stdout, reason = "tests")]
 
@@ -22,7 +22,7 @@ use std::os::fd::AsRawFd;
 use std::time::Duration;
 
 const VIP: &str = "10.0.1.100";
-/// Last parts of the addresses of many clients outside.
+/// Last address bytes of the outside clients.
 const CLIENTS: std::ops::Range<u8> = 101..141;
 
 #[test]
@@ -72,7 +72,7 @@ fn state(generation: u64, backends: &[(u8, u16)]) -> ClusterNetState {
     }
 }
 
-/// Three tasks that answer with their number by TCP 80 and 90, and by UDP 53.
+/// Starts three tasks that reply with their number on TCP ports 80 and 90 and UDP port 53.
 async fn tasks(lab: &Lab, generation: u64) -> Vec<Namespace> {
     lab.client.put_network(gateway_bridge()).await.unwrap();
     lab.client.set_cluster(state(generation, &[])).await.unwrap();
@@ -120,12 +120,12 @@ async fn a_virtual_address_spreads_evenly_drains_and_forgets() {
         stream.write_all(b"x").unwrap();
         stream.read_exact(&mut [0; 2]).unwrap();
     }
-    // Of UDP nobody knows when it ends, but for IPVS, which has one service for both.
+    // UDP flows of a draining backend move at once, except with IPVS, which uses one service for TCP and UDP.
     if common::balancer() != BalancerChoice::Ipvs {
         wait_for("a backend that stays", || ask_udp(&socket, service).is_ok_and(|answer| answer != first));
     }
 
-    // Removed: its UDP flows are forgotten.
+    // Removed: its UDP conntrack entries are deleted.
     let rest: Vec<(u8, u16)> = weights.into_iter().filter(|(last, _)| *last != stuck).collect();
     lab.client.set_cluster(state(4, &rest)).await.unwrap();
     wait_for("another backend", || ask_udp(&socket, service).is_ok_and(|answer| answer != first));
@@ -165,7 +165,7 @@ async fn the_hosts_own_ipv6_loopback_is_answered_at_once() {
     legs[1].addresses.push("fd30::10/64".parse().unwrap());
     lab.client.connect(connect_request(legs)).await.unwrap();
     lab.wait_converged().await;
-    // By the host, or by the task, where nobody listens.
+    // Refused by the host or by the task, where nothing listens.
     let error = lab.host.get("::1", 8080).unwrap_err();
     assert_eq!(error.kind(), std::io::ErrorKind::ConnectionRefused);
 }
@@ -222,7 +222,7 @@ fn partners(lab: &Lab, tasks: &[Namespace]) -> Vec<String> {
     outside.chain(inside).map(|answer| answer.split(' ').next().unwrap().to_owned()).collect()
 }
 
-/// By a given one of the own addresses.
+/// Connects from the given client address.
 fn connect_from(client: u8, host: &str, port: u16) -> TcpStream {
     use nix::sys::socket::{AddressFamily, SockFlag, SockType, SockaddrIn, bind, connect, socket};
     let socket = socket(AddressFamily::Inet, SockType::Stream, SockFlag::SOCK_CLOEXEC, None).unwrap();
@@ -256,9 +256,9 @@ async fn with_affinity_a_client_stays_with_one_task_while_that_is_there() {
     let moved = before.iter().zip(&after).filter(|(before, after)| before != after && *before != "11").count();
     let stayed = before.iter().filter(|before| *before != "11").count();
     assert!(!after.contains(&"11".to_owned()));
-    // IPVS' table is filled anew, by which a few move.
+    // IPVS rebuilds its hash table, which moves a few clients.
     assert!(moved * 4 <= stayed, "{moved} of {stayed} moved");
-    // Without it they take turns again.
+    // Without source affinity, round robin resumes.
     lab.client.set_cluster(state(4, &[(10, 1), (11, 1), (12, 1)])).await.unwrap();
     lab.assert_converged().await;
     assert_eq!(spread((0..30).map(|_| lab.outside.get(HOST, 8080).unwrap())), even(10));
@@ -336,14 +336,14 @@ async fn ipvs_holds_what_is_desired_and_nothing_else() {
     // The virtual address 10.0.1.100 as a number.
     let service = ["FWM 167772516 wrr", "-> 10.0.1.10:0 Masq 1", "-> 10.0.1.11:0 Masq 1", "-> 10.0.1.12:0 Masq 0"];
     assert_eq!(ipvs_of_overlay(&lab), service);
-    // A port has a service of each family, whoever is behind it.
+    // A port has one IPVS service per address family, whatever its backends.
     let mesh =
         ["FWM 1558192016 wrr", "-> 172.30.9.10:80 Masq 1", "-> 172.30.9.11:80 Masq 1", "FWM 1558192016 IPv6 wrr"];
     assert_eq!(lines_of_ipvs(&lab.host.run("ipvsadm -L -n")), mesh);
     let timeouts = lab.run_in_overlay(&overlay_id(), "ipvsadm -L --timeout");
     assert!(timeouts.contains("432000 120 300"), "{timeouts}");
 
-    // A killed netd changes nothing, and what hands change is found by the next one.
+    // Killing netd changes nothing, and the next netd repairs manual changes.
     lab.kill_netd();
     assert_eq!(tasks[0].get(VIP, 80).unwrap().len(), "10 10.0.1.2".len());
     lab.run_in_overlay(&overlay_id(), "ipvsadm -d -f 167772516 -r 10.0.1.10; ipvsadm -A -f 7 -s rr");

@@ -1,11 +1,11 @@
-//! Model values as bytes, on the wire and in the Raft log: MessagePack with field names.
-//! [`skep_model::stored`] says how versions of skep read each other's.
+//! Serializes model values for the wire and the Raft log as MessagePack with field names. [`skep_model::stored`]
+//! describes compatibility between skep versions.
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use skep_model::stored::{ReadError, Stored, from_bytes};
 
-/// Bytes that are not what they should be.
+/// Error returned when bytes cannot be decoded as the expected type.
 #[derive(Debug, thiserror::Error)]
 #[error("malformed {what}")]
 pub struct DecodeError {
@@ -32,11 +32,11 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
     from_bytes(bytes).map_err(|source| DecodeError { what: std::any::type_name::<T>(), source })
 }
 
-/// Decodes a worker's report without what this version lacks. Unchecked bytes must not reach the log: a newer
-/// manager may know the field, and refuse the entry.
+/// Decodes a worker's report and drops the fields that this version does not know. Unvalidated bytes must not reach the
+/// Raft log, because a newer manager may know the field and reject the entry.
 ///
 /// # Errors
-/// As for [`decode`].
+/// See [`decode`].
 pub fn decode_known<T: DeserializeOwned + Stored>(bytes: &[u8]) -> Result<T, DecodeError> {
     let mut value: T = decode(bytes)?;
     value.forget_unknown();

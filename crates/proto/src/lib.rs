@@ -1,31 +1,31 @@
-//! Where wire meets model: the generated gRPC code, the one codec that turns model
-//! values into bytes and back, and byte streams inside gRPC calls. Nothing else lives here.
+//! The wire protocol: generated gRPC code, the codec that converts model values to and from bytes, and byte streams
+//! tunnelled through gRPC calls.
 
 pub mod codec;
 pub mod tunnel;
 
-/// Header of a refusal by a manager that does not lead: `host:port` of the one that does.
+/// gRPC metadata key with which a non-leader manager that rejects a request reports the leader's `host:port`.
 pub const LEADER_METADATA: &str = "skep-leader";
 
-/// Agents and managers.
+/// The dispatcher service, which agents call on managers.
 pub mod dispatcher {
     #![allow(clippy::all, unreachable_pub)]
     tonic::include_proto!("skep.dispatcher.v1");
 }
 
-/// Joining and certificates.
+/// The CA service, for joining a swarm and issuing certificates.
 pub mod ca {
     #![allow(clippy::all, unreachable_pub)]
     tonic::include_proto!("skep.ca.v1");
 }
 
-/// Between managers.
+/// The Raft service between managers.
 pub mod raft {
     #![allow(clippy::all, unreachable_pub)]
     tonic::include_proto!("skep.raft.v1");
 }
 
-/// Daemon and netd.
+/// The service that the daemon calls on netd.
 pub mod netd {
     #![allow(clippy::all, unreachable_pub)]
     tonic::include_proto!("skep.netd.v1");

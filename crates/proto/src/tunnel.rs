@@ -1,5 +1,4 @@
-//! A byte stream inside a gRPC call: what is read on one side is written on the other,
-//! each direction ends by itself, and a slow reader slows its writer down.
+//! A bidirectional byte stream tunnelled through a gRPC call, with half-close and backpressure.
 
 use crate::dispatcher::TunnelPiece;
 use futures_util::{Stream, StreamExt};
@@ -10,31 +9,31 @@ use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
-/// Bytes in one piece.
+/// Maximum number of bytes in one chunk.
 const PIECE_BYTES_MAX: usize = 32 * 1024;
-/// Pieces that wait for the connection. Together with [`BUFFER_BYTES`] and HTTP/2's own
-/// window it bounds what a tunnel holds.
+/// Maximum number of chunks queued for the connection. Together with [`BUFFER_BYTES`] and the HTTP/2 window, this
+/// bounds a tunnel's memory use.
 pub const PIECES_QUEUED_MAX: usize = 4;
-/// How long the other end may take to end its half of a call that is over.
+/// How long to wait for the peer to close its half of a finished call.
 const CLOSE_MAX: Duration = Duration::from_secs(5);
-/// Bytes between a tunnel and whoever uses it.
+/// Size of the buffer between a tunnel and its user.
 pub const BUFFER_BYTES: usize = 64 * 1024;
 
-/// The user's and the tunnel's end of a buffer.
+/// Creates an in-memory pipe with one end for the user and one for the tunnel.
 pub fn buffer() -> (DuplexStream, DuplexStream) {
     tokio::io::duplex(BUFFER_BYTES)
 }
 
-/// The piece that opens a tunnel to `target`.
+/// Returns the first message of a tunnel, which names its `target`.
 pub fn opening(target: impl Into<String>) -> TunnelPiece {
     TunnelPiece { target: target.into(), ..TunnelPiece::default() }
 }
 
-/// Moves bytes between `io` and the call until both directions have ended. `wrap` makes a
-/// piece what the call sends: itself for its caller, a result for its server.
+/// Copies bytes between `io` and a gRPC call until both directions are closed. `wrap` converts a chunk into the call's
+/// outgoing type: the chunk itself for a client, a `Result` for a server.
 ///
 /// # Errors
-/// When the other end or `io` breaks off. Dropping `io` then tells its user.
+/// The peer or `io` fails. Dropping `io` then notifies its user.
 pub async fn carry<O: Send>(
     io: impl AsyncRead + AsyncWrite,
     incoming: impl Stream<Item = Result<TunnelPiece, Status>>,
@@ -48,14 +47,14 @@ pub async fn carry<O: Send>(
         send(reader, &outgoing, wrap).await?;
         outward_ended.cancel();
         inward_ended.cancelled().await;
-        // Ends our half of the call. Dropping the other end's at once would cancel the call,
-        // and with it what is still on its way there.
+        // Close only the outgoing half. Dropping the incoming half now would cancel the call and lose data still in
+        // flight.
         drop(outgoing);
         tokio::time::sleep(CLOSE_MAX).await;
         Ok(())
     };
     tokio::select! {
-        // What has arrived goes before the news that the connection is gone.
+        // Deliver received data before reporting a lost connection.
         biased;
         received = receive(incoming, writer, &inward_ended) => {
             if inward_ended.is_cancelled() && outward_ended.is_cancelled() { Ok(()) } else { received }
@@ -80,7 +79,8 @@ async fn send<O>(
     }
 }
 
-/// Ends only with the call, which is an error unless both directions had ended.
+/// Writes incoming chunks to `writer` until the call ends. It then returns an error, which the caller ignores if both
+/// directions were closed.
 async fn receive(
     mut incoming: std::pin::Pin<&mut impl Stream<Item = Result<TunnelPiece, Status>>>,
     mut writer: impl AsyncWrite + Unpin,
@@ -110,7 +110,7 @@ mod tests {
     use super::*;
     use futures_util::stream;
 
-    /// Two users joined by a tunnel made of two channels.
+    /// Returns two streams connected by a tunnel over two channels.
     fn tunnel() -> (DuplexStream, DuplexStream) {
         let (near, far) = (buffer(), buffer());
         let (to_far, from_near) = mpsc::channel(PIECES_QUEUED_MAX);

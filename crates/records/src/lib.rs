@@ -1,14 +1,14 @@
-//! Records that survive a crash: a few tables of keys and values in sled, behind one thread that
-//! owns them.
+//! A crash-safe key-value store: a few sled tables, accessed through a single owner thread.
 //!
-//! sled 0.34 writes with a pool of seven threads, one for the whole process. A thread that waits
-//! in that pool for a write that is queued in it stops every database for ever, so nothing here
-//! runs in the pool but sled's own writes. Those can wait too: for the accountant of segments,
-//! whose holder, about to make the file longer, waits for a queued truncation. sled keeps one free
-//! segment whenever it truncates, so that holder comes two ends of segments later at the earliest.
-//! The owner flushes after so few changes that they never fill a segment: between two such ends
-//! lies a whole flush. Its write was queued behind the truncation and has been done, so the
-//! truncation was taken from the queue before, and waits for nobody.
+//! The design avoids a deadlock in sled 0.34, which writes through one process-wide pool of seven threads. A pool
+//! thread that waits for a write queued in the same pool blocks every database forever, so nothing but sled's own
+//! writes runs in that pool.
+//!
+//! Those writes can block too, on the segment accountant's lock, whose holder may be about to extend the file and
+//! waiting for a queued truncation. sled keeps one free segment whenever it truncates, so that holder appears two
+//! segment ends later at the earliest. The owner thread flushes before its changes can fill a segment, so a complete
+//! flush lies between any two segment ends. That flush's write was queued behind the truncation and has finished, so
+//! the truncation has already left the queue and is not blocked.
 
 mod mark;
 mod open;
@@ -23,31 +23,31 @@ use std::path::Path;
 use std::sync::Arc;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
 
-/// Writes that may wait for the disk at once; who brings one more waits for a place.
+/// Maximum number of pending writes. Further writers wait for a free slot.
 const WRITES_MAX: usize = 1024;
 
-/// How a database is laid out and what it is used for.
+/// The layout and tuning of a database.
 #[derive(Debug, Clone)]
 pub struct Settings {
-    /// The last table, if it holds a few short records, never falls back to an older state: a database that has lost
-    /// them is damaged. Pages of the other tables may.
+    /// The table names. If the last table holds only a few short records, it never rolls back to an older state: a
+    /// database that lost them is reported as damaged. Pages of the other tables may roll back.
     pub tables: &'static [&'static str],
-    /// Pages kept in memory.
+    /// Size of the in-memory page cache.
     pub cache_bytes: u64,
-    /// Fixed when the database is made.
+    /// sled's segment size, which is fixed when the database is created.
     pub segment_bytes: usize,
-    /// Changes between two flushes. Together they must write less than a segment, pages that they
-    /// split or merge included.
+    /// Maximum number of changes between two flushes. Together they must write less than one segment, including page
+    /// splits and merges.
     pub changes_a_flush: usize,
-    /// Whether records are independent of each other, so that a later one may be written though
-    /// an earlier one was not. The file is opened anew then.
+    /// Whether to reopen the database and continue after an error. Only suitable if records are independent, so that a
+    /// later one may be written although an earlier one was not.
     pub goes_on_after_errors: bool,
-    /// Answers that writes are durable before they are, for the simulation to find.
+    /// Fault injection for the simulation: acknowledges writes before they are durable.
     #[cfg(skep_simulated)]
     pub answers_early: fn() -> bool,
 }
 
-/// One change of a table, which is named by its position in [`Settings::tables`].
+/// One change to a table, which is identified by its index in [`Settings::tables`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Change {
     Put { table: usize, key: Vec<u8>, value: Vec<u8> },
@@ -58,18 +58,18 @@ pub enum Change {
 pub struct View<'a>(&'a Database);
 
 impl View<'_> {
-    /// The value of a key.
+    /// Returns the value of a key.
     ///
     /// # Errors
-    /// When the disk cannot be read or holds something else.
+    /// The disk cannot be read or the data is corrupt.
     pub fn get(&self, table: usize, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
         Ok(self.0.table(table)?.get(key)?.map(|value| value.to_vec()))
     }
 
-    /// Keys from `from` up to and without `to`, with their values, in order.
+    /// Iterates in key order over the entries from `from` (inclusive) to `to` (exclusive).
     ///
     /// # Errors
-    /// When there is no such table.
+    /// The table does not exist.
     pub fn range(
         &self,
         table: usize,
@@ -85,9 +85,9 @@ type Plan = Box<dyn FnOnce(&View<'_>) -> io::Result<Vec<Change>> + Send>;
 type Done = Box<dyn FnOnce(io::Result<()>) + Send>;
 type Look = Box<dyn FnOnce(&View<'_>) + Send>;
 
-/// A request to the database's owner.
+/// A request to the database's owner thread.
 enum Request {
-    /// Makes the changes that `plan` finds; `done` hears of it once they are durable.
+    /// Applies the changes that `plan` returns, and calls `done` once they are durable.
     Write {
         plan: Plan,
         done: Option<Done>,
@@ -105,30 +105,30 @@ pub struct Records {
 }
 
 impl Records {
-    /// Opens or makes the database in the folder `path`.
+    /// Opens or creates the database in the directory `path`.
     ///
     /// # Errors
-    /// When it is damaged, in use, or the disk refuses.
+    /// The database is damaged or in use, or an I/O error occurs.
     pub fn open(path: &Path, settings: Settings) -> Result<Self, OpenError> {
         let (sender, receiver) = mpsc::unbounded_channel();
         let closed = owner::start(Owner::open(path, settings)?, receiver)?;
         Ok(Self { sender, places: Arc::new(Semaphore::new(WRITES_MAX)), closed })
     }
 
-    /// Its `changed` fails once the last handle is dropped and the files are closed.
+    /// Returns a receiver whose `changed` fails once the last handle is dropped and the files are closed.
     #[must_use]
     pub fn closed(&self) -> watch::Receiver<()> {
         self.closed.clone()
     }
 
-    /// Hands over changes; returns before they are made, in the order of the calls. `done` is
-    /// called once they are durable, or with the reason why they are not.
+    /// Queues a write and returns without waiting for it. Writes are applied in call order. `done` is called once the
+    /// changes are durable, or with the error.
     pub async fn submit(
         &self,
         plan: impl FnOnce(&View<'_>) -> io::Result<Vec<Change>> + Send + 'static,
         done: Option<Done>,
     ) {
-        // Nobody closes the semaphore.
+        // The semaphore is never closed.
         let place = self.places.clone().acquire_owned().await.ok();
         let request = Request::Write { plan: Box::new(plan), done, _place: place };
         if let Err(mpsc::error::SendError(Request::Write { done: Some(done), .. })) = self.sender.send(request) {
@@ -136,30 +136,30 @@ impl Records {
         }
     }
 
-    /// Puts in order what a crash left, before anything else is asked for.
+    /// Queues a crash recovery write, to run before any other request.
     pub fn begin_with(&self, plan: impl FnOnce(&View<'_>) -> io::Result<Vec<Change>> + Send + 'static) {
-        // An owner that has stopped says so to whoever asks next.
+        // If the owner thread has stopped, the next request reports it.
         let _ = self.sender.send(Request::Write { plan: Box::new(plan), done: None, _place: None });
     }
 
-    /// Makes changes; they are durable when it returns.
+    /// Applies changes and waits until they are durable.
     ///
     /// # Errors
-    /// When the disk refuses. Some of the changes may have been made then.
+    /// An I/O error occurs. Some of the changes may have been applied.
     pub async fn write(
         &self,
         plan: impl FnOnce(&View<'_>) -> io::Result<Vec<Change>> + Send + 'static,
     ) -> io::Result<()> {
         let (sender, receiver) = oneshot::channel();
-        // Who asked may have been cancelled; the write is durable all the same.
+        // The caller may have been cancelled; the write is durable regardless.
         self.submit(plan, Some(Box::new(|outcome| drop(sender.send(outcome))))).await;
         receiver.await.unwrap_or_else(|_| Err(stopped()))
     }
 
-    /// Runs `look` after everything that was submitted before.
+    /// Runs `look` on the database after all previously submitted requests.
     ///
     /// # Errors
-    /// The error of `look`, or that the database cannot be used any more.
+    /// `look` fails, or the database is no longer usable.
     pub async fn read<T: Send + 'static>(
         &self,
         look: impl FnOnce(&View<'_>) -> io::Result<T> + Send + 'static,
@@ -170,10 +170,10 @@ impl Records {
         receiver.await.unwrap_or_else(|_| Err(stopped()))
     }
 
-    /// The same for callers that are not async; blocks for as long as the disk takes.
+    /// Blocking version of [`Self::read`] for synchronous callers.
     ///
     /// # Errors
-    /// As above.
+    /// `look` fails, or the database is no longer usable.
     #[cfg(not(skep_simulated))]
     pub fn read_blocking<T: Send + 'static>(
         &self,

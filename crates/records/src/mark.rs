@@ -1,7 +1,8 @@
-//! Whether a database is the newest that there was. sled takes a file that has lost its end for a
-//! shorter one and goes on with older pages, which is worse than none: whoever wrote them has made
-//! promises since. Each batch therefore has a number, which is in the database's last table and, when
-//! that is durable, in a file beside it. A table of one page is thereby the newest or none.
+//! Detects a database that has silently lost its latest writes.
+//!
+//! sled treats a truncated file as valid and continues with older pages, which is worse than failing, because the lost
+//! writes were already acknowledged. Each batch therefore gets a sequence number, stored in the last table and, once
+//! durable, in a separate file. A single-page table is thus either up to date or reported as damaged.
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -10,10 +11,10 @@ use std::path::Path;
 
 const FILE: &str = "newest";
 const MODE: u32 = 0o600;
-/// Before all other keys.
+/// Key of the batch number; sorts before all other keys.
 const KEY: &[u8] = b"\0batch";
 
-/// The numbers of one open database.
+/// Tracks the batch sequence number of an open database.
 pub(crate) struct Mark {
     file: File,
     table: sled::Tree,
@@ -21,25 +22,28 @@ pub(crate) struct Mark {
 }
 
 impl Mark {
-    /// Compares the two numbers. `None`: what was written last is not there.
+    /// Compares the batch number in the table with the one in the file. Returns `None` if the latest batch is missing
+    /// from the database.
     pub(crate) fn open(path: &Path, table: sled::Tree) -> io::Result<Option<Self>> {
         let file =
             OpenOptions::new().read(true).write(true).create(true).truncate(false).mode(MODE).open(path.join(FILE))?;
         let inside = table.get(KEY)?.and_then(|bytes| number(&bytes)).unwrap_or(0);
         let mut bytes = [0; 16];
-        // Of a database that an older version made, or that a power cut ended before the file was written.
+        // The file has no valid number if an older version created the database, or if power failed before it was
+        // written.
         let beside = file.read_exact_at(&mut bytes, 0).ok().and_then(|()| checked(&bytes)).unwrap_or(0);
         Ok((inside >= beside).then_some(Self { file, table, newest: inside }))
     }
 
-    /// Numbers the batch that is about to be written.
+    /// Assigns the next number to the batch about to be written.
     pub(crate) fn begin(&mut self) -> io::Result<()> {
         self.newest += 1;
         self.table.insert(KEY, &self.newest.to_be_bytes())?;
         Ok(())
     }
 
-    /// Notes that it is durable. The note itself need not be: an older one finds less.
+    /// Records in the file that the batch is durable. The file is not synced, since a stale number only weakens the
+    /// check.
     pub(crate) fn end(&self) -> io::Result<()> {
         self.file.write_all_at(&[self.newest.to_be_bytes(), (!self.newest).to_be_bytes()].concat(), 0)
     }
@@ -49,7 +53,7 @@ fn number(bytes: &[u8]) -> Option<u64> {
     bytes.try_into().ok().map(u64::from_be_bytes)
 }
 
-/// A number and its complement: a file that somebody else wrote says nothing.
+/// Decodes a number followed by its bitwise complement, or returns `None` if they do not match.
 fn checked(bytes: &[u8; 16]) -> Option<u64> {
     let (first, second) = bytes.split_at(8);
     let value = number(first)?;

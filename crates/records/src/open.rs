@@ -1,4 +1,4 @@
-//! Opening sled's files, whatever a crash, a full disk or a foreign hand left of them.
+//! Opens sled's files, handling damage from a crash, a full disk or outside modification.
 
 use crate::Settings;
 use crate::mark::Mark;
@@ -9,11 +9,11 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-/// How long a lock that may be our own past one is waited for.
+/// How long to wait for the database lock, which this process's previous handle may still hold.
 const LOCK_WAIT_MAX: Duration = Duration::from_secs(2);
 const LOCK_POLL: Duration = Duration::from_millis(5);
 const FOLDER_MODE: u32 = 0o700;
-/// Damaged databases that may lie beside one; more are a sign that something else is wrong.
+/// Maximum number of damaged databases kept next to the live one. More would indicate a different problem.
 const ASIDE_MAX: usize = 100;
 
 /// Why a database cannot be used.
@@ -22,7 +22,7 @@ pub enum OpenError {
     /// Its content is lost, or needs manual repair.
     #[error("the database in {} is damaged: {reason}", path.display())]
     Damaged { path: PathBuf, reason: String },
-    /// May go well another time.
+    /// An I/O error; a later attempt may succeed.
     #[error("cannot open the database in {}: {source}", path.display())]
     Io { path: PathBuf, source: io::Error },
 }
@@ -31,8 +31,8 @@ pub enum OpenError {
 pub(crate) struct Database {
     pub(crate) sled: sled::Db,
     tables: Vec<sled::Tree>,
-    /// sled flushes with `sync_file_range`, which survives a crash of the process but not of the
-    /// machine; an fdatasync of this file closes that gap.
+    /// The database file, for `fdatasync`. sled flushes with `sync_file_range`, which survives a process crash but not
+    /// a machine crash.
     pub(crate) file: File,
     pub(crate) mark: Mark,
 }
@@ -83,15 +83,15 @@ fn open_tables(path: &Path, settings: &Settings) -> sled::Result<(sled::Db, Vec<
     };
     let tables: Vec<sled::Tree> =
         settings.tables.iter().map(|name| sled.open_tree(name)).collect::<sled::Result<_>>()?;
-    // Damaged pages are found now, not when somebody needs them.
+    // Scan all tables so that damaged pages are found now instead of on first use.
     for table in &tables {
         table.iter().try_for_each(|item| item.map(drop))?;
     }
     Ok((sled, tables))
 }
 
-/// Makes the folder, private to root, and removes summaries that sled did not finish: it would
-/// take the newest for whole, and the log that they sum up is still there.
+/// Creates the directory, accessible only to root, and removes unfinished sled snapshots. sled would treat the newest
+/// one as complete, and the log it summarizes is still there.
 fn prepare(path: &Path) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(FOLDER_MODE).create(path)?;
     std::fs::set_permissions(path, Permissions::from_mode(FOLDER_MODE))?;
@@ -107,7 +107,7 @@ fn prepare(path: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Renames the folder of a damaged database to the first free name beside it, which it returns.
+/// Renames the directory of a damaged database to the first free `.damaged` name and returns the new path.
 ///
 /// # Errors
 /// The rename fails, or there are [`ASIDE_MAX`] already.
@@ -123,8 +123,8 @@ pub fn put_aside(path: &Path) -> io::Result<PathBuf> {
     Ok(aside)
 }
 
-/// Removes sled's own settings if they are damaged. It writes them again, as the caller has them,
-/// and would take one that it can half read for another layout.
+/// Removes sled's `conf` file if it is damaged. sled then rewrites it from the caller's settings, whereas it would
+/// mistake a partly readable file for a different layout.
 fn mend_settings(path: &Path) -> io::Result<()> {
     let file = path.join("conf");
     let text = match std::fs::read(&file) {
@@ -146,7 +146,7 @@ fn is_locked(error: &io::Error) -> bool {
     error.to_string().contains("could not acquire lock")
 }
 
-/// Whether the file holds less or something else than sled wrote.
+/// Returns whether an I/O error indicates a truncated or corrupt file.
 fn is_damage(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::UnexpectedEof | io::ErrorKind::InvalidData | io::ErrorKind::InvalidInput)
 }

@@ -1,5 +1,5 @@
-//! The owner of a database: takes what has been asked for meanwhile, makes the changes in order,
-//! has them written with one sync, then answers all who wait.
+//! The owner of a database, which implements group commit: it takes all pending requests, applies their changes in
+//! order, syncs once, and then responds to all waiters.
 
 #[cfg_attr(not(skep_simulated), path = "owner/thread.rs")]
 #[cfg_attr(skep_simulated, path = "owner/task.rs")]
@@ -27,7 +27,7 @@ impl Owner {
         Ok(Self { path: path.to_owned(), settings, database })
     }
 
-    /// Does what was asked for, in order. Gives those who wait for the disk, and what to tell them.
+    /// Executes the requests in order. Returns the completion callbacks of the writes and the result to pass to them.
     fn serve(&mut self, requests: &mut Vec<Request>) -> (Vec<Done>, io::Result<()>) {
         let mut requests = VecDeque::from(std::mem::take(requests));
         let mut waiting = Vec::new();
@@ -46,7 +46,7 @@ impl Owner {
         };
         if let Err(error) = &outcome {
             tracing::debug!(path = %self.path.display(), %error, "the database refuses");
-            // Reads that are left are told by their answer's end.
+            // Remaining reads learn of the error when their response channel is dropped.
             waiting.extend(requests.into_iter().filter_map(|request| match request {
                 Request::Write { done, .. } => done,
                 Request::Read(_) => None,
@@ -55,7 +55,7 @@ impl Owner {
         (waiting, outcome)
     }
 
-    /// The open database; after an error a new try, if records do not depend on each other.
+    /// Takes the open database. After an error, reopens it if the settings allow that.
     fn take_database(&mut self) -> io::Result<Database> {
         match self.database.take() {
             Some(database) => Ok(database),
@@ -107,8 +107,8 @@ fn make(database: &Database, change: Change) -> io::Result<()> {
     Ok(())
 }
 
-/// Waits until sled's pool has written everything. What one flush writes must be less than a
-/// segment, see the crate's words.
+/// Waits until sled's thread pool has written everything. One flush must write less than a segment; see the crate
+/// documentation.
 fn flush(database: &Database, segment_bytes: usize) -> io::Result<()> {
     let bytes = database.sled.flush()?;
     debug_assert!(bytes < segment_bytes, "{bytes} bytes between two flushes, a segment has {segment_bytes}");

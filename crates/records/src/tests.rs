@@ -5,7 +5,7 @@ use std::fs;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-/// Longer than any write takes, also on a machine that does much else.
+/// Longer than any write takes, even on a busy machine.
 const DEADLINE: Duration = Duration::from_secs(60);
 
 fn settings() -> Settings {
@@ -104,7 +104,7 @@ async fn an_unfinished_summary_of_a_crash_is_no_damage() {
     assert_eq!(keys(&records).await, [b"a"]);
 }
 
-/// Closed and whole, with the values of 20 rounds.
+/// Creates a closed, intact database holding the values of 20 rounds.
 async fn filled() -> tempfile::TempDir {
     let dir = tempfile::tempdir().unwrap();
     let records = Records::open(dir.path(), settings()).unwrap();
@@ -120,7 +120,7 @@ async fn filled() -> tempfile::TempDir {
     dir
 }
 
-/// Whether the promise is the newest; `None` if the database says that it is damaged.
+/// Returns whether the last table holds the latest value, or `None` if the database is reported as damaged.
 async fn newest(dir: &tempfile::TempDir) -> Option<bool> {
     match Records::open(dir.path(), settings()) {
         Ok(records) => Some(records.read(|view| view.get(1, b"round")).await.unwrap() == Some(vec![19])),

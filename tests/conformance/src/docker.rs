@@ -1,4 +1,4 @@
-//! Debian's own Docker, on a machine beside a [`Host`]: what people take over from.
+//! Debian's Docker, running on a machine next to a [`Host`], as the source for migration tests.
 
 use crate::client::{environment, success};
 use crate::host::in_namespace;
@@ -12,7 +12,7 @@ use std::process::{Command, Stdio};
 /// Address of Docker's machine, on its loopback.
 pub const DOCKER_ADDRESS: &str = "10.98.0.1";
 
-/// A dockerd in a network namespace that goes by the host's name, and so goes with the host.
+/// A dockerd in a network namespace named after the host, so that it is cleaned up with the host.
 pub struct Docker {
     cli: Cli,
     namespace: String,
@@ -27,10 +27,10 @@ impl Deref for Docker {
 }
 
 impl Docker {
-    /// Starts it, with the image `busybox`.
+    /// Starts dockerd with the image `busybox`.
     ///
     /// # Errors
-    /// When it does not answer.
+    /// dockerd does not respond.
     pub fn start(host: &Host) -> Result<Self> {
         let run = host.exec_root().join("docker");
         let state = host.scratch().join("docker");
@@ -52,7 +52,7 @@ impl Docker {
         let log = File::options().create(true).append(true).open(state.join("log"))?;
         let tools = environment("SKEP_TEST_DOCKERD");
         let path = format!("{0}/usr/sbin:{0}/usr/bin:/usr/sbin:/usr/bin:/sbin:/bin", tools.display());
-        // Both in one mount namespace: what they mount ends with them.
+        // Both run in one mount namespace, so their mounts disappear with them.
         let script = "containerd --config \"$1\" --root \"$2/containerd\" --state \"$3/containerd\" --address \"$4\" \
                       --log-level warn & exec dockerd --data-root \"$2/docker\" --exec-root \"$3/docker\" --pidfile \
                       \"$3/pid\" --host \"unix://$5\" --containerd \"$4\" --cgroup-parent \"$6\" --log-level warn";
@@ -76,18 +76,18 @@ impl Docker {
         Ok(docker)
     }
 
-    /// Output of a program on its machine.
+    /// Runs a command on Docker's machine and returns its output.
     ///
     /// # Errors
-    /// When it fails.
+    /// The command fails.
     pub fn inside_ok(&self, args: &[&str]) -> Result<String> {
         success(&in_namespace(&self.namespace, args).output()?).with_context(|| args.join(" "))
     }
 
-    /// Lists all that an import must leave as it is.
+    /// Lists the Docker state that an import must leave unchanged.
     ///
     /// # Errors
-    /// When it does not answer.
+    /// dockerd does not respond.
     pub fn state(&self) -> Result<String> {
         let swarm: [&[&str]; 3] = [
             &["service", "ls", "--format", "{{.Name}} {{.Image}} {{.Mode}}"],

@@ -14,7 +14,7 @@ use std::time::Instant;
 use tempfile::TempDir;
 
 static NEXT: AtomicU32 = AtomicU32::new(1);
-/// Guards the sweep of killed runs' leftovers, before the first machine is made.
+/// Ensures that leftovers of killed test runs are removed once, before the first machine is created.
 static ABANDONED: Once = Once::new();
 
 /// Address of the host on its uplink.
@@ -22,10 +22,9 @@ pub const HOST_ADDRESS: &str = "10.99.0.1";
 /// Address of the outside machine.
 pub const OUTSIDE_ADDRESS: &str = "10.99.0.254";
 
-/// A machine under test. Everything it made goes when it is dropped. Verbs of the client
-/// are its methods too, by way of [`Cli`].
+/// A machine under test. Dropping it removes everything it created. It derefs to [`Cli`] for running client commands.
 pub struct Host {
-    /// By which all of it is found again.
+    /// The name by which all of the host's resources are found for cleanup.
     name: String,
     namespace: String,
     outside: String,
@@ -34,13 +33,13 @@ pub struct Host {
     cgroup_parent: String,
     /// Size of a tmpfs to put the data root on, as mount(8) takes it; empty for the disk.
     disk_size: String,
-    /// Program with arguments that the daemon is started by.
+    /// Wrapper command and arguments that the daemon is started under.
     under: Vec<String>,
     daemon: Option<Child>,
     cli: Cli,
 }
 
-/// Lends the host its client's verbs.
+/// Makes the client's command methods available on the host.
 impl Deref for Host {
     type Target = Cli;
 
@@ -50,10 +49,10 @@ impl Deref for Host {
 }
 
 impl Host {
-    /// Makes the machine and starts its daemon; verbs run with `client`.
+    /// Creates the machine and starts its daemon. Commands run with `client`.
     ///
     /// # Errors
-    /// When the kernel or the daemon refuses.
+    /// The machine cannot be set up or the daemon does not start.
     pub fn start(client: &Client) -> Result<Self> {
         let number = NEXT.fetch_add(1, Ordering::Relaxed);
         let name = format!("skl{}-t{number}", std::process::id());
@@ -96,20 +95,20 @@ impl Host {
         Ok(())
     }
 
-    /// Starts the daemon again with an empty data root on a disk of this size (`20m`).
+    /// Restarts the daemon with an empty data root on a disk of this size (`20m`).
     ///
     /// # Errors
-    /// When it does not stop or does not start.
+    /// The daemon does not stop or start.
     pub fn restart_on_small_disk(&mut self, size: &str) -> Result<()> {
         self.stop_daemon()?;
         size.clone_into(&mut self.disk_size);
         self.start_daemon()
     }
 
-    /// Starts the daemon again by another program, which is to run the command that follows its own arguments.
+    /// Restarts the daemon under a wrapper command, which must execute its trailing arguments.
     ///
     /// # Errors
-    /// When it does not stop or does not start.
+    /// The daemon does not stop or start.
     pub fn restart_under(&mut self, command: &[&str]) -> Result<()> {
         if self.daemon.is_some() {
             self.stop_daemon()?;
@@ -118,20 +117,20 @@ impl Host {
         self.start_daemon()
     }
 
-    /// Files below a folder of the data root, as the daemon sees them.
+    /// Lists the files under a directory of the data root, in the daemon's mount namespace.
     ///
     /// # Errors
-    /// When it cannot be read.
+    /// The directory cannot be read.
     pub fn files_in_data_root(&self, folder: &str) -> Result<String> {
         let folder = self.data.path().join("lib").join(folder);
         let pid = self.daemon_pid().to_string();
         self.inside_ok(&["nsenter", "-t", &pid, "-m", "find", &folder.to_string_lossy(), "-mindepth", "1"])
     }
 
-    /// Starts (or starts again) the daemon and waits for its first answer.
+    /// Starts the daemon and waits until it responds.
     ///
     /// # Errors
-    /// When it ends or stays silent; its log is part of the text.
+    /// The daemon exits or does not respond; the error includes its log.
     pub fn start_daemon(&mut self) -> Result<()> {
         let log = File::options().create(true).append(true).open(self.log_path())?;
         // A resolver that refuses at once: an unreachable one costs ten seconds a look-up.
@@ -181,7 +180,7 @@ impl Host {
         }
     }
 
-    /// The last lines of the daemon and of netd.
+    /// Returns the last log lines of the daemon and netd.
     #[must_use]
     pub fn log(&self) -> String {
         let tail = |path: PathBuf| {
@@ -196,13 +195,13 @@ impl Host {
         self.data.path().join("daemon.log")
     }
 
-    /// Folder for sockets and run directories.
+    /// Returns the directory for sockets and runtime state.
     #[must_use]
     pub fn exec_root(&self) -> &Path {
         &self.exec_root
     }
 
-    /// A scratch folder that goes with the host.
+    /// Returns a scratch directory that is removed with the host.
     #[must_use]
     pub fn scratch(&self) -> &Path {
         self.data.path()
@@ -214,15 +213,15 @@ impl Host {
         &self.cgroup_parent
     }
 
-    /// Starts a verb on a terminal of 33 rows and 101 columns.
+    /// Starts a client command on a terminal of 33 rows and 101 columns.
     ///
     /// # Errors
-    /// When it does not start.
+    /// The command does not start.
     pub fn on_terminal(&self, args: &[&str]) -> Result<Terminal> {
         Terminal::start(&self.command(args), 33, 101)
     }
 
-    /// A program in the host's network namespace.
+    /// Builds a command that runs in the host's network namespace.
     #[must_use]
     pub fn inside(&self, args: &[&str]) -> Command {
         in_namespace(&self.namespace, args)
@@ -244,35 +243,36 @@ impl Host {
         success(&in_namespace(&self.outside, args).stdin(Stdio::null()).output()?).with_context(|| args.join(" "))
     }
 
-    /// Which task answered at a URL, asked on the host itself.
+    /// Requests a URL from the host and returns the host name of the task that responded.
     ///
     /// # Errors
-    /// When nobody answers like `whoami`.
+    /// There is no `whoami` response.
     pub fn who_answers(&self, url: &str) -> Result<String> {
         hostname_in(&self.inside_ok(&["curl", "--silent", "--show-error", "--max-time", "5", url])?)
     }
 
-    /// The same, asked from the outside machine.
+    /// Requests a URL from the outside machine and returns the host name of the task that responded.
     ///
     /// # Errors
-    /// When nobody answers like `whoami`.
+    /// There is no `whoami` response.
     pub fn who_answers_outside(&self, url: &str) -> Result<String> {
         hostname_in(&self.outside_ok(&["curl", "--silent", "--show-error", "--max-time", "5", url])?)
     }
 
-    /// The daemon's process.
+    /// Returns the daemon's PID.
     ///
     /// # Panics
-    /// When it is not running.
+    ///
+    /// Panics if the daemon is not running.
     #[must_use]
     pub fn daemon_pid(&self) -> u32 {
         self.daemon.as_ref().map(Child::id).expect("the daemon runs")
     }
 
-    /// SIGKILL to the daemon alone.
+    /// Sends SIGKILL to the daemon process only.
     ///
     /// # Errors
-    /// When it is gone already.
+    /// The daemon is not running.
     pub fn kill_daemon(&mut self) -> Result<()> {
         let mut child = self.daemon.take().context("the daemon does not run")?;
         child.kill()?;
@@ -280,10 +280,10 @@ impl Host {
         Ok(())
     }
 
-    /// SIGTERM, then waits for the end.
+    /// Sends SIGTERM to the daemon and waits for it to exit.
     ///
     /// # Errors
-    /// When it ends badly or not at all.
+    /// The daemon exits with an error or does not exit.
     pub fn stop_daemon(&mut self) -> Result<()> {
         let mut child = self.daemon.take().context("the daemon does not run")?;
         run(&format!("kill {}", child.id()))?;
@@ -319,7 +319,7 @@ impl Host {
         // Each is alone in its container's network.
         for role in ["netd", "shim"] {
             for pid in self.role_pids(role)? {
-                // One that has ended meanwhile is as good.
+                // Ignore processes that have already exited.
                 let _ = Command::new("kill").args(["-9", &pid.to_string()]).stderr(Stdio::null()).status();
             }
         }
@@ -344,8 +344,8 @@ impl Drop for Host {
     }
 }
 
-/// A shell line for a busybox container that prints the answer to one HTTP request.
-/// (Debian's static busybox has a `wget` that crashes in an empty root, so it is `nc`.)
+/// Returns a shell command for a busybox container that prints the response to one HTTP request. It uses `nc`, because
+/// the `wget` of Debian's static busybox crashes in an empty root.
 #[must_use]
 pub fn http_get(host: &str, port: u16) -> String {
     format!("printf 'GET / HTTP/1.0\\r\\n\\r\\n' | nc -w 5 {host} {port}")

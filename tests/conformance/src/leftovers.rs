@@ -1,13 +1,13 @@
-//! Leftovers of containers, read from the kernel.
+//! Finds container resources left behind in the kernel.
 
 use crate::Host;
 use anyhow::{Result, ensure};
 use std::fs;
 
-/// Everything of a host's that is still in the kernel, a line each.
+/// Lists the host's resources that remain in the kernel, one per line.
 ///
 /// # Errors
-/// When the kernel cannot be asked.
+/// The kernel state cannot be read.
 pub fn find(host: &Host) -> Result<Vec<String>> {
     let mut found = Vec::new();
     let roots = [host.exec_root().to_string_lossy().into_owned(), host.scratch().to_string_lossy().into_owned()];
@@ -34,10 +34,10 @@ pub fn find(host: &Host) -> Result<Vec<String>> {
     Ok(found)
 }
 
-/// Fails with the list of what remains.
+/// Asserts that the host has left nothing in the kernel.
 ///
 /// # Errors
-/// When anything does.
+/// Something remains; the error lists it.
 pub fn none(host: &Host) -> Result<()> {
     let found = find(host)?;
     ensure!(found.is_empty(), "left behind:\n{}", found.join("\n"));

@@ -1,9 +1,8 @@
-//! A lab for stock clients: a "host" in a network namespace of its own with a skep
-//! daemon on it, an outside machine beside it, and clients that nobody here wrote. Several
-//! machines at once are a [`Lab`].
+//! A test lab for stock Docker clients: a [`Host`] in its own network namespace running a skep daemon, an outside
+//! machine next to it, and third-party clients. A [`Lab`] has several machines.
 //!
-//! Assertions are made on what clients print and on what the kernel holds, never on
-//! our own logs. Dropping a [`Host`] removes whatever it made.
+//! Tests assert on client output and kernel state, never on skep's logs. Dropping a [`Host`] removes everything it
+//! created.
 
 pub mod docker;
 pub mod host;

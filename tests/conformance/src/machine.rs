@@ -1,5 +1,5 @@
-//! A fresh Debian with a real systemd, in namespaces: for what is installed as a service. It sees no file
-//! of the machine that runs the tests.
+//! A fresh Debian system with real systemd, running in namespaces, for testing skep as an installed service. It cannot
+//! see the files of the machine that runs the tests.
 
 use crate::client::{environment, success};
 use crate::{Ending, Host, Node, wait};
@@ -13,22 +13,22 @@ const FIRST_PROCESS: &str = include_str!("machine.sh");
 const NAMESPACES: [&str; 7] = ["unshare", "--mount", "--uts", "--ipc", "--pid", "--fork", "--kill-child"];
 const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
-/// It ends when it is dropped. The files of the release lie in root's home.
+/// A running Debian machine with the release files in root's home directory. It stops when dropped.
 pub struct Machine(Ending);
 
 impl Machine {
-    /// Starts one on the network of `host`.
+    /// Boots a machine on the network of `host`.
     ///
     /// # Errors
-    /// When systemd does not come up.
+    /// systemd does not come up.
     pub fn beside(host: &Host) -> Result<Self> {
         Self::boot(host.inside(&[]), "server", host.cgroup_parent())
     }
 
-    /// Starts one with the name and the cable of `node`, whose daemon is stopped for that.
+    /// Stops `node`'s daemon and boots a machine with the node's name and network connection.
     ///
     /// # Errors
-    /// When systemd does not come up.
+    /// systemd does not come up.
     pub fn in_place_of(node: &Node) -> Result<Self> {
         node.stop_daemon()?;
         let in_network = crate::host::in_namespace(&node.namespace(), &[]);
@@ -49,7 +49,7 @@ impl Machine {
         Ok(machine)
     }
 
-    /// A command of root's, in its home.
+    /// Builds a command that runs as root in root's home directory.
     pub fn command(&self, args: &[&str]) -> Command {
         let of = |kind: &str| format!("/proc/{}/ns/{kind}", self.0.0.id());
         let mut command = Command::new("nsenter");
@@ -70,18 +70,18 @@ impl Machine {
         success(&self.command(args).output()?).with_context(|| args.join(" "))
     }
 
-    /// Output of lines for the shell.
+    /// Runs a shell script on the machine and returns its output.
     ///
     /// # Errors
-    /// When one of them fails.
+    /// A command fails.
     pub fn shell(&self, lines: &str) -> Result<String> {
         self.run(&["bash", "-ec", lines])
     }
 
-    /// Writes a file, and makes its folder.
+    /// Writes a file, creating its parent directories.
     ///
     /// # Errors
-    /// When it cannot be written.
+    /// The file cannot be written.
     pub fn write(&self, path: &str, text: &str) -> Result<()> {
         self.run(&["sh", "-ec", r#"mkdir -p "$(dirname "$1")"; printf %s "$2" >"$1""#, "sh", path, text]).map(drop)
     }

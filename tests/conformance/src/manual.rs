@@ -1,11 +1,12 @@
-//! Reads the steps of a page of the manual, so that tests can take them.
+//! Parses a page of the manual into steps that tests can execute.
 //!
-//! In a `console` block `HOST# LINE` is typed, and each line below it must be among its output, where `…` is any
-//! text and blanks count as one. Another block is a file, if its `name` and a colon stand before it.
+//! In a `console` block, `HOST# LINE` is a command, and each line below it must appear in its output; `…` matches any
+//! text and runs of whitespace count as one space. Any other block is a file if it is preceded by its `name` and a
+//! colon.
 
 use anyhow::{Context, Result};
 
-/// One thing that the reader does.
+/// One step of a manual page: saving a file or typing a command.
 #[derive(Debug)]
 pub enum Step {
     Save { path: String, text: String },
@@ -39,7 +40,7 @@ pub fn steps(page: &str) -> Result<Vec<Step>> {
     Ok(steps)
 }
 
-/// Whether `printed` has a line like the manual's.
+/// Returns whether `printed` has a line that matches the manual's `pattern`.
 pub fn shows(printed: &str, pattern: &str) -> bool {
     let plain = |line: &str| format!("^{}$", line.split_whitespace().collect::<Vec<_>>().join(" "));
     let pattern = plain(pattern);

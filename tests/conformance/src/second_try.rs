@@ -1,15 +1,15 @@
-//! One more try for a scenario that failed, to tell whoever reads the failure where to look. It stays a
-//! failure: what fails on a busy machine fails for somebody.
+//! Retries a failed scenario on its own, to help diagnose the failure. The scenario still counts as failed, because
+//! users also run on busy machines.
 
 use std::sync::{PoisonError, RwLock};
 
-/// Scenarios share the machine at their first try; at a second one they have it for themselves.
+/// Held shared for a scenario's first attempt and exclusively for its retry.
 static MACHINE: RwLock<()> = RwLock::new(());
 
-/// Makes the attempt, and another one alone if it fails, unless `SKEP_TEST_STRICT` is set.
+/// Runs `attempt` and, if it fails, retries it with no other scenario running, unless `SKEP_TEST_STRICT` is set.
 ///
 /// # Errors
-/// The first failure, and what the second try says of it.
+/// The first failure, together with the result of the retry.
 pub fn with_second_try<T>(attempt: impl Fn() -> Result<T, String>) -> Result<T, String> {
     let shared = MACHINE.read().unwrap_or_else(PoisonError::into_inner);
     let first = match attempt() {

@@ -1,4 +1,4 @@
-//! A person at a terminal.
+//! Drives a command on a pseudo-terminal like an interactive user.
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use portable_pty::{Child, CommandBuilder, MasterPty, PtySize, native_pty_system};
@@ -16,7 +16,7 @@ pub struct Terminal {
     keyboard: Box<dyn Write + Send>,
     child: Box<dyn Child + Send + Sync>,
     screen: Receiver<Vec<u8>>,
-    /// All that appeared, as it appeared.
+    /// The raw terminal output so far.
     pub shown: String,
 }
 
@@ -37,7 +37,7 @@ impl Terminal {
         let (sender, screen) = channel();
         std::thread::spawn(move || {
             let mut buffer = [0; 4096];
-            // A terminal nobody has open any more ends in an error.
+            // Reading fails once no process has the terminal open.
             while let Ok(count @ 1..) = reader.read(&mut buffer) {
                 if sender.send(buffer[..count].to_vec()).is_err() {
                     return;
@@ -48,10 +48,10 @@ impl Terminal {
         Ok(Self { master: pair.master, keyboard, child, screen, shown: String::new() })
     }
 
-    /// Waits until the text has appeared.
+    /// Waits until `text` appears in the output.
     ///
     /// # Errors
-    /// When the command ends or the deadline passes before.
+    /// The command exits or the deadline passes first.
     pub fn expect(&mut self, text: &str) -> Result<()> {
         ensure!(self.appears(text, DEADLINE)?, "{text:?} did not appear: {:?}", self.shown);
         Ok(())
@@ -65,7 +65,7 @@ impl Terminal {
     pub fn resize_until(&mut self, rows: u16, cols: u16, text: &str) -> Result<()> {
         let begin = Instant::now();
         while begin.elapsed() < DEADLINE {
-            // Only a change is told to the client.
+            // The client is notified only when the size changes.
             self.master.resize(size(rows, cols + 1))?;
             self.master.resize(size(rows, cols))?;
             if self.appears(text, RESIZE_EVERY)? {
@@ -90,16 +90,16 @@ impl Terminal {
     /// Types the text.
     ///
     /// # Errors
-    /// When nobody reads it.
+    /// The terminal is closed.
     pub fn send(&mut self, text: &str) -> Result<()> {
         self.keyboard.write_all(text.as_bytes())?;
         self.keyboard.flush().context("typing")
     }
 
-    /// Waits for the end and gives all that appeared.
+    /// Waits for the command to exit and returns all its output.
     ///
     /// # Errors
-    /// When the command fails or does not end.
+    /// The command fails or does not exit.
     pub fn finish(mut self) -> Result<String> {
         let begin = Instant::now();
         loop {
@@ -117,7 +117,7 @@ impl Terminal {
 
 impl Drop for Terminal {
     fn drop(&mut self) {
-        // Ended already, or to be ended: either way nobody is left to tell.
+        // Errors are ignored, since the process may already have exited.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }

@@ -1,12 +1,11 @@
-//! Runs scenarios and says at the end how long each took, the slowest last.
+//! Runs scenarios and prints their durations at the end, slowest last.
 
 use crate::with_second_try;
 use libtest_mimic::{Arguments, Completion, Failed, Trial};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-/// At one time. They wait more than they work: two leave a machine with two processors idle for 40 % of the
-/// time, four for 15 %.
+/// Number of scenarios run in parallel. They mostly wait: two leave a two-CPU machine idle 40 % of the time, four 15 %.
 const SIDE_BY_SIDE: usize = 4;
 
 static TIMES: Mutex<Vec<(Duration, String)>> = Mutex::new(Vec::new());
@@ -35,7 +34,7 @@ pub fn completion(result: anyhow::Result<()>, logs: impl FnOnce() -> String) -> 
     }
 }
 
-/// A scenario with a second try, timed. A `long` one runs only when it is named, or with
+/// Wraps a scenario as a timed trial with a diagnostic retry. A `long` one runs only when named, or with
 /// `--include-ignored`.
 pub fn trial(name: String, long: bool, attempt: impl Fn() -> Result<Completion, String> + Send + 'static) -> Trial {
     let label = name.clone();
@@ -55,7 +54,7 @@ pub fn trial(name: String, long: bool, attempt: impl Fn() -> Result<Completion, 
     Trial::ignorable_test(name, run).with_ignored_flag(long && !named)
 }
 
-/// Runs them side by side and ends the process.
+/// Runs the trials in parallel and exits the process.
 pub fn run(trials: Vec<Trial>) -> ! {
     let mut arguments = Arguments::from_args();
     arguments.test_threads = arguments.test_threads.or(Some(SIDE_BY_SIDE));

@@ -1,26 +1,26 @@
-//! A cgroup subtree for each machine, in every hierarchy there is.
+//! Manages a cgroup subtree for each machine, in every mounted hierarchy.
 
 use crate::wait;
 use anyhow::{Context, Result, ensure};
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// Puts a program that is started from outside where the machine's processes are counted.
+/// A shell script that joins the machine's cgroups and then executes its arguments.
 pub(crate) const JOIN_SCRIPT: &str = "for d in /sys/fs/cgroup /sys/fs/cgroup/*; do if [ -e $d/cgroup.procs ]; then \
      if [ -e $d/system ]; then d=$d/system; fi; echo 0 > $d/cgroup.procs; fi; done; exec \"$@\"";
 const ROOT: &str = "/sys/fs/cgroup";
-/// Mount options that say nothing of which hierarchy it is.
+/// Mount options that do not identify a cgroup hierarchy.
 const PLAIN_OPTIONS: [&str; 6] = ["rw", "ro", "relatime", "noatime", "nosuid", "nodev"];
 
 /// One mounted hierarchy.
 #[derive(Debug, Clone)]
 pub(crate) struct Hierarchy {
     pub(crate) path: PathBuf,
-    /// How mount(8) is told to mount the same again.
+    /// The mount(8) arguments that mount this hierarchy again.
     pub(crate) mount: String,
 }
 
-/// All of them, of version 1 and 2.
+/// Lists all mounted cgroup v1 and v2 hierarchies.
 pub(crate) fn hierarchies() -> Vec<Hierarchy> {
     let mounts = fs::read_to_string("/proc/mounts").unwrap_or_default();
     mounts.lines().filter_map(hierarchy).collect()
@@ -44,7 +44,7 @@ fn hierarchy(line: &str) -> Option<Hierarchy> {
     (path == ROOT || path.starts_with("/sys/fs/cgroup/")).then(|| Hierarchy { path: path.into(), mount })
 }
 
-/// Makes the group in every hierarchy, its parents included.
+/// Creates the cgroup and its parents in every hierarchy.
 pub(crate) fn make(group: &str) -> Result<()> {
     for Hierarchy { path, .. } in hierarchies() {
         let mut folder = path.clone();
@@ -63,7 +63,7 @@ pub(crate) fn make(group: &str) -> Result<()> {
     Ok(())
 }
 
-/// Stops every process of the group where it stands, or lets them go on.
+/// Freezes or thaws all processes in the cgroup.
 pub(crate) fn freeze(group: &str, frozen: bool) -> Result<()> {
     let version_1 = Path::new(ROOT).join("freezer").join(group).join("freezer.state");
     if version_1.exists() {
@@ -96,7 +96,7 @@ pub(crate) fn processes(group: &str) -> Vec<u32> {
     pids
 }
 
-/// The group's folders in every hierarchy and all below them, the deepest first.
+/// Lists the cgroup's directories and their descendants in every hierarchy, deepest first.
 fn every_folder(group: &str) -> Vec<PathBuf> {
     let mut found = Vec::new();
     for Hierarchy { path, .. } in hierarchies() {
@@ -115,17 +115,17 @@ fn collect(folder: &Path, found: &mut Vec<PathBuf>) {
     found.push(folder.to_owned());
 }
 
-/// Folders of groups right below `group`, in every hierarchy.
+/// Lists the directories of the direct children of `group`, in every hierarchy.
 #[must_use]
 pub fn below(group: &str) -> Vec<PathBuf> {
     let tops = hierarchies().into_iter().map(|hierarchy| hierarchy.path.join(group.trim_start_matches('/')));
     tops.flat_map(|top| folders(&top)).collect()
 }
 
-/// Removes the group and all below it where nothing lives in them any more.
+/// Removes the cgroup and its descendants, except those that still have processes.
 pub(crate) fn remove(group: &str) {
     for folder in every_folder(group) {
-        // One that is still in use stays, and is found by whoever looks for leftovers.
+        // A cgroup that is still in use stays and is reported by the leftover check.
         let _ = fs::remove_dir(folder);
     }
 }

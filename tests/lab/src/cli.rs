@@ -10,12 +10,12 @@ use std::time::Duration;
 
 /// A daemon that is up answers a ping at once.
 const PING_TIMEOUT: Duration = Duration::from_secs(2);
-/// No verb of a test takes longer, on a machine as fast as usual.
+/// Timeout for a client command on a machine of normal speed.
 const VERB_SECONDS_MAX: u32 = 120;
-/// For everything else that is asked without a client program.
+/// Timeout for other direct API requests.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// See the module.
+/// A client program bound to one daemon's socket.
 #[derive(Debug, Clone)]
 pub struct Cli {
     client: Client,
@@ -29,13 +29,13 @@ impl Cli {
         Self { client, socket }
     }
 
-    /// The same daemon, asked with another program.
+    /// Returns a handle to the same daemon that uses another client.
     #[must_use]
     pub fn with(&self, client: Client) -> Self {
         Self { client, socket: self.socket.clone() }
     }
 
-    /// The program.
+    /// Returns the client program.
     #[must_use]
     pub fn client(&self) -> &Client {
         &self.client
@@ -47,13 +47,13 @@ impl Cli {
         self.socket.clone()
     }
 
-    /// The client's command with its connection set.
+    /// Builds a client command that connects to this daemon.
     #[must_use]
     pub fn command(&self, args: &[&str]) -> Command {
         self.client.command(&self.socket, args)
     }
 
-    /// The same, ended when it takes too long: one that waits for ever would hold up all tests.
+    /// Builds a client command with a timeout, so that a hung command cannot block all tests.
     fn timed(&self, args: &[&str]) -> Command {
         let command = self.command(args);
         let mut timed = Command::new("timeout");
@@ -66,28 +66,28 @@ impl Cli {
         timed
     }
 
-    /// Runs a client verb that must succeed and gives its output.
+    /// Runs a client command that must succeed and returns its output.
     ///
     /// # Errors
-    /// With the verb and both outputs.
+    /// The command fails; the error includes its arguments, stdout and stderr.
     pub fn ok(&self, args: &[&str]) -> Result<String> {
         let output = self.timed(args).output().with_context(|| format!("{:?}", self.client.program))?;
         success(&output).with_context(|| format!("{} {}", self.client.label, args.join(" ")))
     }
 
-    /// Runs a client verb that must fail and gives what it says.
+    /// Runs a client command that must fail and returns its error message.
     ///
     /// # Errors
-    /// When it succeeds.
+    /// The command succeeds.
     pub fn refused(&self, args: &[&str]) -> Result<String> {
         let output = self.timed(args).output().with_context(|| format!("{:?}", self.client.program))?;
         failure(&output).with_context(|| format!("{} {}", self.client.label, args.join(" ")))
     }
 
-    /// Runs a verb with `input` on its standard input.
+    /// Runs a client command with `input` on stdin.
     ///
     /// # Errors
-    /// When it fails.
+    /// The command fails.
     pub fn ok_with_input(&self, args: &[&str], input: &str) -> Result<String> {
         let mut child =
             self.command(args).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
@@ -95,10 +95,10 @@ impl Cli {
         success(&child.wait_with_output()?).with_context(|| args.join(" "))
     }
 
-    /// `inspect` of anything, as JSON.
+    /// Runs an `inspect` command and returns the first object as JSON.
     ///
     /// # Errors
-    /// When there is no such object.
+    /// There is no such object.
     pub fn inspect(&self, args: &[&str]) -> Result<Value> {
         let text = self.ok(args)?;
         let list: Value = serde_json::from_str(&text).with_context(|| text.clone())?;
@@ -123,11 +123,11 @@ impl Cli {
         self.ok(&["build", "-t", "whoami", &context.to_string_lossy()])
     }
 
-    /// One request on a connection of its own, with a JSON body if one is given; gives status
-    /// and body of the answer.
+    /// Sends one API request on a new connection, with an optional JSON body, and returns the response's status and
+    /// body.
     ///
     /// # Errors
-    /// When nobody listens, the connection breaks, or the answer takes longer than `timeout`.
+    /// The connection fails or breaks, or the response takes longer than `timeout`.
     pub fn request(&self, method: &str, path: &str, body: Option<&Value>, timeout: Duration) -> Result<(u16, String)> {
         let mut stream = UnixStream::connect(&self.socket)?;
         stream.set_read_timeout(Some(timeout))?;
@@ -143,20 +143,20 @@ impl Cli {
         Ok((status, body.to_owned()))
     }
 
-    /// A GET whose answer is JSON.
+    /// Sends a GET request and parses the response as JSON.
     ///
     /// # Errors
-    /// When there is no answer or it is an error.
+    /// There is no response, or it is an error.
     pub fn get(&self, path: &str) -> Result<Value> {
         let (status, body) = self.request("GET", path, None, ANSWER_TIMEOUT)?;
         ensure!(status == 200, "GET {path}: {status}: {body}");
         serde_json::from_str(&body).with_context(|| body)
     }
 
-    /// Whether the daemon answers.
+    /// Pings the daemon.
     ///
     /// # Errors
-    /// When it does not.
+    /// The daemon does not respond.
     pub fn ping(&self) -> Result<()> {
         let (status, body) = self.request("GET", "/_ping", None, PING_TIMEOUT)?;
         ensure!(status == 200, "{status}: {body}");

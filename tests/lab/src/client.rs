@@ -1,4 +1,4 @@
-//! The command lines that are tried: stock docker of two generations, and our own.
+//! The clients under test: two generations of the stock Docker CLI, and the skep CLI.
 
 use anyhow::{Result, anyhow, ensure};
 use std::path::{Path, PathBuf};
@@ -25,19 +25,19 @@ impl Client {
         std::env::var_os("SKEP_TEST_DOCKER_29").map(|program| Self { label: "docker_29", program: program.into() })
     }
 
-    /// The stock client that is always there.
+    /// Debian's Docker client, which is always available.
     #[must_use]
     pub fn debian_docker() -> Self {
         Self { label: "docker_20_10", program: environment("SKEP_TEST_DOCKER") }
     }
 
-    /// Our own command line.
+    /// The skep CLI.
     #[must_use]
     pub fn skep() -> Self {
         Self { label: "skep", program: environment("SKEP_TEST_SKEP") }
     }
 
-    /// Folder of this program's plugins, if it came with some.
+    /// Returns the directory of this client's plugins, if it has any.
     #[must_use]
     pub fn plugins(&self) -> Option<PathBuf> {
         let tree = self.program.parent()?.parent()?;
@@ -51,7 +51,7 @@ impl Client {
         command
             .args(args)
             .env("DOCKER_HOST", format!("unix://{socket}"))
-            // The stock client asks for a plugin otherwise; the classic builder is what we serve.
+            // Otherwise the stock client asks for the buildx plugin; use the classic builder.
             .env("DOCKER_BUILDKIT", "0")
             .env("DOCKER_CLI_HINTS", "false")
             .stdin(Stdio::null());
@@ -59,18 +59,19 @@ impl Client {
     }
 }
 
-/// Folder for the machines' disks: beside the program `skep`, or what `SKEP_TEST_SCRATCH` names. In a
-/// virtual machine our own folder is on overlayfs, which cannot hold containers.
+/// Returns the directory for the machines' disks: `SKEP_TEST_SCRATCH` if set, otherwise next to the `skep` binary. In a
+/// virtual machine the latter is on overlayfs, which cannot hold containers.
 #[must_use]
 pub fn scratch() -> PathBuf {
     let beside = || environment("SKEP_TEST_SKEP").parent().map_or_else(|| PathBuf::from("."), Path::to_path_buf);
     std::env::var_os("SKEP_TEST_SCRATCH").map_or_else(beside, PathBuf::from)
 }
 
-/// A file that `cargo xtask test` prepared.
+/// Returns the path in an environment variable set by `cargo xtask test`.
 ///
 /// # Panics
-/// When the variable is missing: the tests only make sense started by that command.
+///
+/// Panics if the variable is missing, which means that the tests were started another way.
 #[must_use]
 pub fn environment(name: &str) -> PathBuf {
     std::env::var_os(name).map(PathBuf::from).unwrap_or_else(|| panic!("{name} is not set; run `cargo xtask test`"))

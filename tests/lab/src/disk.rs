@@ -1,5 +1,4 @@
-//! A machine's disk: a folder, or a file system in an image file, whose unsynced part a
-//! power cut drops.
+//! A machine's disk: a directory, or a file system image that loses unsynced data in a power cut.
 
 use crate::client::success;
 use crate::wait;
@@ -11,20 +10,20 @@ use std::process::{Command, Stdio};
 /// The storage of the machines' files.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Disk {
-    /// A folder of the machine that runs the lab. Cheap; cannot lose what was not synced.
+    /// A directory on the machine that runs the lab. Cheap, but cannot lose unsynced data.
     #[default]
     Folder,
     /// An ext4 file system in a sparse image file of this many MiB.
     Image { size_mib: u32 },
 }
 
-/// ext4's "go down now": `EXT4_IOC_SHUTDOWN` with `NOLOGFLUSH`, as file system tests do it.
-/// From then on nothing reaches the device: neither dirty pages nor the journal in memory.
+/// A Perl script that issues `EXT4_IOC_SHUTDOWN` with `NOLOGFLUSH`, as file system tests do. Afterwards neither dirty
+/// pages nor the in-memory journal reach the device.
 const GO_DOWN: &str =
     r#"open(F, "<", $ARGV[0]) or die "$!"; my $how = pack("L", 2); ioctl(F, 0x8004587d, $how) or die "$!""#;
 
-/// One machine's disk. An image is mounted in the machine's own mount namespace only, so
-/// that the end of the machine is its unmounting and nobody else can hold on to it.
+/// One machine's disk. An image is mounted only in the machine's mount namespace, so stopping the machine unmounts it
+/// and nothing else can keep it busy.
 #[derive(Debug)]
 pub(crate) struct MachineDisk {
     kind: Disk,
@@ -45,13 +44,12 @@ impl MachineDisk {
         Ok(disk)
     }
 
-    /// Where its files are, on the machine.
+    /// Returns the disk's mount point on the machine.
     pub(crate) fn folder(&self) -> &Path {
         &self.folder
     }
 
-    /// The line of a machine's start that makes the files appear; an image's file system
-    /// repairs itself from its journal.
+    /// Returns the startup command that mounts the disk. An image's file system recovers from its journal.
     pub(crate) fn mount_line(&self) -> String {
         match self.kind {
             Disk::Folder => String::new(),
@@ -59,8 +57,8 @@ impl MachineDisk {
         }
     }
 
-    /// The program, run on the machine, that drops everything that was not synced; the disk
-    /// is of no use until it is mounted again. `None` for a folder, which cannot lose it.
+    /// Returns the command, run on the machine, that drops all unsynced data. The disk is unusable until mounted again.
+    /// Returns `None` for a directory disk.
     pub(crate) fn drop_unsynced(&self) -> Option<Command> {
         let Disk::Image { .. } = self.kind else { return None };
         let mut command = Command::new("perl");
@@ -68,7 +66,7 @@ impl MachineDisk {
         Some(command)
     }
 
-    /// Waits until the machine's end has unmounted it.
+    /// Waits until the stopped machine's disk is unmounted.
     pub(crate) fn wait_unmounted(&self) -> Result<()> {
         let Disk::Image { .. } = self.kind else { return Ok(()) };
         wait::until("the disk to be unmounted", || {

@@ -1,10 +1,9 @@
-//! Distance between machines: frames arrive late, and a few never.
+//! Simulates latency and packet loss between machines.
 //!
-//! Not every kernel has netem. A far machine's cable therefore ends at two threads, one a
-//! direction, which hold each frame for a while before the switch or the machine gets it.
+//! Not every kernel has netem, so a distant machine's link passes through two threads, one per direction, that delay
+//! each frame.
 //!
-//! Good for what machines say to each other by TCP and UDP; the checksums of what an overlay
-//! carries inside stay unfinished.
+//! This works for TCP and UDP between machines. Checksums of packets inside an overlay are left unfinished.
 
 use crate::inside;
 use anyhow::{Context, Result};
@@ -23,15 +22,15 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-/// Longer than any frame that comes: the machines' interfaces are told to cut what they send.
+/// Larger than any frame, because segmentation offload is disabled on the machines' interfaces.
 const FRAME_BYTES_MAX: usize = 64 * 1024;
 /// Frames on the way in one direction: more are lost, as in a router whose queue is full.
 const FRAMES_MAX: usize = 20_000;
 const RECEIVE_BUFFER_BYTES: usize = 8 * 1024 * 1024;
-/// How often the end of the lab is looked for.
+/// How often the forwarding threads check whether to stop.
 const LOOK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Between any two machines that are as far away from the switch.
+/// The latency and loss between any two machines.
 #[derive(Debug, Clone, Copy)]
 pub struct Distance {
     pub round_trip: Duration,
@@ -39,7 +38,7 @@ pub struct Distance {
     pub lost_per_thousand: u32,
 }
 
-/// Carries the frames of one machine until it is dropped.
+/// A delayed, lossy link that forwards one machine's frames until dropped.
 #[derive(Debug)]
 pub(crate) struct Line {
     stop: Arc<AtomicBool>,
@@ -74,7 +73,7 @@ impl Drop for Line {
     }
 }
 
-/// A socket that takes and gives whole frames of one interface.
+/// Opens a raw packet socket on an interface.
 fn open(interface: &str) -> Result<OwnedFd> {
     let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
     let opened = socket(AddressFamily::Packet, SockType::Raw, flags, SockProtocol::EthAll)?;
@@ -107,7 +106,7 @@ fn carry(from: &OwnedFd, to: &OwnedFd, delay: Duration, lost_per_thousand: u32, 
                     on_the_way.push_back((Instant::now() + delay, frame));
                 }
                 Ok(_) => {}
-                // A cable that is pulled for a while says so once.
+                // A link that goes down reports that once.
                 Err(Errno::EAGAIN | Errno::EINTR | Errno::ENETDOWN) => break,
                 Err(error) => return Err(error.into()),
             }
@@ -121,7 +120,7 @@ fn carry(from: &OwnedFd, to: &OwnedFd, delay: Duration, lost_per_thousand: u32, 
     Ok(())
 }
 
-/// Draws numbers, the same ones for the same beginning.
+/// A seeded pseudo-random number generator for frame loss.
 struct Chance(u32);
 
 impl Chance {
@@ -136,7 +135,7 @@ const ETHERNET_BYTES: usize = 14;
 const TCP: u8 = 6;
 const UDP: u8 = 17;
 
-/// Writes the checksum of TCP and UDP, which senders leave to their network card.
+/// Fills in the TCP or UDP checksum, which senders offload to their network card.
 fn finish_checksum(frame: &mut [u8]) {
     let Some((header, packet)) = frame.split_at_mut_checked(ETHERNET_BYTES) else { return };
     let (protocol, addresses, start) = match (&header[12..], packet.first().map(|byte| byte & 15)) {

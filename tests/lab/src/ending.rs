@@ -1,13 +1,13 @@
-//! Processes that end with whoever started them.
+//! A child process guard that kills the process on drop.
 
 use std::process::Child;
 
-/// Killed and reaped when it is dropped.
+/// A child process that is killed and reaped when dropped.
 pub struct Ending(pub Child);
 
 impl Drop for Ending {
     fn drop(&mut self) {
-        // One that has ended already is as good.
+        // Errors are ignored, since the process may already have exited.
         let _ = self.0.kill();
         let _ = self.0.wait();
     }

@@ -36,7 +36,8 @@ const TIMEOUT: Duration = Duration::from_secs(300);
 /// Lines of a log that go into an error.
 const LOG_LINES: usize = 40;
 
-/// See the module. The client's verbs are its methods too. It ends with its lab, and its disk is discarded.
+/// An emulated Debian 13 server. It derefs to [`Cli`] for running client commands, and stops with its lab, which
+/// discards its disk.
 pub struct Guest {
     lab: String,
     cli: Cli,
@@ -53,9 +54,9 @@ impl Deref for Guest {
 }
 
 impl Guest {
-    /// Its host name.
+    /// The guest's host name.
     pub const NAME: &str = "debian13";
-    /// Its address on the switch.
+    /// The guest's address on the switch.
     pub const ADDRESS: &str = "10.99.0.100";
 
     /// Boots the image in the directory `image`, and waits until scripts can be run. A lab has at most one guest.
@@ -180,10 +181,10 @@ impl Guest {
         self.run_with_input(script, std::io::empty())
     }
 
-    /// The same with a standard input, which the script must read to its end.
+    /// Runs a script as root with `input` on stdin, which the script must read to the end.
     ///
     /// # Errors
-    /// When it fails, or the guest does not respond.
+    /// The script fails, or the guest does not respond.
     pub fn run_with_input(&self, script: &str, input: impl Read) -> Result<String> {
         let (code, output) = self.exchange(script, input).with_context(|| format!("{}: {script}", Self::NAME))?;
         ensure!(code == 0, "{}: {script}: exit code {code}: {output}", Self::NAME);

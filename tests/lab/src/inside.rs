@@ -1,7 +1,7 @@
-//! Starting processes in the namespaces of a machine.
+//! Starts processes in the namespaces of a machine.
 //!
-//! A thread enters the namespaces and starts the process from there, so that the handle
-//! is the process itself and no helper that stands between.
+//! A thread enters the namespaces and spawns the process from there, so the returned handle refers to the process
+//! itself and not to a helper.
 
 use anyhow::{Context, Result, anyhow};
 use nix::sched::{CloneFlags, setns, unshare};
@@ -10,8 +10,8 @@ use std::path::PathBuf;
 use std::process::{Child, Command};
 use std::thread::JoinHandle;
 
-/// The namespaces of a machine that runs. The mount namespace comes last: after it the
-/// files of the others would be looked for inside.
+/// The namespaces of a running machine. The mount namespace is entered last, because it changes how the other
+/// namespaces' paths resolve.
 const KINDS: [(&str, CloneFlags); 6] = [
     ("net", CloneFlags::CLONE_NEWNET),
     ("uts", CloneFlags::CLONE_NEWUTS),
@@ -46,7 +46,7 @@ pub(crate) fn spawn(first: u32, command: Command) -> Result<Child> {
     })
 }
 
-/// Starts `command` in a named network namespace and nothing else of it.
+/// Starts `command` in a named network namespace, without entering the machine's other namespaces.
 pub(crate) fn spawn_in_network(netns: &str, command: Command) -> Result<Child> {
     let network = File::open(netns_path(netns)).with_context(|| netns.to_owned())?;
     on_a_thread(command, move || setns(network, CloneFlags::CLONE_NEWNET))

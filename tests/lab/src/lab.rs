@@ -1,4 +1,4 @@
-//! Bringing machines up, connecting and disconnecting them, and leaving no trace.
+//! Creates a lab's machines, connects and disconnects them, and cleans up.
 
 use crate::cli::Cli;
 use crate::client::{Client, environment, scratch};
@@ -14,7 +14,7 @@ use std::process::{Child, Command};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::thread::JoinHandle;
 
-/// A switch has so many ports in this address plan.
+/// Maximum number of machines, limited by the address plan.
 const NODES_MAX: usize = 200;
 
 static NEXT: AtomicU32 = AtomicU32::new(1);
@@ -22,32 +22,33 @@ static NEXT: AtomicU32 = AtomicU32::new(1);
 /// The machines and settings of a lab.
 #[derive(Debug, Clone)]
 pub struct Options {
-    /// Beginning of every name taken on this machine; short, since link names are.
+    /// Prefix of all names that the lab creates on this machine. Must be short, because link names are limited.
     pub name: String,
     /// Host names of the machines.
     pub hosts: Vec<String>,
     pub disk: Disk,
-    /// The client that runs verbs.
+    /// The client used for commands.
     pub client: Client,
-    /// The program `skep`.
+    /// Path of the `skep` binary.
     pub program: PathBuf,
-    /// Folder in which the lab makes its own.
+    /// The directory in which the lab creates its own directory.
     pub home: PathBuf,
     /// Options of every daemon.
     pub daemon_options: Vec<String>,
-    /// Whether the lab goes when the process that made it has ended.
+    /// Whether the lab is removed once the process that created it has exited.
     pub ends_with_process: bool,
 }
 
 impl Options {
-    /// For a test that `cargo xtask test` started: `nodes` machines called `h1`, `h2` and so
-    /// on, a name that nobody else has, Debian's docker as the client.
+    /// Returns the options for a test started by `cargo xtask test`: `nodes` machines called `h1`, `h2` and so on, a
+    /// unique lab name, and Debian's docker as the client.
     ///
     /// # Panics
-    /// When the test was started otherwise.
+    ///
+    /// Panics if the test was started another way.
     #[must_use]
     pub fn for_test(nodes: usize) -> Self {
-        // The kernel's best, unless the run is about one of them.
+        // Use the best balancer that the kernel has, unless the run selects one.
         let balancer = std::env::var("SKEP_TEST_BALANCER").ok();
         Self {
             name: format!("skl{}-{}", std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed)),
@@ -61,21 +62,21 @@ impl Options {
         }
     }
 
-    /// The same with verbs run by another client.
+    /// Sets the client used for commands.
     #[must_use]
     pub fn client(mut self, client: &Client) -> Self {
         self.client = client.clone();
         self
     }
 
-    /// The same with disks that can lose what was not synced.
+    /// Uses disk images of this size, which can lose unsynced data.
     #[must_use]
     pub fn images(mut self, size_mib: u32) -> Self {
         self.disk = Disk::Image { size_mib };
         self
     }
 
-    /// The same with other host names, one a machine.
+    /// Sets the host names, one per machine.
     #[must_use]
     pub fn hosts(mut self, names: &[&str]) -> Self {
         self.hosts = names.iter().map(|name| (*name).to_owned()).collect();
@@ -83,7 +84,7 @@ impl Options {
     }
 }
 
-/// See the crate. Dropping it removes every trace.
+/// A group of simulated machines on one switch. Dropping it removes everything it created.
 #[derive(Debug)]
 pub struct Lab {
     name: String,
@@ -97,7 +98,7 @@ impl Lab {
     /// Brings the machines up and starts their daemons.
     ///
     /// # Errors
-    /// When the kernel or a daemon refuses; nothing stays then.
+    /// A machine cannot be set up or a daemon does not start; everything is cleaned up then.
     pub fn up(options: &Options) -> Result<Self> {
         let lab = Self::without_daemons(options)?;
         for node in &lab.nodes {
@@ -109,10 +110,10 @@ impl Lab {
         Ok(lab)
     }
 
-    /// Brings the machines up.
+    /// Brings the machines up without starting daemons.
     ///
     /// # Errors
-    /// When the kernel refuses; nothing stays then.
+    /// A machine cannot be set up; everything is cleaned up then.
     pub fn without_daemons(options: &Options) -> Result<Self> {
         ensure!((1..=NODES_MAX).contains(&options.hosts.len()), "a lab has 1 to {NODES_MAX} machines");
         sweep::abandoned();
@@ -153,7 +154,7 @@ impl Lab {
         Ok(lab)
     }
 
-    /// The beginning of every name that the lab takes on this machine.
+    /// Returns the prefix of all names that the lab creates on this machine.
     #[must_use]
     pub fn name(&self) -> &str {
         &self.name
@@ -182,11 +183,11 @@ impl Lab {
         self.nodes.iter().find(|node| node.name() == name).with_context(|| format!("no machine {name}"))
     }
 
-    /// Founds a swarm on the first machine and joins the others by token: the first
-    /// `managers` as managers, the rest as workers. `options` are given to `swarm init`.
+    /// Initializes a swarm on the first machine and joins the others by token: the first `managers` as managers, the
+    /// rest as workers. `options` are passed to `swarm init`.
     ///
     /// # Errors
-    /// When a verb fails.
+    /// A command fails.
     pub fn form_swarm(&self, managers: usize, options: &[&str]) -> Result<()> {
         let first = self.node(1);
         let address = first.address();
@@ -196,7 +197,7 @@ impl Lab {
         let remote = format!("{}:2377", first.address());
         for node in &self.nodes[1..] {
             let token = if node.number() <= managers { &manager } else { &worker };
-            // On a busy machine a fresh cable may carry nothing for a while.
+            // On a busy machine, a new link may not pass traffic for a while.
             wait::until("a way to the first manager", || {
                 match node.ok(&["swarm", "join", "--token", token, &remote]) {
                     Err(error) if format!("{error:#}").contains("cannot connect to") => Err(error),
@@ -223,10 +224,10 @@ impl Lab {
         inside::spawn_in_network(&self.switch.namespace, command)
     }
 
-    /// Runs `work` on a thread whose sockets are the outside machine's.
+    /// Runs `work` on a thread in the outside machine's network namespace.
     ///
     /// # Errors
-    /// When the lab is gone.
+    /// The lab is gone.
     pub fn thread_outside<T, F>(&self, work: F) -> Result<JoinHandle<Result<T>>>
     where
         T: Send + 'static,
@@ -235,26 +236,26 @@ impl Lab {
         inside::thread_in_network(&self.switch.namespace, work)
     }
 
-    /// Pulls the cables of these machines.
+    /// Disconnects these machines from the switch.
     ///
     /// # Errors
-    /// When one is off.
+    /// One of them is powered off.
     pub fn cut(&self, machines: &[usize]) -> Result<()> {
         machines.iter().try_for_each(|number| self.switch.set_cable(*number, false))
     }
 
-    /// Plugs them in again.
+    /// Reconnects these machines to the switch.
     ///
     /// # Errors
-    /// When one is off.
+    /// One of them is powered off.
     pub fn mend(&self, machines: &[usize]) -> Result<()> {
         machines.iter().try_for_each(|number| self.switch.set_cable(*number, true))
     }
 
-    /// Moves all machines away from each other, once and for as long as they have power.
+    /// Adds latency and loss between all machines. Can be called once, and lasts until they are powered off.
     ///
     /// # Errors
-    /// When one is off, or the kernel refuses.
+    /// A machine is powered off, or the links cannot be changed.
     pub fn move_apart(&mut self, distance: Distance) -> Result<()> {
         for node in &self.nodes {
             let [machine_end, switch_end] = self.switch.lengthen(node.number(), &node.namespace())?;
@@ -280,10 +281,10 @@ impl Lab {
         self.cut_ways(other_side, one_side)
     }
 
-    /// Passes everything again between all machines.
+    /// Removes all partitions between machines.
     ///
     /// # Errors
-    /// When the kernel refuses.
+    /// The switch's rules cannot be changed.
     pub fn heal(&self) -> Result<()> {
         self.switch.clear_ways()
     }
@@ -327,7 +328,7 @@ fn pairs(from: &[usize], to: &[usize]) -> Vec<(usize, usize)> {
     from.iter().flat_map(|a| to.iter().map(move |b| (*a, *b))).collect()
 }
 
-/// Mounts a small memory file system, for what does not survive a power cut.
+/// Mounts a small tmpfs, for state that does not survive a power cut.
 pub(crate) fn mount_memory(folder: &Path) -> Result<()> {
     run(Command::new("mount").args(["-t", "tmpfs", "-o", "mode=755", "tmpfs"]).arg(folder))
 }

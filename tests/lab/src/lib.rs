@@ -1,15 +1,13 @@
-//! Several machines on one: each a set of namespaces (network, mount, process, host name,
-//! IPC, cgroup) with a disk, a `/run`, an address and a `skep daemon` of its own, on one
-//! switch, with an outside machine beside them.
+//! Simulates several machines on one host. Each is a set of namespaces (network, mount, PID, UTS, IPC, cgroup) with its
+//! own disk, `/run`, address and `skep daemon`. They share one switch with an outside machine.
 //!
-//! [`Lab`] brings them up and takes every trace away again, also those of a lab whose
-//! process was killed. Faults are methods: cutting the network in every shape
-//! ([`Lab::cut`], [`Lab::part`]), kill -9 of a daemon, a frozen machine, a power cut that
-//! drops what was not synced ([`Node::power_off`]).
+//! [`Lab`] creates the machines and cleans up after them, including labs whose process was killed. Its methods inject
+//! faults: network partitions ([`Lab::cut`], [`Lab::part`]), `kill -9` of a daemon, a frozen machine, and a power cut
+//! that drops unsynced data ([`Node::power_off`]).
 //!
-//! A [`Guest`] is an emulated server with a kernel of its own on the same switch.
+//! A [`Guest`] is an emulated server with its own kernel on the same switch.
 //!
-//! Tests learn the lab's state from the kernel and from stock clients.
+//! Tests observe the lab's state through the kernel and stock clients.
 
 mod cgroups;
 pub mod cli;

@@ -1,7 +1,7 @@
-//! The switch, the cables, and cutting them.
+//! The lab's switch and links, and network partitions.
 //!
-//! The switch is a bridge in a network namespace of its own, so the machine that runs the
-//! lab sees none of it. Its own address doubles as the outside machine.
+//! The switch is a bridge in its own network namespace, invisible to the machine that runs the lab. Its own address
+//! doubles as the outside machine.
 
 use crate::client::success;
 use anyhow::{Context, Result};
@@ -9,11 +9,11 @@ use std::fmt::Write as _;
 use std::io::Write as _;
 use std::process::{Command, Stdio};
 
-/// Address of the outside machine, which is everybody's gateway too.
+/// Address of the outside machine, which is also every machine's gateway.
 pub const OUTSIDE_ADDRESS: &str = "10.99.0.254";
-/// The same of IPv6.
+/// IPv6 address of the outside machine.
 pub const OUTSIDE_ADDRESS_IPV6: &str = "fd99::254";
-/// Ending of the name of the switch's network namespace.
+/// Name suffix of the switch's network namespace.
 pub const SWITCH_SUFFIX: &str = "sw";
 
 /// Address of machine `number`, counted from 1.
@@ -22,13 +22,13 @@ pub fn address(number: usize) -> String {
     format!("10.99.0.{number}")
 }
 
-/// The same of IPv6.
+/// Returns the IPv6 address of machine `number`, counted from 1.
 #[must_use]
 pub fn address_ipv6(number: usize) -> String {
     format!("fd99::{number}")
 }
 
-/// Names the network objects of one lab.
+/// The switch of one lab, identified by its network namespace.
 #[derive(Debug, Clone)]
 pub(crate) struct Switch {
     pub(crate) namespace: String,
@@ -39,7 +39,7 @@ impl Switch {
         Self { namespace: format!("{lab}{SWITCH_SUFFIX}") }
     }
 
-    /// Makes the switch.
+    /// Creates the switch.
     pub(crate) fn create(&self) -> Result<()> {
         let name = &self.namespace;
         ip(&[
@@ -73,20 +73,20 @@ impl Switch {
         ])
     }
 
-    /// Takes the cable and the namespace away, with all that was made in it.
+    /// Removes a machine's link and its network namespace, with everything in it.
     pub(crate) fn unplug(&self, number: usize, namespace: &str) -> Result<()> {
         // The kernel removes a namespace's links some time later; the cable's name is needed at once.
         ip(&[format!("-n {} link del p{number}", self.namespace), format!("netns del {namespace}")])
     }
 
-    /// Takes the cable of machine `number` apart, for a [`crate::distance::Line`] between the ends that
-    /// it names. What the switch knows keeps its name.
+    /// Splits the link of machine `number` and returns the two new interfaces, for a [`crate::distance::Line`] to
+    /// connect. The switch port keeps its name.
     pub(crate) fn lengthen(&self, number: usize, namespace: &str) -> Result<[String; 2]> {
         let switch = &self.namespace;
         let ends = [format!("m{number}"), format!("s{number}")];
         let [machine_end, switch_end] = &ends;
         ip(&[
-            // A frame that only a card could cut would not pass.
+            // Oversized frames that rely on segmentation offload would not pass.
             format!("-n {namespace} link set eth0 gso_max_segs 1"),
             format!("-n {switch} link set p{number} nomaster down"),
             format!("-n {switch} link set p{number} name {machine_end}"),
@@ -115,7 +115,7 @@ impl Switch {
         self.nft(&script)
     }
 
-    /// Passes everything again.
+    /// Removes all partitions.
     pub(crate) fn clear_ways(&self) -> Result<()> {
         self.nft("flush set bridge lab cut\n")
     }

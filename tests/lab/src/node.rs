@@ -1,4 +1,4 @@
-//! One machine: its power, its daemon, and what may happen to them.
+//! One simulated machine: its power state, its daemon, and the faults that can be injected.
 
 use crate::cgroups;
 use crate::cli::Cli;
@@ -24,16 +24,16 @@ const LOG_LINES: usize = 40;
 /// Settings common to all machines of a lab.
 #[derive(Debug, Clone)]
 pub(crate) struct Site {
-    /// Name of the lab, the beginning of every name it takes on this machine.
+    /// Name of the lab, which prefixes all names that it creates on this machine.
     pub(crate) lab: String,
     pub(crate) switch: Switch,
-    /// The program `skep`.
+    /// Path of the `skep` binary.
     pub(crate) program: PathBuf,
     /// Options of every daemon.
     pub(crate) daemon_options: Vec<String>,
 }
 
-/// See the module. Verbs of the client program are its methods too, by way of [`Cli`].
+/// One simulated machine in a lab. It derefs to [`Cli`] for running client commands.
 #[derive(Debug)]
 pub struct Node {
     site: Site,
@@ -55,7 +55,7 @@ struct State {
     program: PathBuf,
 }
 
-/// Lends the machine its client's verbs.
+/// Makes the client's command methods available on the machine.
 impl Deref for Node {
     type Target = Cli;
 
@@ -65,7 +65,7 @@ impl Deref for Node {
 }
 
 impl Node {
-    /// A machine that is off. `run` is a folder on a tmpfs, `home` one on a disk.
+    /// Creates a powered-off machine. `run` is a directory on a tmpfs, `home` one on a disk.
     pub(crate) fn new(
         site: Site,
         number: usize,
@@ -79,43 +79,43 @@ impl Node {
         Self { site, number, name: name.to_owned(), home, run, disk, cli, state: Mutex::new(state) }
     }
 
-    /// Counted from 1.
+    /// Returns the machine's number, counted from 1.
     #[must_use]
     pub fn number(&self) -> usize {
         self.number
     }
 
-    /// Its host name.
+    /// Returns the machine's host name.
     #[must_use]
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// Its address on the switch.
+    /// Returns the machine's IPv4 address on the switch.
     #[must_use]
     pub fn address(&self) -> String {
         address(self.number)
     }
 
-    /// Its IPv6 address on the switch.
+    /// Returns the machine's IPv6 address on the switch.
     #[must_use]
     pub fn address_ipv6(&self) -> String {
         address_ipv6(self.number)
     }
 
-    /// A folder of its own that outlives power cuts and goes with the lab.
+    /// Returns a scratch directory that survives power cuts and is removed with the lab.
     #[must_use]
     pub fn scratch(&self) -> &Path {
         &self.home
     }
 
-    /// Name of its network namespace.
+    /// Returns the name of the machine's network namespace.
     #[must_use]
     pub fn namespace(&self) -> String {
         format!("{}h{}", self.site.lab, self.number)
     }
 
-    /// Its control group, whose processes end with the lab.
+    /// Returns the machine's cgroup, whose processes are killed with the lab.
     #[must_use]
     pub fn group(&self) -> String {
         format!("{}/h{}", self.site.lab, self.number)
@@ -191,7 +191,7 @@ impl Node {
             format!("printf '127.0.0.1 localhost\\n{} {}\\n' > /etc/hosts", self.address(), self.name),
             // A resolver that refuses at once: an unreachable one costs ten seconds a look-up.
             "rm -f /etc/resolv.conf; echo nameserver 127.0.0.1 > /etc/resolv.conf".to_owned(),
-            // Orphans end without anybody who waits for them.
+            // Reap orphans automatically.
             "trap '' CHLD".to_owned(),
             "echo ready".to_owned(),
             "exec sleep infinity > /dev/null 2>&1".to_owned(),
@@ -199,12 +199,11 @@ impl Node {
         lines.join("\n")
     }
 
-    /// Cuts the power: every process ends at once, nobody on the network hears a word, and
-    /// memory is gone: `/run`, interfaces, rules, control groups. On a `Disk::Image` what
-    /// was not synced is gone too.
+    /// Cuts the power: all processes die at once without notifying the network, and in-memory state is lost (`/run`,
+    /// interfaces, rules, cgroups). On a `Disk::Image`, unsynced data is lost too.
     ///
     /// # Errors
-    /// When it is off already, or something of it stays.
+    /// The machine is already off, or cannot be fully stopped.
     pub fn power_off(&self) -> Result<()> {
         let mut state = self.state();
         let mut first = state.first.take().with_context(|| format!("{} is off already", self.name))?;
@@ -232,46 +231,46 @@ impl Node {
         let mut state = self.state();
         let (first, daemon) = (state.first.take(), state.daemon.take());
         for mut child in [daemon, first].into_iter().flatten() {
-            // One that has ended already is as good.
+            // Errors are ignored, since the process may already have exited.
             let _ = child.kill();
             let _ = child.wait();
         }
     }
 
-    /// Lets go of the handles; machine and daemon go on when this process ends.
+    /// Drops the process handles, so that the machine and its daemon outlive this process.
     pub(crate) fn release(&self) {
         let mut state = self.state();
         (state.first, state.daemon) = (None, None);
     }
 
-    /// Stops every process where it stands, containers too, as a machine that hangs.
+    /// Freezes all processes, including containers, to simulate a hung machine.
     ///
     /// # Errors
-    /// When the kernel refuses.
+    /// The cgroup cannot be frozen.
     pub fn freeze(&self) -> Result<()> {
         cgroups::freeze(&self.group(), true)
     }
 
-    /// Lets them go on.
+    /// Resumes the processes of a frozen machine.
     ///
     /// # Errors
-    /// When the kernel refuses.
+    /// The cgroup cannot be thawed.
     pub fn thaw(&self) -> Result<()> {
         cgroups::freeze(&self.group(), false)
     }
 
     // --- the daemon
 
-    /// Starts the daemon and waits for its first answer.
+    /// Starts the daemon and waits until it responds.
     ///
     /// # Errors
-    /// When it ends or stays silent; its log is part of the text.
+    /// The daemon exits or does not respond; the error includes its log.
     pub fn start_daemon(&self) -> Result<()> {
         self.spawn_daemon()?;
         self.wait_for_daemon()
     }
 
-    /// The next daemon runs `program`, as after an upgrade.
+    /// Sets the binary that the next daemon start uses, as an upgrade would.
     pub fn set_program(&self, program: &Path) {
         self.state().program = program.to_owned();
     }
@@ -308,10 +307,10 @@ impl Node {
         }
     }
 
-    /// SIGKILL to the daemon alone.
+    /// Sends SIGKILL to the daemon process only.
     ///
     /// # Errors
-    /// When it does not run.
+    /// The daemon is not running.
     pub fn kill_daemon(&self) -> Result<()> {
         let mut child = self.take_daemon()?;
         child.kill()?;
@@ -319,10 +318,10 @@ impl Node {
         Ok(())
     }
 
-    /// SIGTERM, then waits for the end.
+    /// Sends SIGTERM to the daemon and waits for it to exit.
     ///
     /// # Errors
-    /// When it ends badly or not at all.
+    /// The daemon exits with an error or does not exit.
     pub fn stop_daemon(&self) -> Result<()> {
         let mut child = self.take_daemon()?;
         signal(child.id(), Signal::SIGTERM)?;
@@ -335,20 +334,19 @@ impl Node {
         self.state().daemon.take().with_context(|| format!("the daemon of {} does not run", self.name))
     }
 
-    /// SIGKILL to the network daemon; the daemon starts another.
+    /// Sends SIGKILL to netd, which the daemon then restarts.
     ///
     /// # Errors
-    /// When there is none.
+    /// netd is not running.
     pub fn kill_netd(&self) -> Result<()> {
         let pid = self.role_pids("netd")?.first().copied().with_context(|| format!("no netd on {}", self.name))?;
         signal(pid, Signal::SIGKILL)
     }
 
-    /// Processes of this machine that run skep in one role (`daemon`, `netd`, `shim`), by
-    /// their numbers outside.
+    /// Returns the host PIDs of this machine's skep processes with the given role (`daemon`, `netd`, `shim`).
     ///
     /// # Errors
-    /// When the machine is off.
+    /// The machine is off.
     pub fn role_pids(&self, role: &str) -> Result<Vec<u32>> {
         let namespace = fs::read_link(format!("/proc/{}/ns/pid", self.first_pid()?))?;
         let mut pids = Vec::new();
@@ -362,15 +360,15 @@ impl Node {
         Ok(pids)
     }
 
-    /// Process 1 of the machine, by its number outside.
+    /// Returns the host PID of the machine's process 1.
     ///
     /// # Errors
-    /// When the machine is off.
+    /// The machine is off.
     pub fn first_pid(&self) -> Result<u32> {
         self.state().first.as_ref().map(Child::id).with_context(|| format!("{} is off", self.name))
     }
 
-    /// The last lines of the daemon and of netd.
+    /// Returns the last log lines of the daemon and netd.
     #[must_use]
     pub fn log(&self) -> String {
         let tail = |path: PathBuf| {
@@ -384,7 +382,7 @@ impl Node {
         format!("--- {}:\n{}\n--- netd of {}:\n{}", self.name, tail(self.log_path()), self.name, tail(netd))
     }
 
-    /// Where the daemon's output goes, through all its starts.
+    /// Returns the path of the daemon's log, which spans all its restarts.
     #[must_use]
     pub fn log_path(&self) -> PathBuf {
         self.home.join("daemon.log")
@@ -392,10 +390,10 @@ impl Node {
 
     // --- on the machine
 
-    /// Puts its cable on a line of so many megabits a second, with a queue of so much time before it.
+    /// Limits the machine's link to `megabits` per second, with a queue of the given duration.
     ///
     /// # Errors
-    /// When the machine is off, or the kernel refuses.
+    /// The machine is off, or `tc` fails.
     pub fn slow_down(&self, megabits: u32, queue: Duration) -> Result<()> {
         let (rate, latency) = (format!("{megabits}mbit"), format!("{}ms", queue.as_millis()));
         let shape = ["tbf", "rate", &rate, "burst", "32kb", "latency", &latency];
@@ -430,10 +428,10 @@ impl Node {
         inside::spawn(self.first_pid()?, command)
     }
 
-    /// Runs `work` on a thread whose sockets are the machine's.
+    /// Runs `work` on a thread in the machine's network namespace.
     ///
     /// # Errors
-    /// When the machine is off.
+    /// The machine is off.
     pub fn thread_in_network<T, F>(&self, work: F) -> Result<std::thread::JoinHandle<Result<T>>>
     where
         T: Send + 'static,
@@ -450,19 +448,18 @@ impl Node {
         success(&self.inside(args)?).with_context(|| format!("{}: {}", self.name, args.join(" ")))
     }
 
-    /// The answer to an HTTP request sent on the machine itself.
+    /// Requests a URL from the machine itself and returns the response body.
     ///
     /// # Errors
-    /// When nobody answers.
+    /// The request fails.
     pub fn curl(&self, url: &str) -> Result<String> {
         self.inside_ok(&["curl", "--silent", "--show-error", "--fail", "--max-time", "5", url])
     }
 
-    /// Everything that its daemon left on the machine, a line each: processes, mounts, groups,
-    /// links, rules.
+    /// Lists what the daemon left on the machine, one item per line: processes, mounts, cgroups, links and rules.
     ///
     /// # Errors
-    /// When the machine is off.
+    /// The machine is off.
     pub fn leftovers(&self) -> Result<Vec<String>> {
         let mut found = Vec::new();
         for role in ["daemon", "netd", "shim"] {
@@ -485,7 +482,7 @@ impl Node {
     }
 }
 
-/// The outside machine's way to a URL.
+/// Runs a command on the outside machine and returns its output.
 pub(crate) fn curl_outside(switch: &Switch, args: &[&str]) -> Result<String> {
     let (program, rest) = args.split_first().context("an empty command")?;
     let mut command = Command::new(program);

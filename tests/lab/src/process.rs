@@ -3,10 +3,10 @@
 use std::fs;
 use std::time::{Duration, Instant};
 
-/// A process without a command line for longer has given it up.
+/// Maximum time that a process is assumed to be in `execve` with an empty command line.
 const EXEC_MAX: Duration = Duration::from_secs(2);
 
-/// Returns the words of a process's command line; none if it has ended or is the kernel's.
+/// Returns a process's arguments, or an empty list if it has exited or is a kernel thread.
 #[must_use]
 pub fn command_line(pid: u32) -> Vec<String> {
     let begin = Instant::now();

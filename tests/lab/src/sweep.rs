@@ -1,5 +1,4 @@
-//! Removing every trace of a lab, or of a machine that stands alone, by its name: also of one
-//! whose process was killed.
+//! Removes all resources of a lab or standalone machine by name, even if the process that created it was killed.
 
 use crate::cgroups;
 use crate::node::signal;
@@ -10,21 +9,21 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-/// Where labs are entered while they are there. Sockets want short paths.
+/// The directory in which live labs are registered. It is short because socket paths are limited in length.
 const RUN: &str = "/run";
 const PREFIX: &str = "skl";
 const HOME_FILE: &str = "home";
 const OWNER_FILE: &str = "owner";
 
-/// Where a lab has its sockets and run directories.
+/// Returns the directory of a lab's sockets and runtime state.
 pub fn run_root(name: &str) -> PathBuf {
     Path::new(RUN).join(name)
 }
 
-/// Enters a new lab: from here on [`remove`] finds all of it, the folder `home` included.
+/// Registers a new lab, so that [`remove`] can find all its resources, including the directory `home`.
 ///
 /// # Errors
-/// The name is none of ours, or the folder for its sockets cannot be written.
+/// The name lacks the lab prefix, or the runtime directory cannot be written.
 pub fn enter(name: &str, home: &Path, ends_with_process: bool) -> Result<()> {
     ensure!(name.starts_with(PREFIX) && !name.contains(['/', ' ']), "a lab's name begins with {PREFIX}: {name}");
     let root = run_root(name);
@@ -37,7 +36,7 @@ pub fn enter(name: &str, home: &Path, ends_with_process: bool) -> Result<()> {
     Ok(())
 }
 
-/// Removes labs whose processes are gone without having done so.
+/// Removes labs whose owning process exited without cleaning up.
 pub fn abandoned() {
     let Ok(entries) = fs::read_dir(RUN) else { return };
     for name in entries.flatten().filter_map(|entry| entry.file_name().into_string().ok()) {
@@ -49,7 +48,7 @@ pub fn abandoned() {
         let alive = pid.parse().ok().and_then(start_ticks).is_some_and(|seen| seen == ticks);
         if !alive {
             end_processes(&name);
-            // Whoever looks next tries again.
+            // The next sweep tries again.
             let _ = remove(&name);
         }
     }
@@ -65,7 +64,7 @@ pub(crate) fn end_processes(name: &str) {
     }
     let inside = namespaces(name).into_iter().flat_map(|namespace| processes_in(&namespace));
     for pid in cgroups::processes(name).into_iter().chain(inside) {
-        // One that has ended meanwhile is as good.
+        // Ignore processes that have already exited.
         let _ = signal(pid, Signal::SIGKILL);
     }
 }
@@ -111,7 +110,7 @@ fn namespaces(name: &str) -> Vec<String> {
     names.filter(|found| found.strip_prefix(name).is_some_and(is_part)).collect()
 }
 
-/// `sw` or `h` and a number; the lab `x-1` has nothing to do with the lab `x-10`.
+/// Returns whether `rest` is `sw`, or `h` and a number, so that lab `x-1` does not match the names of lab `x-10`.
 fn is_part(rest: &str) -> bool {
     let number = rest.strip_prefix('h').unwrap_or_default();
     rest == crate::network::SWITCH_SUFFIX || (!number.is_empty() && number.bytes().all(|byte| byte.is_ascii_digit()))
@@ -133,7 +132,7 @@ fn quiet(program: &str, args: &[&str]) -> Result<()> {
     crate::client::success(&output).map(drop).with_context(|| format!("{program} {}", args.join(" ")))
 }
 
-/// When the process began, which tells it from a later one of the same number.
+/// Returns a process's start time, which distinguishes it from a later process with the same PID.
 fn start_ticks(pid: u32) -> Option<String> {
     let text = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
     text.rsplit_once(')')?.1.split_ascii_whitespace().nth(19).map(str::to_owned)

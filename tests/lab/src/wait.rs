@@ -1,18 +1,17 @@
-//! Waiting for a fact, with a deadline and the last reason in the error.
+//! Polls until a condition holds, with a deadline. The timeout error includes the last failure.
 
 use anyhow::{Result, anyhow};
 use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
-/// How long anything may take on a busy two-core machine.
+/// Default deadline, sized for a busy two-core machine.
 pub const DEADLINE: Duration = Duration::from_secs(60);
-/// Time between two looks.
+/// Interval between checks.
 pub const POLL: Duration = Duration::from_millis(30);
-/// The same where a look costs nothing.
+/// Interval between checks that are very cheap.
 pub(crate) const SHORT_POLL: Duration = Duration::from_millis(3);
 
-/// An emulated processor rests as long as a look took, but no longer than this: it would do nothing
-/// but look otherwise.
+/// Maximum pause on an emulated CPU, which rests as long as each check took so that polling does not saturate it.
 const REST_MAX: Duration = Duration::from_secs(2);
 
 /// Calls `fact` until it holds.
@@ -23,8 +22,7 @@ pub fn until<T>(what: &str, fact: impl FnMut() -> Result<T>) -> Result<T> {
     within(DEADLINE, what, fact)
 }
 
-/// By how much everything takes longer here, which `SKEP_TEST_PATIENCE` says: an emulated machine is
-/// many times slower.
+/// Returns the timeout multiplier from `SKEP_TEST_PATIENCE`, for emulated machines that are many times slower.
 pub fn patience() -> u32 {
     static PATIENCE: LazyLock<u32> = LazyLock::new(|| {
         let wanted = std::env::var("SKEP_TEST_PATIENCE").ok();
@@ -45,7 +43,7 @@ fn stolen_of(text: &str) -> Option<Duration> {
     Duration::from_millis(hundredths * 10).checked_div(u32::try_from(processors).ok()?)
 }
 
-/// The same with another deadline, which a fact that holds at last must have met too.
+/// Like [`until`], with a custom deadline. A success after the deadline also fails.
 ///
 /// # Errors
 /// The last error of `fact`, after `deadline`.
@@ -66,8 +64,8 @@ pub fn within<T>(deadline: Duration, what: &str, mut fact: impl FnMut() -> Resul
     }
 }
 
-/// Pause before the next look. One by a stock client takes as much processor as [`POLL`] lasts, so the pause
-/// grows with the wait, but never to a share of the deadline that counts.
+/// Returns the pause before the next check. A check through a stock client uses about [`POLL`] of CPU time, so the
+/// pause grows with the wait, but stays a negligible share of the deadline.
 fn pause(elapsed: Duration, deadline: Duration) -> Duration {
     (elapsed / 8).min(deadline / 120).max(POLL)
 }

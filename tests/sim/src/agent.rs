@@ -1,5 +1,6 @@
-//! The simulated agent of a node. The trait is what the world needs of an agent; [`SmallAgent`] is a faithful small
-//! one: assigned tasks climb the ladder, containers outlive the agent, reports are repeated until they are stored.
+//! A node's simulated agent. The trait is the interface that the simulation needs. In [`SmallAgent`], a minimal
+//! faithful implementation, tasks advance through their states, containers outlive the agent, and reports are repeated
+//! until stored.
 
 use crate::dice::Dice;
 use skep_cluster::assign::Assignments;
@@ -10,15 +11,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
-/// How a node is treated at the moment.
+/// The faults currently injected into a node.
 #[derive(Debug, Clone, Default)]
 pub struct Conditions {
     pub pull_max_ms: u64,
-    /// Starts fail.
+    /// Probability that a container start fails.
     pub start_failures_per_mille: u32,
-    /// Running tasks end by themselves, per step.
+    /// Probability per step that a running task exits by itself.
     pub exits_per_mille: u32,
-    /// Nothing can be prepared.
+    /// Whether the disk is full, so that no task can be prepared.
     pub disk_full: bool,
     /// Containers ignore the stop signal until they are killed.
     pub ignore_stop: bool,
@@ -29,7 +30,7 @@ pub struct Conditions {
 }
 
 pub trait Agent {
-    /// A set arrives; false when it is refused as older than the present one.
+    /// Accepts a new assignment set. Returns false if it is rejected as older than the current one.
     fn accept(&mut self, generation: u64, set: &Assignments) -> bool;
     fn generation(&self) -> u64;
     fn network(&self) -> &ClusterNetState;
@@ -37,19 +38,20 @@ pub trait Agent {
     /// Returns the status reports that the managers have not stored yet.
     fn reports(&mut self) -> Vec<(String, TaskStatus)>;
     fn stored(&mut self, reports: &[(String, TaskState)]);
-    /// The process is gone; containers stay. Without its records it starts from nothing.
+    /// Simulates a crash of the agent process; containers keep running. Unless `keep_records` is set, its stored state
+    /// is lost.
     fn crash(&mut self, keep_records: bool);
-    /// The machine lost power.
+    /// Simulates a power loss.
     fn power_off(&mut self);
     fn containers(&self) -> Vec<&Container>;
     fn secrets(&self) -> &BTreeSet<String>;
-    /// The set it has.
+    /// Returns the tasks of the current assignment set.
     fn tasks(&self) -> Vec<&Task>;
-    /// Its records were never lost.
+    /// Returns whether the agent has never lost its stored state.
     fn records_kept(&self) -> bool;
 }
 
-/// The truth about a container, which only the world sees.
+/// The actual state of a container, visible only to the simulation.
 #[derive(Debug, Clone)]
 pub struct Container {
     pub task: Arc<Task>,
@@ -61,9 +63,9 @@ pub struct Container {
 struct Local {
     task: Arc<Task>,
     status: TaskStatus,
-    /// The last state the managers have.
+    /// The last state that the managers have stored.
     stored: Option<TaskState>,
-    /// The present stage ends then.
+    /// The time at which the current stage ends.
     until_ms: Option<u64>,
 }
 
@@ -199,7 +201,7 @@ impl SmallAgent {
         }
     }
 
-    /// Asks a container to stop; whether it is gone.
+    /// Asks a container to stop and returns whether it is gone.
     fn stop(&mut self, id: &str, now_ms: u64, conditions: &Conditions) -> bool {
         let grace = if conditions.ignore_stop { STOP_GRACE_MS } else { self.dice.between(0, 2_000) };
         let Some(container) = self.containers.get_mut(id) else { return true };

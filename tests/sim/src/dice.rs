@@ -1,5 +1,5 @@
-//! Chance from a seed. Every component has dice of its own, so that one more throw in
-//! one of them does not shift what the others see.
+//! Seeded random number generators. Each component has its own, so that an extra draw in one does not change the
+//! others' sequences.
 
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
@@ -17,17 +17,17 @@ impl Dice {
         Self(ChaCha8Rng::from_seed(key))
     }
 
-    /// True so many times in a thousand.
+    /// Returns true with a probability of `per_mille` in 1000.
     pub fn chance(&mut self, per_mille: u32) -> bool {
         per_mille > 0 && self.0.random_range(0..1000) < per_mille
     }
 
-    /// From 0 up to, not including, `limit`, which must not be 0.
+    /// Returns a random number in `0..limit`. `limit` must not be 0.
     pub fn below(&mut self, limit: usize) -> usize {
         self.0.random_range(0..limit)
     }
 
-    /// Both ends included.
+    /// Returns a random number in `low..=high`.
     pub fn between(&mut self, low: u64, high: u64) -> u64 {
         self.0.random_range(low..=high)
     }

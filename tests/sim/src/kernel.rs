@@ -1,5 +1,4 @@
-//! A stand-in for a node's kernel: it holds what was made in it, and making something
-//! may fail.
+//! A mock of a node's kernel that stores created objects and can fail operations at random.
 
 use crate::dice::Dice;
 use skep_model::netstate::ClusterNetState;
@@ -11,10 +10,10 @@ type Objects = BTreeMap<String, String>;
 #[derive(Default)]
 pub struct Kernel {
     observed: Objects,
-    /// Planted bug: what failed once is believed to be there.
+    /// Planted bug: an object whose creation failed is assumed to exist.
     forgets_failures: bool,
     believed: Objects,
-    /// The state last asked for, and whether all of it is done.
+    /// The last desired state that was requested.
     asked: Option<ClusterNetState>,
     done: bool,
 }
@@ -24,7 +23,7 @@ impl Kernel {
         Self { forgets_failures, ..Self::default() }
     }
 
-    /// One round of desired minus observed. Failed operations stay in the difference.
+    /// Runs one reconciliation round. Failed operations remain in the difference and are retried.
     pub fn reconcile(&mut self, desired: &ClusterNetState, failures_per_mille: u32, dice: &mut Dice) {
         if self.done && self.asked.as_ref() == Some(desired) {
             return;
@@ -50,7 +49,7 @@ impl Kernel {
         self.done = self.forgets_failures || self.observed == desired;
     }
 
-    /// The machine was restarted.
+    /// Simulates a reboot.
     pub fn reset(&mut self) {
         self.observed.clear();
         self.believed.clear();

@@ -1,6 +1,6 @@
-//! The swarm's brain in a world made of chance: real store, planners, edits and
-//! assignments; stand-ins for Raft, the network, nodes and their kernels. A seed decides
-//! everything that happens, so a failure is repeated by its number.
+//! A deterministic simulation of the swarm's control plane, with the real store, planners, edits and assignments, and
+//! mocks for Raft, the network, nodes and their kernels. A seed determines every event, so a failure can be reproduced
+//! from its seed.
 
 pub mod agent;
 pub mod dice;

@@ -1,4 +1,4 @@
-//! Messages between nodes and managers: delayed, lost, doubled, overtaken, cut off.
+//! The simulated network between nodes and managers, which delays, drops, duplicates, reorders and partitions messages.
 
 use crate::dice::Dice;
 use skep_cluster::assign::Assignments;
@@ -16,7 +16,7 @@ pub enum Host {
 pub enum Body {
     /// A node opens a session.
     Register,
-    /// It lives, and has the set of this generation.
+    /// The node is alive and has the assignment set of this generation.
     Heartbeat {
         generation: u64,
     },
@@ -48,7 +48,7 @@ pub struct Envelope {
 }
 
 pub struct Net {
-    /// By time of arrival, then by order of sending.
+    /// Messages in flight, ordered by arrival time and then by send order.
     queue: BTreeMap<(u64, u64), Envelope>,
     sent: u64,
     dice: Dice,
@@ -108,7 +108,7 @@ impl Net {
         (self.loss_per_mille, self.duplicate_per_mille) = (0, 0);
     }
 
-    /// Both ways are open.
+    /// Returns whether messages can pass in both directions.
     pub fn connected(&self, a: Host, b: Host) -> bool {
         a == b || !(self.blocked.contains(&(a, b)) || self.blocked.contains(&(b, a)))
     }

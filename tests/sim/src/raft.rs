@@ -1,5 +1,5 @@
-//! A stand-in for Raft: one agreed log, a leader with an unagreed tail, followers that lag,
-//! elections, and leaders that do not know yet that they are none.
+//! A mock of Raft: one committed log, a leader with an uncommitted tail, lagging followers, elections, and deposed
+//! leaders that have not noticed yet.
 
 use crate::dice::Dice;
 use skep_cluster::Command;
@@ -7,7 +7,7 @@ use skep_cluster::store::{Applied, Rejection, Store};
 use skep_model::task::TaskStatus;
 use std::sync::Arc;
 
-/// The proposer that waits for an answer.
+/// The source of a proposal, which waits for its result.
 #[derive(Debug, Clone)]
 pub enum Origin {
     Plan,
@@ -17,7 +17,7 @@ pub enum Origin {
         updates: Vec<(String, TaskStatus)>,
         attempts: u32,
     },
-    /// A fact the dispatcher found out.
+    /// A node state change that the dispatcher observed.
     Fact,
     /// A user's request by its number.
     User(usize),
@@ -29,7 +29,7 @@ pub struct Proposal {
     pub manager: usize,
     proposed_at_ms: u64,
     commit_at_ms: u64,
-    /// Some other manager that may be the next leader has it.
+    /// Whether the entry has reached another manager that could become the next leader.
     replicated: bool,
 }
 
@@ -51,7 +51,7 @@ pub struct Raft {
     quorum_lost_at_ms: Option<u64>,
     election_at_ms: u64,
     dice: Dice,
-    /// Entries are agreed on after so long at most.
+    /// Maximum time until an entry is committed.
     pub commit_max_ms: u64,
 }
 
@@ -73,7 +73,7 @@ impl Raft {
         }
     }
 
-    /// A manager that thinks it leads proposes. One that is wrong talks to itself.
+    /// Proposes a command. It is dropped if `manager` is not actually the leader.
     pub fn propose(&mut self, now_ms: u64, manager: usize, command: Command, origin: Origin) {
         if self.leader != Some(manager) {
             return;
@@ -83,13 +83,13 @@ impl Raft {
         self.tail.push(Proposal { command, origin, manager, proposed_at_ms: now_ms, commit_at_ms, replicated: false });
     }
 
-    /// Whether entries that the log had before then are still to be applied: a new leader plans
-    /// nothing until it knows what they do.
+    /// Returns whether entries from before `led_since_ms` are still unapplied. A new leader does not plan until they
+    /// are applied.
     pub fn is_catching_up(&self, led_since_ms: u64) -> bool {
         self.tail.iter().any(|proposal| proposal.proposed_at_ms < led_since_ms)
     }
 
-    /// `reaches[m]`: manager m is up and can talk with a majority.
+    /// Advances Raft to `now_ms`. `reaches[m]` says whether manager `m` is up and can reach a quorum.
     pub fn tick(&mut self, now_ms: u64, reaches: &[bool]) -> Vec<Committed> {
         match self.leader {
             Some(leader) if reaches[leader] => {
@@ -121,7 +121,7 @@ impl Raft {
         Committed { manager, command, origin, result }
     }
 
-    /// The leader is gone. Of its tail, a prefix may have reached the next one.
+    /// Removes the leader. A prefix of its uncommitted tail may have reached the next leader.
     fn depose(&mut self, now_ms: u64) -> Vec<Committed> {
         self.leader = None;
         self.quorum_lost_at_ms = None;

@@ -18,7 +18,7 @@ pub enum Sabotage {
     AnyNode,
     /// Two tasks get the same address.
     ShareAddress,
-    /// A task told to stop is taken for stopped.
+    /// A task that was told to stop is treated as already stopped.
     TrustTheOrder,
     /// Restart delays are ignored.
     NoDelay,
@@ -30,11 +30,11 @@ pub enum Sabotage {
     NeverReap,
     /// The leader forgets when to wake up.
     ForgetWake,
-    /// Users are answered before the commit.
+    /// Users get a response before the commit.
     AnswerEarly,
     /// A follower now and then loses a write of a command.
     LoseWrite,
-    /// Nodes take older sets of assignments for new.
+    /// Nodes accept outdated assignment sets.
     StaleSets,
     /// Nodes are sent all secrets.
     AllSecrets,
@@ -46,7 +46,7 @@ pub enum Sabotage {
     JobsTwice,
     /// A job's completed tasks are reaped.
     ForgetResults,
-    /// A task that is being moved stops as soon as its successor is made.
+    /// A task that is being moved stops as soon as its replacement is created.
     StopBeforeRelief,
     /// A service that is being removed is gone at once.
     HastyRemoval,
@@ -112,7 +112,7 @@ impl Sabotage {
         }
     }
 
-    /// Changes the writes to those of a planner with this bug.
+    /// Alters planned writes to what a planner with this bug would produce.
     pub fn spoil(self, writes: Vec<Write>, store: &Store, ids: &mut dyn IdSource) -> Vec<Write> {
         match self {
             Self::FillTwice => fill_twice(writes, ids),

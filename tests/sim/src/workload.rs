@@ -1,4 +1,4 @@
-//! The kinds of users that a world can have.
+//! The workloads that a simulation can run.
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Workload {

@@ -1,5 +1,5 @@
-//! The whole swarm in one thread: time moves in ticks, every tick everyone does what is
-//! due, then all checkers look.
+//! Simulates the whole swarm in one thread. On each tick every component does its due work, and then all invariants are
+//! checked.
 
 pub mod check;
 pub mod faults;
@@ -32,29 +32,29 @@ use storage::Storage;
 use storage::operator::Operator;
 
 pub const TICK_MS: u64 = 250;
-/// Faults and users are at work for so long.
+/// Number of ticks during which faults and user requests are generated.
 const STORM_TICKS: u64 = 480;
-/// Then the swarm has this long to come to rest.
+/// Maximum number of ticks for the swarm to converge afterwards.
 const CALM_TICKS_MAX: u64 = 2_400;
-/// Rest must last: the leader must have nothing to write for this many rounds.
+/// Number of planning rounds in which the converged leader must have nothing to write.
 const QUIET_ROUNDS: u64 = 100;
 const HEARTBEAT_MS: u64 = 5_000;
 const REPORT_MS: u64 = 1_000;
-/// A manager that does not answer is given up.
+/// A node gives up on a manager that does not respond within this time.
 const PATIENCE_MS: u64 = 4_000;
 /// 2027-01-15, in nanoseconds.
 const EPOCH: i64 = 1_800_000_000_000_000_000;
 
-/// A machine of the swarm as seen from outside.
+/// A simulated swarm node.
 pub struct SimNode {
     pub id: NodeId,
     pub description: NodeDescription,
     pub agent: Box<dyn Agent>,
     pub kernel: Kernel,
     pub conditions: Conditions,
-    /// The agent process runs.
+    /// Whether the agent process is running.
     pub up: bool,
-    /// Taken out of the swarm for good.
+    /// Whether the node was permanently removed from the swarm.
     pub removed: bool,
     target: usize,
     in_session: bool,
@@ -86,7 +86,7 @@ pub struct World {
     pub sabotage: Option<Sabotage>,
     pub healed: bool,
     checks: Vec<Box<dyn Check>>,
-    /// The first thing that was wrong.
+    /// The first invariant violation.
     failure: Option<String>,
     pub trace: Trace,
 }
@@ -188,7 +188,7 @@ impl World {
         }
     }
 
-    /// Puts a command on the log before anything can go wrong.
+    /// Commits a setup command directly, before any faults.
     fn append(&mut self, id: &str, writes: Vec<Write>, at: Timestamp) {
         let command = Command { id: id.into(), at, writes, independent: false, unknown: Default::default() };
         self.raft.log.push(std::sync::Arc::new(command.clone()));
@@ -247,12 +247,12 @@ impl World {
         }
     }
 
-    /// At rest, planning must find nothing to do, now and later.
+    /// Checks that planning finds nothing to do in the converged state, now and later.
     fn stay_quiet(&mut self) {
         let Some(leader) = self.raft.leader else { return };
         let store = self.managers[leader].store.clone();
         let now = self.clock(leader);
-        // What is to happen later by time alone, such as attempts that age, is no unrest.
+        // Changes that are due to time alone, such as restart attempts expiring, are allowed.
         let wake_at = skep_cluster::plan::plan(&store, &Default::default(), now, &mut self.ids).wake_at;
         for round in 0..QUIET_ROUNDS {
             let now = now.plus(std::time::Duration::from_secs(round));
@@ -313,7 +313,7 @@ impl World {
         self.checks = checks;
     }
 
-    /// Raft's part: commits, elections, and who knows that it leads.
+    /// Runs Raft for one tick: commits, elections, and each manager's view of its leadership.
     fn agree(&mut self) {
         let reaches: Vec<bool> = (0..self.managers.len()).map(|manager| self.reaches_majority(manager)).collect();
         for committed in self.raft.tick(self.now_ms, &reaches) {
@@ -329,7 +329,7 @@ impl World {
                 let now_ms = self.now_ms;
                 self.managers[manager].lead(now_ms);
             }
-            // One cut off goes on until it notices.
+            // A partitioned leader continues until it notices.
             if thinks && !leads && (reaches || self.dice.chance(80)) {
                 self.note(format_args!("manager {manager} steps down"));
                 self.managers[manager].leading = false;
@@ -363,7 +363,7 @@ impl World {
             return;
         }
         if let Body::NotLeader { hint } = body {
-            // An answer from a manager it has left says nothing new.
+            // Ignore responses from a manager that the node has left.
             if own.target == manager {
                 own.target = hint.unwrap_or((manager + 1) % self.managers.len());
                 own.in_session = false;

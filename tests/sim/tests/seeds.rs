@@ -4,7 +4,7 @@ use skep_sim::{Sabotage, Workload, run, run_with};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// A planted bug must show within so many.
+/// Every planted bug must be detected within this many seeds.
 const SEEDS: u64 = 50;
 /// Few, at a second each unoptimised; `cargo xtask sim` runs hundreds.
 const FRESH_SEEDS: u64 = 10;

@@ -1,5 +1,5 @@
-//! A host with an agent that runs nothing: it keeps a session, takes assignments, lets
-//! [`SmallAgent`] pretend and reports what came of it. Its disk and its tasks outlive it.
+//! A simulated agent host that runs no containers: it keeps a session, accepts assignments, simulates tasks with
+//! [`SmallAgent`] and reports their status. Its disk and tasks survive agent restarts.
 
 use crate::manager::certificate;
 use crate::shared::{MANAGERS, Shared, agent_name};
@@ -33,7 +33,7 @@ const REPORT_INTERVAL: Duration = Duration::from_millis(120);
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(700);
 const BACKOFF_MS_MAX: u64 = 400;
 
-/// The software of the host.
+/// The main function of an agent host.
 pub(crate) async fn run(shared: Rc<Shared>, number: usize) -> turmoil::Result {
     let known = shared.nodes.borrow()[number].identity.clone();
     let identity = match known {
@@ -56,7 +56,7 @@ pub(crate) async fn run(shared: Rc<Shared>, number: usize) -> turmoil::Result {
     }
 }
 
-/// The node's tasks, which need no manager.
+/// Advances the node's tasks, which run without a manager.
 async fn live(shared: Rc<Shared>, number: usize) {
     loop {
         tokio::time::sleep(STEP_INTERVAL).await;
@@ -81,7 +81,7 @@ struct Session<'a> {
 }
 
 impl Session<'_> {
-    /// Holds a session with a manager for as long as that goes; answers why it ended.
+    /// Maintains a session with a manager until it ends, and returns the reason.
     async fn hold(&self, manager: &str) -> Status {
         match self.try_hold(manager).await {
             Ok(never) => match never {},
@@ -134,7 +134,7 @@ impl Session<'_> {
         }
     }
 
-    /// Takes a message, the first of its stream or one that must join up with the one before.
+    /// Applies an assignments message, which must be the first of its stream or follow on from the previous one.
     fn accept(&self, message: AssignmentsMessage, applied: Option<u64>) -> Result<u64, Status> {
         let mut nodes = self.shared.nodes.borrow_mut();
         let node = &mut nodes[self.number];
@@ -207,7 +207,7 @@ fn change_set(set: &mut Assignments, change: &AssignmentChange) -> Result<(), St
         Some(Item::NetworkChange(bytes)) => {
             set.network.change(&decode(bytes)?).map_err(|error| Status::internal(error.message))?;
         }
-        // It did not say that it asks for contents.
+        // This agent does not request contents.
         Some(Item::SecretContent(_) | Item::ConfigContent(_) | Item::ProxyTable(_)) | None => {}
     }
     Ok(())

@@ -25,8 +25,8 @@ struct TaskFacts {
 pub(crate) struct Checks {
     /// The store's digest at each index, and who had it first.
     digests: BTreeMap<u64, (String, usize)>,
-    /// Terms and who led in them, with its start that did. Openraft's leaders are ordered by
-    /// term and number, so two may be elected in one term; the later one's number is larger.
+    /// Each term's leaders, mapped to the manager start in which they led. Openraft orders leaders by term and ID, so
+    /// two may be elected in one term, the later one with the larger ID.
     leaders: BTreeMap<(u64, u64), u64>,
     /// Per manager, while it is up.
     states: [Option<RaftState>; MANAGERS],
@@ -39,10 +39,10 @@ pub(crate) struct Checks {
 }
 
 impl Checks {
-    /// Looks at all managers that are up.
+    /// Checks the invariants on all running managers.
     ///
     /// # Errors
-    /// The rule that is broken.
+    /// The violated invariant.
     pub(crate) fn look(&mut self, shared: &Shared, trace: &mut Trace, now_ms: u64) -> Result<(), String> {
         for manager in 0..MANAGERS {
             let Some(control) = shared.control(manager) else {
@@ -90,7 +90,7 @@ impl Checks {
         Ok(())
     }
 
-    /// Stores of the same index are the same; newer ones only go on from older ones.
+    /// Checks that stores at the same index are identical and that newer stores are valid successors of older ones.
     fn check_store(&mut self, manager: usize, control: &Control, trace: &mut Trace, now_ms: u64) -> Result<(), String> {
         let (index, digest) = control.digest();
         let name = manager_name(manager);

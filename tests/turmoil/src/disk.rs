@@ -4,8 +4,8 @@ use std::fs;
 use std::io;
 use std::path::Path;
 
-/// Copies a folder as it is now. What a program has not handed to the system yet, as sled
-/// keeps writes until they are flushed, is not in it.
+/// Copies a directory as it is now. Writes still buffered in the process, as sled's are until flushed, are not
+/// included.
 pub(crate) fn copy(from: &Path, to: &Path) -> io::Result<()> {
     fs::create_dir_all(to)?;
     for entry in fs::read_dir(from)? {
@@ -20,13 +20,13 @@ pub(crate) fn copy(from: &Path, to: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Puts the folder `from` where `to` is.
+/// Replaces the directory `to` with `from`.
 pub(crate) fn replace(from: &Path, to: &Path) -> io::Result<()> {
     fs::remove_dir_all(to)?;
     fs::rename(from, to)
 }
 
-/// Empties the folder.
+/// Empties the directory.
 pub(crate) fn clear(dir: &Path) -> io::Result<()> {
     fs::remove_dir_all(dir)?;
     fs::create_dir(dir)

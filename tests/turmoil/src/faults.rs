@@ -1,15 +1,15 @@
-//! Harm: links cut, one way or both, held, slow or lossy; managers and agents that lose power;
-//! managers that leave in the midst of it.
-//! A seed takes a few kinds of it, so that each is seen alone and together with others.
+//! Fault injection: links that are cut in one or both directions, held, slow or lossy; managers and agents that lose
+//! power; and managers that leave meanwhile. Each seed enables a few kinds, so that each is tested both alone and in
+//! combination.
 
 use crate::shared::{AGENTS, MANAGERS, agent_name, manager_name};
 use skep_sim::dice::Dice;
 use std::time::Duration;
 use turmoil::Sim;
 
-/// Faults at once.
+/// Maximum number of simultaneous faults.
 const FAULTS_MAX: usize = 3;
-/// Chance per step of one more, where one may be.
+/// Probability per step that a new fault starts, if below the maximum.
 const BEGINS_PER_MILLE: u32 = 3;
 const LASTS_MS: (u64, u64) = (150, 4_000);
 /// Latency of a link in order, and of a slow one.
@@ -20,9 +20,9 @@ const LOSS_MAX: u64 = 100;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Kind {
-    /// A manager hears nobody and nobody hears it.
+    /// A manager is partitioned from all other hosts.
     Isolate,
-    /// The leader likewise.
+    /// The leader is partitioned from all other hosts.
     IsolateLeader,
     /// Messages of one host to another are lost.
     OneWay,
@@ -92,7 +92,7 @@ impl Faults {
         Self { dice, kinds, active: Vec::new() }
     }
 
-    /// Ends what is over, begins what is due. `leader` is the manager that leads, if one does.
+    /// Ends expired faults and starts new ones. `leader` is the current leader, if any.
     pub(crate) fn step(
         &mut self,
         sim: &mut Sim<'_>,
@@ -107,7 +107,7 @@ impl Faults {
         changes
     }
 
-    /// Everything is in order from here on.
+    /// Ends all faults.
     pub(crate) fn heal(&mut self, sim: &mut Sim<'_>, note: &mut dyn FnMut(String)) -> Vec<Change> {
         let changes = self.end(sim, |_| true, note);
         for link in links(&hosts(), &hosts()) {
@@ -256,7 +256,7 @@ fn hosts() -> Vec<String> {
     managers().into_iter().chain(agents()).collect()
 }
 
-/// Between different hosts, each pair once.
+/// Returns each pair of distinct hosts from `some` and `others` once.
 fn links(some: &[String], others: &[String]) -> Vec<Link> {
     let mut links: Vec<Link> = Vec::new();
     for a in some {

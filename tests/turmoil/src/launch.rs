@@ -1,14 +1,13 @@
-//! Builds this program again, simulated, in a folder of its own, and starts it with the same
-//! arguments.
+//! Rebuilds this program in simulation mode in a separate directory, and runs it with the same arguments.
 
 use std::path::Path;
 use std::process::{Command, ExitCode};
 
-/// Compiler flags of the simulated build: our own network, disk and threads; a seed for what tokio does first; chance
-/// from the C library, where the program can answer.
+/// Compiler flags of the simulation build: simulated network, disk and threads, seeded tokio scheduling, and randomness
+/// through the C library, where this program can intercept it.
 const FLAGS: [&str; 6] =
     ["--cfg", "tokio_unstable", "--cfg", "skep_simulated", "--cfg", "getrandom_backend=\"linux_getrandom\""];
-/// Between flags in cargo's variable.
+/// Separator between flags in `CARGO_ENCODED_RUSTFLAGS`.
 const FLAG_SEPARATOR: &str = "\x1f";
 
 pub(crate) fn run() -> ExitCode {

@@ -1,11 +1,11 @@
-//! The Raft logs on disk: a leader makes one entry for an index, on whichever manager it lies,
-//! and at the end all logs are the same.
+//! Checks the Raft logs on disk: a leader creates only one entry per index across all managers, and all logs are
+//! identical at the end.
 
 use serde_json::Value;
 use skep_manager::{Manager, ManagerConfig};
 use std::collections::BTreeMap;
 
-/// Term and number of the leader that made an entry, and what it says.
+/// The term and ID of the leader that created an entry, and the entry's content.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Entry {
     term: u64,

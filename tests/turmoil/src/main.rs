@@ -1,13 +1,12 @@
-//! Real managers, with real Raft, gRPC and TLS, on a simulated network with a simulated clock,
-//! where links break and machines lose power. A seed decides everything that happens.
+//! Runs real managers, with real Raft, gRPC and TLS, on a simulated network and clock where links break and machines
+//! lose power. A seed determines every event.
 //!
-//! Hosts: managers ([`manager`]) with the clients that write through them ([`writer`]), and
-//! agents that run nothing ([`agent`]). The world ([`world`]) steps them, does harm
-//! ([`faults`]), looks whether all rules hold ([`check`], [`logs`]), heals everything and
-//! waits until the swarm is at rest. One process runs one seed ([`runner`]).
+//! The hosts are managers ([`manager`]) with clients that write through them ([`writer`]), and agents that run no
+//! containers ([`agent`]). The [`world`] steps them, injects [`faults`], checks invariants ([`check`], [`logs`]), then
+//! heals everything and waits for the swarm to converge. Each process runs one seed ([`runner`]).
 //!
-//! All that is in a build of its own (`--cfg skep_simulated`). Without it, this program only
-//! makes that build and starts it.
+//! All of this needs a separate build (`--cfg skep_simulated`). Without that flag, this program only creates that build
+//! and runs it.
 
 #![allow(clippy::print_stdout, reason = "this is a program for people")]
 

@@ -23,7 +23,7 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 const SNAPSHOT_INTERVAL: u64 = 120;
 const ENTRIES_KEPT: u64 = 20;
 
-/// The software of the host. Ends at the end of the run, or when the manager has failed.
+/// The main function of a manager host. Returns at the end of the run, or when the manager fails.
 pub(crate) async fn run(shared: Rc<Shared>, number: usize) -> turmoil::Result {
     loop {
         let manager = start(&shared, number).await?;
@@ -35,7 +35,7 @@ pub(crate) async fn run(shared: Rc<Shared>, number: usize) -> turmoil::Result {
     }
 }
 
-/// Answers whether the manager left, or the run is over.
+/// Serves until the manager leaves the swarm (true) or the run is over (false).
 async fn serve(shared: &Rc<Shared>, number: usize, manager: Manager) -> turmoil::Result<bool> {
     let control = manager.control();
     shared.set_control(number, Some(control.clone()));
@@ -72,7 +72,7 @@ async fn leave(shared: &Shared, number: usize, control: &Control) {
     shared.note(format_args!("manager{} has left", number + 1));
 }
 
-/// Whether another manager knows that this one is none any more.
+/// Returns whether another manager has recorded that this node is no longer a manager.
 fn has_left(shared: &Shared, control: &Control) -> bool {
     (0..MANAGERS).filter_map(|other| shared.control(other)).any(|other| {
         let node = other.node(control.node_id().as_str());
@@ -121,7 +121,7 @@ async fn join(shared: &Shared, config: ManagerConfig, stored: Option<StoredIdent
     }
 }
 
-/// Joins with a token, which somebody carries from a manager to here, until it has worked.
+/// Obtains a certificate with a join token taken directly from a manager, retrying until it succeeds.
 pub(crate) async fn certificate(shared: &Shared, as_manager: bool) -> StoredIdentity {
     loop {
         for (number, address) in shared.addresses.iter().enumerate() {

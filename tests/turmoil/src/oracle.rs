@@ -12,7 +12,7 @@ pub(crate) const WRITERS: usize = 6;
 /// The label that counts a service's updates.
 const COUNT_LABEL: &str = "count";
 const REPLICAS_MAX: u64 = 3;
-/// Configs of one writer; then it removes as many as it makes.
+/// Maximum number of configs per writer; beyond it, the writer removes as many as it creates.
 const CONFIGS_MAX: usize = 6;
 
 /// One write.
@@ -24,7 +24,7 @@ pub(crate) enum Wish {
     RemoveConfig {
         name: String,
     },
-    /// Makes the writer's service, or changes it and counts one further.
+    /// Creates the writer's service, or updates it and increments its counter.
     Service {
         name: String,
         replicas: u64,
@@ -79,7 +79,7 @@ impl Oracle {
         Duration::from_millis(self.writers[writer].dice.between(20, 250))
     }
 
-    /// The next wish of a writer. From here on it may have come true.
+    /// Returns a writer's next request, which from now on may have taken effect.
     pub(crate) fn wish(&mut self, writer: usize) -> Wish {
         let state = &mut self.writers[writer];
         if state.dice.chance(300) {
@@ -99,7 +99,8 @@ impl Oracle {
         Wish::CreateConfig { name }
     }
 
-    /// The client got an answer: the count where it counted. The rule that is broken, if one is.
+    /// Records the response to a request; for a service, it holds the new counter. Returns the violated invariant, if
+    /// any.
     pub(crate) fn answered(&mut self, writer: usize, wish: &Wish, answer: &Result<u64, Error>) -> Option<String> {
         let state = &mut self.writers[writer];
         match answer {
@@ -154,7 +155,7 @@ pub(crate) fn count_of(spec: &ServiceSpec) -> u64 {
     spec.labels.get(COUNT_LABEL).and_then(|count| count.parse().ok()).unwrap_or(0)
 }
 
-/// `spec`, one count further.
+/// Returns `spec` with its counter incremented.
 pub(crate) fn counted(mut spec: ServiceSpec, replicas: u64) -> ServiceSpec {
     let count = count_of(&spec) + 1;
     spec.labels.insert(COUNT_LABEL.into(), count.to_string());

@@ -1,8 +1,8 @@
-//! Chance and the time of day of this process, decided by the seed: the functions of the C
-//! library that all crates ask in the end, ours, std's maps and the makers of keys included.
+//! Makes randomness and the wall clock deterministic by overriding the C library functions that all crates ultimately
+//! call, including std's hash maps and key generators.
 //!
-//! Only the thread that asked for it is answered from the seed. Other threads, which are
-//! sled's, and everybody before that get what the system says.
+//! Only the thread that set the seed gets simulated values. Other threads (sled's), and all calls before seeding, get
+//! the system's.
 
 #![allow(unsafe_code, reason = "functions of the C library are replaced here")]
 
@@ -18,12 +18,12 @@ thread_local! {
     static NOW: Cell<Option<Duration>> = const { Cell::new(None) };
 }
 
-/// From here on this thread's random bytes are those of `seed`.
+/// Makes this thread's random bytes derive from `seed`.
 pub(crate) fn seed(seed: u64) {
     CHANCE.set(Some(ChaCha8Rng::seed_from_u64(seed)));
 }
 
-/// From here on this thread's time of day is so long after 1970.
+/// Sets this thread's wall clock time, as a duration since the Unix epoch.
 pub(crate) fn set_time(since_epoch: Duration) {
     NOW.set(Some(since_epoch));
 }
@@ -75,8 +75,8 @@ unsafe extern "C" fn clock_gettime(clock: clockid_t, answer: *mut timespec) -> c
     }
 }
 
-/// `ring` asks the kernel for random bytes with this one. Variable arguments of C that are
-/// integers come where six fixed ones would; those that were not given are not looked at.
+/// Overrides `syscall`, which `ring` uses to get random bytes. Variadic integer arguments are passed like six fixed
+/// ones, and those not supplied are never used.
 // SAFETY: as above.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn syscall(

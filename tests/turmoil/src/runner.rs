@@ -1,4 +1,4 @@
-//! One seed in this process, or many, each in a process of its own.
+//! Runs one seed in this process, or many seeds in separate processes.
 
 use crate::world;
 use anyhow::{Context, Result, anyhow, bail};
@@ -72,7 +72,7 @@ fn one(seed: u64, options: &Options) -> Result<()> {
         bug.plant();
     }
     let show = options.show;
-    // In a thread of its own: what was drawn by chance on this one before must not matter.
+    // Use a new thread, so that earlier random draws on this one have no effect.
     let run = std::thread::Builder::new().stack_size(STACK_BYTES).spawn(move || world::run(seed, show))?;
     let run = run.join().unwrap_or_else(|_| Err(anyhow!("a panic"))).with_context(|| format!("seed {seed}"))?;
     println!(
@@ -164,7 +164,7 @@ fn on_all_cores(from: u64, seeds: u64, job: impl Fn(u64) -> Option<String> + Syn
     said.into_iter().map(|(_, text)| text).collect()
 }
 
-/// Why a seed does not pass, and how to see it.
+/// Runs a seed and, if it fails, returns the reason and how to reproduce it.
 fn failure(seed: u64, twice: bool) -> Option<String> {
     let tries = if twice { 2 } else { 1 };
     let mut traces = Vec::new();
@@ -183,7 +183,7 @@ fn repeat(seed: u64) -> String {
     format!("  repeat with: cargo run -p skep-turmoil -- --seed {seed} --show")
 }
 
-/// This program with one seed.
+/// Runs this program as a child process with one seed.
 fn start(seed: u64, bug: Option<Sabotage>) -> Result<Output> {
     let mut command = Command::new(std::env::current_exe()?);
     command.args(["--seed", &seed.to_string()]).env("RUST_BACKTRACE", "0");
@@ -199,7 +199,7 @@ fn trace(output: &Output) -> String {
     text.rsplit_once(TRACE_WORD).map_or(text.clone(), |(_, hash)| hash.trim().to_owned())
 }
 
-/// The last thing it said of why it failed.
+/// Extracts the failure reason from a run's stderr.
 fn reason(output: &Output) -> String {
     let text = String::from_utf8_lossy(&output.stderr).into_owned();
     let lines = text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with("note: "));

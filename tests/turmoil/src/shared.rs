@@ -15,7 +15,7 @@ pub(crate) const MANAGERS: usize = 3;
 pub(crate) const AGENTS: usize = 3;
 pub(crate) const PORT: u16 = 2377;
 
-/// A node without managers: what is on its disk and what runs on it.
+/// The state of a worker node: its disk contents and running tasks.
 pub(crate) struct AgentNode {
     pub(crate) identity: Option<Identity>,
     pub(crate) session_id: String,
@@ -23,7 +23,7 @@ pub(crate) struct AgentNode {
     pub(crate) agent: SmallAgent,
 }
 
-/// One a run; hosts have it behind an `Rc`.
+/// State shared by all hosts of one run, behind an `Rc`.
 pub(crate) struct Shared {
     /// `host:port` of each manager.
     pub(crate) addresses: Vec<String>,
@@ -32,15 +32,15 @@ pub(crate) struct Shared {
     pub(crate) controls: RefCell<[Option<Control>; MANAGERS]>,
     pub(crate) nodes: RefCell<Vec<AgentNode>>,
     pub(crate) oracle: RefCell<Oracle>,
-    /// Clients write.
+    /// Whether clients are writing.
     pub(crate) writing: Cell<bool>,
-    /// Tasks fail by themselves now and then.
+    /// Whether tasks fail at random.
     pub(crate) failing: Cell<bool>,
-    /// The first manager has made the swarm.
+    /// Whether the first manager has created the swarm.
     pub(crate) founded: Cell<bool>,
     /// Managers that are told to leave the swarm; their hosts keep that through power cuts.
     pub(crate) leaving: watch::Sender<[bool; MANAGERS]>,
-    /// Managers are to shut down.
+    /// Set to true when the managers should shut down.
     pub(crate) over: watch::Sender<bool>,
     events: RefCell<Vec<String>>,
     broken: RefCell<Option<String>>,
@@ -70,7 +70,7 @@ impl Shared {
         }
     }
 
-    /// For the trace, in the order of events.
+    /// Appends an event to the trace.
     pub(crate) fn note(&self, event: Arguments<'_>) {
         self.events.borrow_mut().push(event.to_string());
     }
@@ -79,7 +79,7 @@ impl Shared {
         std::mem::take(&mut *self.events.borrow_mut())
     }
 
-    /// A rule is broken: the run ends. The first one counts.
+    /// Reports an invariant violation, which ends the run. Only the first is kept.
     pub(crate) fn broken(&self, rule: String) {
         self.broken.borrow_mut().get_or_insert(rule);
     }

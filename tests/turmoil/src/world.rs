@@ -1,4 +1,4 @@
-//! One run: a swarm is founded, harmed while clients write, healed, and looked at.
+//! One simulation run: creates a swarm, injects faults while clients write, heals it, and checks the result.
 
 use crate::check::{Checks, unrest};
 use crate::faults::{Change, Faults};
@@ -15,7 +15,8 @@ use turmoil::{Builder, Sim};
 const BEGIN: Duration = Duration::from_secs(1_767_225_600);
 const TICK: Duration = Duration::from_millis(1);
 const LATENCY_MAX: Duration = Duration::from_millis(8);
-/// Segments that wait at a socket; a real one would slow the sender down, here it is an error.
+/// Maximum number of segments queued at a socket. A real socket would apply backpressure; here exceeding it is an
+/// error.
 const TCP_CAPACITY: usize = 1 << 16;
 /// Chance that a message mends a broken link.
 const REPAIR_RATE: f64 = 0.1;
@@ -25,11 +26,11 @@ const QUIET_START_MS: u64 = 1_000;
 const HARM_MS: u64 = 20_000;
 /// From the end of all faults until the swarm must be at rest.
 const RECOVERY_MS_MAX: u64 = 60_000;
-/// It must stay so: nothing is planned any more.
+/// How long the swarm must stay converged, with nothing planned.
 const REST_MS: u64 = 1_500;
 const SHUTDOWN_MS_MAX: u64 = 20_000;
 
-/// The figures of a run.
+/// Statistics of a run.
 #[derive(Debug, Default)]
 pub(crate) struct Summary {
     pub(crate) events: u64,
@@ -66,7 +67,7 @@ pub(crate) fn run(seed: u64, show: bool) -> anyhow::Result<Summary> {
     ended.map(|()| summary)
 }
 
-/// In memory where that is possible: what is tested is what we ask of the disk.
+/// Returns the scratch directory, in memory if possible, since only the requests made to the disk are under test.
 fn scratch() -> std::path::PathBuf {
     let memory = std::path::Path::new("/dev/shm");
     if memory.is_dir() { memory.to_owned() } else { std::env::temp_dir() }
@@ -173,7 +174,7 @@ impl World<'_> {
         Ok(())
     }
 
-    /// The host's software ends where it is; of its files only what was written remains.
+    /// Stops a host abruptly, keeping only the file contents that were already written.
     fn cut_power(&mut self, host: &str) -> anyhow::Result<()> {
         self.power_cuts += 1;
         let Some(manager) = (0..MANAGERS).find(|number| manager_name(*number) == host) else {
@@ -221,7 +222,7 @@ impl World<'_> {
         Ok(())
     }
 
-    /// All managers stop in order; what they leave must agree.
+    /// Shuts all managers down cleanly and checks that their stored state agrees.
     fn shut_down(&mut self) -> anyhow::Result<()> {
         self.shared.over.send_replace(true);
         let end_ms = self.now_ms() + SHUTDOWN_MS_MAX;

@@ -10,7 +10,7 @@ use skep_model::{ErrorKind, Result};
 use std::rc::Rc;
 use std::time::Duration;
 
-/// A write is done or refused by then, whatever happens.
+/// Every write must succeed or fail within this time, whatever the faults.
 const ANSWER_WITHIN: Duration = Duration::from_secs(25);
 
 /// The writers of a manager.
@@ -40,7 +40,7 @@ pub(crate) async fn run(shared: Rc<Shared>, writer: usize, control: Control) {
     }
 }
 
-/// Answers how far the service counts, 0 where there is none.
+/// Performs a write and returns the service's counter, or 0 if there is no service.
 async fn write(control: &Control, wish: &Wish) -> Result<u64> {
     match wish {
         Wish::CreateConfig { name } => {

@@ -1,13 +1,13 @@
-//! Chooses the balancer at start, by the option and by kernel support.
+//! Selects the load balancer at startup, based on the `--balancer` option and kernel support.
 
 use crate::balance::{Balancer, ipvs, nftables};
 use crate::{BalancerChoice, kernel};
 use skep_model::error::{Error, Result};
 
-/// The balancer to use.
+/// Returns the load balancer to use.
 ///
 /// # Errors
-/// When one is demanded that cannot be had.
+/// The explicitly requested load balancer is unavailable.
 pub(super) fn choose(choice: BalancerChoice) -> Result<Box<dyn Balancer>> {
     let has_ipvs =
         || kernel::ipvs::is_usable().map_err(|e| Error::internal(format!("cannot ask the kernel for IPVS: {e}")));

@@ -1,4 +1,5 @@
-//! The swarm's section: replaced whole, or changed in a part, which costs what the part is.
+//! Applies the swarm section of the desired state, either as a full replacement or as an incremental change whose cost
+//! depends only on its size.
 
 use super::{Cause, Scope, Worker, cannot_save};
 use crate::desired::Desired;
@@ -29,13 +30,13 @@ impl Worker {
         Ok(())
     }
 
-    /// Looks only at what the change is about, where that can be told apart from the rest.
+    /// Applies a change to the swarm section, reconciling only the affected part where possible.
     pub(super) fn change_cluster(&mut self, mut change: ClusterNetChange) -> Result<()> {
         if self.files.lost().cluster {
-            // The client answers a conflict with the whole section.
+            // The client responds to a conflict by sending the whole section.
             return Err(Error::conflict("the state that the change applies to is lost"));
         }
-        // Keys never reach the disk.
+        // Encryption keys are never written to disk.
         let keys = change.frame.as_mut().map(|frame| std::mem::take(&mut frame.keys));
         let change = &change;
         let is_apart = self.read(|desired| part::is_apart(desired, change, self.balancer.as_ref()));
@@ -71,7 +72,7 @@ impl Worker {
             tracing::debug!(%op, %reason, "a change does not fit the kernel's state");
         }
         if !failed.is_empty() {
-            // Somebody changed it: all of it is looked at.
+            // The kernel state was changed externally, so reconcile everything.
             let failures = self.converge(Scope::Networks, Cause::Drift);
             self.flush_vanished(&before.backends, &after.backends);
             return first(failures);
@@ -114,8 +115,8 @@ impl Worker {
         self.forget(before.difference(after), Stale::LedTo);
     }
 
-    /// Notes what is led to others from now on. Who sent there in vain until now, and never paused,
-    /// would not be led otherwise.
+    /// Records the UDP destinations that now have DNAT rules and flushes the conntrack entries of new ones. Otherwise a
+    /// client that kept sending before the rule existed would never be translated.
     pub(super) fn replace_entrances(&mut self, before: &Flows, now: Flows) {
         let new = &now - &self.entrances;
         for entrance in before {

@@ -1,5 +1,4 @@
-//! Connecting and disconnecting containers: the frequent commands, which touch only what
-//! they are about.
+//! Connects and disconnects containers. These frequent commands touch only the affected kernel state.
 
 use super::{Cause, Scope, Worker};
 use crate::desired::Desired;
@@ -18,7 +17,7 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 impl Worker {
-    /// All legs of one container or none.
+    /// Connects all endpoints of one container, or none of them on failure.
     pub(super) fn connect(&mut self, request: &ConnectRequest) -> Result<()> {
         if let Some(reason) = self.failing.hold {
             return Err(Error::unavailable(reason));
@@ -28,7 +27,7 @@ impl Worker {
         {
             return self.change_role(&ConnectRequest { endpoints: vec![changed], resolver: request.resolver.clone() });
         }
-        // An endpoint with other new settings is a new endpoint.
+        // An endpoint with any other changed setting is removed and created again.
         let is_replaced = |old: &DesiredEndpoint| request.endpoints.iter().any(|new| new.id == old.id && new != old);
         self.disconnect(is_replaced)?;
         self.check_encryption(request)?;
@@ -50,8 +49,7 @@ impl Worker {
         Ok(())
     }
 
-    /// Gives a connected endpoint the container's default route or published ports, or takes the ports away. Its
-    /// link and its open connections stay.
+    /// Changes a connected endpoint's default route or published ports, keeping its link and open connections.
     fn change_role(&mut self, request: &ConnectRequest) -> Result<()> {
         let before = self.read(|desired| desired.local.endpoints.clone());
         let is_sibling = |old: &&DesiredEndpoint| request.endpoints.iter().any(|new| new.container == old.container);
@@ -73,7 +71,7 @@ impl Worker {
         outcome
     }
 
-    /// The resolver finds the new names from here on; the kernel knows none.
+    /// Changes the DNS names of endpoints. This affects only the resolver, not the kernel.
     pub(super) fn rename(&mut self, names: &EndpointNames) -> Result<()> {
         self.edit(|desired| {
             for endpoint in &mut desired.local.endpoints {
@@ -86,7 +84,7 @@ impl Worker {
         self.save()
     }
 
-    /// Nothing may leave in clear instead.
+    /// Rejects endpoints on an encrypted network if the kernel lacks IPsec, so that no traffic is sent unencrypted.
     fn check_encryption(&self, request: &ConnectRequest) -> Result<()> {
         let is_encrypted = |network: &&DesiredNetwork| network.encrypted;
         let networks = request.endpoints.iter().map(|endpoint| &endpoint.network);
@@ -101,7 +99,7 @@ impl Worker {
         }
     }
 
-    /// Large packets would vanish, and nobody would know why.
+    /// Rejects endpoints on a network whose MTU does not fit the underlay, where large packets would be lost silently.
     fn check_mtu(&self, request: &ConnectRequest) -> Result<()> {
         let Some(underlay) = self.underlay else { return Ok(()) };
         let refusal = self.read(|desired| {
@@ -147,7 +145,7 @@ impl Worker {
             || self.read(|desired| !desired.cluster.ingress.is_empty() || !confinement::confined(desired).is_empty())
     }
 
-    /// Removes the endpoints that `gone` names.
+    /// Removes the endpoints for which `gone` returns true.
     pub(super) fn disconnect(&mut self, gone: impl Fn(&DesiredEndpoint) -> bool) -> Result<()> {
         let removed = self.edit(|desired| Ok(desired.disconnect(&gone)))?;
         if removed.is_empty() {
@@ -155,7 +153,7 @@ impl Worker {
         }
         self.save()?;
         if self.failing.hold.is_some() {
-            // Their links and rules go when the hold ends, which may be now.
+            // Their links and rules are removed when reconciliation resumes, which may be now.
             self.converge(Scope::Everything, Cause::Edit);
             return Ok(());
         }
@@ -167,8 +165,8 @@ impl Worker {
         self.update_guards(removed.iter())?;
         self.forget_flows(&removed);
         self.ports.release(|holder| holder.endpoint().is_some_and(|id| removed_ids.contains(id)));
-        // The redirection inside the container stays: it harms nobody there, dies with
-        // the namespace, and taking it out costs a grace period of the kernel.
+        // The DNS redirect inside the container is left in place: it is harmless, disappears with the namespace, and
+        // removing it costs a kernel grace period.
         let resolvers = self.read(|desired| desired.local.resolvers.keys().cloned().collect());
         self.resolvers.retain(&resolvers);
         let ops: Vec<Op> = self.read(|desired| {
@@ -178,14 +176,15 @@ impl Worker {
                 .collect()
         });
         for (op, error) in self.kernel.apply(&ops) {
-            // A dead container's namespace takes its rules with it; a link that stays is found by the next check.
+            // A dead container's rules disappear with its namespace, and the next check finds any leftover link.
             tracing::warn!(%op, %error, "cannot detach completely, trying again");
             self.failing.ops.insert(op.to_string(), error.to_string());
         }
         Ok(())
     }
 
-    /// UDP has no end of connection: a client would go on talking to the old address.
+    /// Deletes the UDP conntrack entries of removed endpoints. UDP has no connection teardown, so clients would keep
+    /// being sent to the old address.
     fn forget_flows(&mut self, removed: &[DesiredEndpoint]) {
         let publishes_udp = |endpoint: &&DesiredEndpoint| {
             endpoint.ports.iter().any(|port| port.protocol == Protocol::Udp)
@@ -196,8 +195,8 @@ impl Worker {
         self.forget(gone.iter(), Stale::LedTo);
     }
 
-    /// Makes the host's table right by the difference to what it was left at, or, when
-    /// somebody changed it, to what it is.
+    /// Updates the host's tables by diffing against the cached version, or against the kernel if they were changed
+    /// externally.
     fn update_host_rules(&mut self) -> Result<()> {
         let HostRules { table, guard, balanced, entrances } =
             self.read(|desired| wanted::host_rules(desired, &self.circumstances()));
@@ -214,7 +213,7 @@ impl Worker {
         }
     }
 
-    /// Returns whether the kernel accepted the difference to the table as last written.
+    /// Applies the difference from the cached table and returns whether the kernel accepted it.
     fn update_host_table(&mut self, family: TableFamily, want: Option<table::Table>) -> bool {
         let key = (PlaceId::Host, family);
         let changes = table::difference(want.as_ref(), self.tables.get(&key));
@@ -233,12 +232,13 @@ impl Worker {
 }
 
 impl Worker {
-    /// Makes the overlays' bridges let exactly these and their neighbours through.
+    /// Updates the anti-spoofing tables of the overlays that these endpoints belong to, so that exactly the current
+    /// endpoints are allowed.
     fn update_guards<'a>(&mut self, endpoints: impl Iterator<Item = &'a DesiredEndpoint>) -> Result<()> {
         let networks: BTreeSet<NetworkId> = endpoints.map(|endpoint| endpoint.network.clone()).collect();
         for network in networks {
             let key = (PlaceId::Overlay(network.clone()), TableFamily::Bridge);
-            // What has no such table is no overlay, or is not there yet, or any more.
+            // A network without such a table is not an overlay, or does not currently exist.
             let Some(have) = self.tables.get(&key) else { continue };
             let on_network = |endpoint: &&DesiredEndpoint| endpoint.network == network;
             let want = self.read(|desired| rules::guard::table(desired.local.endpoints.iter().filter(on_network)));
@@ -251,7 +251,7 @@ impl Worker {
                 self.tables.insert(key, want);
                 continue;
             }
-            // Somebody changed it: all of it is looked at.
+            // The table was changed externally, so reconcile everything.
             let failures = self.converge(Scope::Networks, Cause::Drift);
             let is_it = |op: &Op| matches!(op, Op::Rules { place, family, .. } if (place, family) == (&key.0, &key.1));
             if let Some((op, reason)) = failures.into_iter().find(|(op, _)| is_it(op)) {
@@ -261,7 +261,7 @@ impl Worker {
         Ok(())
     }
 
-    /// Updates the host's IPVS table, reading it each time: it is a handful of services.
+    /// Updates the host's IPVS services. They are read from the kernel each time, since there are only a few.
     fn update_balanced(&mut self, balanced: Option<Services>) -> Result<()> {
         if balanced.is_none() {
             return Ok(());

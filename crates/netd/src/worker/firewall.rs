@@ -1,4 +1,4 @@
-//! The host's own packet filters: lets our packets through, and says where that cannot be done.
+//! Opens the host's own firewall for container traffic, and reports where that is not possible.
 
 use super::Worker;
 use crate::firewall::{Passage, TableId, difference};
@@ -7,11 +7,11 @@ use crate::nft::expression::Family;
 use crate::nft::table::{HOOK_FORWARD, HOOK_INPUT};
 use std::io;
 
-/// The table of firewalld, which keeps it to itself unless it is told not to.
+/// Name of firewalld's table, which by default no other program may modify.
 const FIREWALLD: &str = "firewalld";
 
 impl Worker {
-    /// Makes the filters' rules for our packets what they must be.
+    /// Reconciles skep's accept rules in the host's filter tables.
     pub(super) fn pass_filters(&mut self) {
         let passage = self.passage();
         let tables = match self.kernel.filters() {
@@ -39,7 +39,7 @@ impl Worker {
         self.failing.filters = failing;
     }
 
-    /// Lists the host's filter tables that differ from their desired state, a line each.
+    /// Returns one message for each of the host's filter tables that differs from its desired state.
     pub(super) fn closed_filters(&mut self) -> io::Result<Vec<String>> {
         let passage = self.passage();
         let tables = self.kernel.filters()?;
@@ -67,7 +67,7 @@ fn refused(table: &TableId, passage: Option<&Passage>, error: &io::Error) -> Str
     format!("the firewall's table {table} refuses packets of containers, and only its program may change it: {remedy}")
 }
 
-/// Lists the chains of iptables-legacy that refuse our packets, each with a remedy.
+/// Lists the iptables-legacy chains that block container traffic, each with a suggested fix.
 fn old_filters(passage: &Passage) -> Vec<String> {
     let mut lines = Vec::new();
     for (family, program) in [(Family::V4, "iptables-legacy"), (Family::V6, "ip6tables-legacy")] {

@@ -1,4 +1,4 @@
-//! Questions that change nothing: status, verification, traces.
+//! Read-only requests: status, verification and service traces.
 
 use super::Worker;
 use crate::diagnosis;
@@ -45,7 +45,7 @@ impl Worker {
         Ok(lines)
     }
 
-    /// Looks for the host's own rules and links that conflict with ours.
+    /// Finds the host's own rules and links that conflict with skep's.
     fn diagnose_host(&mut self, seen: &Seen) -> Result<()> {
         let Some(host) = seen.places.get(&PlaceId::Host) else { return Ok(()) };
         let tables = self.kernel.ruleset()?;
@@ -71,7 +71,8 @@ impl Worker {
         }))
     }
 
-    /// The kernel counts from when the rules were made.
+    /// Updates the counts of dropped spoofed frames and tunnel packets. The kernel counts from the time the rules were
+    /// created.
     pub(super) fn note_forged_frames(&mut self, seen: &Seen) {
         let guards = seen.places.iter().filter_map(|(place, seen)| match place {
             PlaceId::Overlay(network) => Some((network, seen.guard.as_ref()?)),

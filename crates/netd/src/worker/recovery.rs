@@ -1,5 +1,7 @@
-//! Takes up the stored state. A section that cannot be decoded is unknown, not empty: converging on it would
-//! cut running containers off, so the kernel stays as it is until the section's owner has sent it again.
+//! Recovers the stored state.
+//!
+//! A section that cannot be decoded is treated as unknown, not empty, because reconciling to an empty state would
+//! disconnect running containers. The kernel is left unchanged until the section's owner sends it again.
 
 use super::Worker;
 use crate::desired::Desired;
@@ -13,13 +15,13 @@ const AGENT_AWAITED: &str =
     "the swarm's stored network state is unreadable: networks stay as they are until the swarm sends it again";
 
 impl Worker {
-    /// Returns the reason for leaving the kernel alone, if there is one.
+    /// Returns the reason why reconciliation is paused, if it is.
     pub(super) fn hold(&self) -> Option<&'static str> {
         let lost = self.files.lost();
         if lost.local {
             return Some(ENGINE_AWAITED);
         }
-        // Outside a swarm no agent would ever end the wait.
+        // Outside a swarm, no agent would ever resend the section.
         (lost.cluster && self.read(has_swarm_endpoints)).then_some(AGENT_AWAITED)
     }
 }
@@ -30,7 +32,8 @@ fn has_swarm_endpoints(desired: &Desired) -> bool {
     desired.local.endpoints.iter().any(|endpoint| endpoint.service.is_some() || !is_local(endpoint))
 }
 
-/// Drops endpoints whose namespace is gone: after a reboot a path may lead to another process's, or to none.
+/// Removes endpoints whose network namespace is gone. After a reboot, a stored path may refer to another process's
+/// namespace or to none.
 pub(super) fn drop_dead_endpoints(desired: &mut Desired) {
     let inode_of = |path: &Path| Namespace::open(path).ok()??.inode().ok();
     let alive = desired.namespaces.iter().filter(|(path, inode)| inode_of(path) == Some(**inode));

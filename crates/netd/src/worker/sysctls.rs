@@ -1,5 +1,5 @@
-//! The host's own sysctls: what they were before us is remembered, and put back when nothing needs
-//! ours any more.
+//! Records the original values of the host's sysctls that netd changes, and restores them once they are no longer
+//! needed.
 
 use super::Worker;
 use crate::kernel::sysctl;
@@ -8,8 +8,8 @@ use crate::plan::{PlaceId, Wanted};
 use std::collections::BTreeMap;
 
 impl Worker {
-    /// Remembers those that are about to be changed, on the disk, and puts back those that nothing
-    /// needs. Whether there were any: some rules depend on them.
+    /// Saves to disk the original values of sysctls about to be changed, and restores those no longer needed. Returns
+    /// whether there were any, because some rules depend on them.
     pub(super) fn exchange_sysctls(&mut self, wanted: &Wanted) -> bool {
         let needed = wanted.places.get(&PlaceId::Host).map(|host| host.sysctls.iter().chain(&host.optional_sysctls));
         let needed: BTreeMap<&String, &String> = needed.into_iter().flatten().collect();

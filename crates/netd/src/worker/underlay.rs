@@ -7,7 +7,7 @@ use crate::sockets;
 use crate::wanted::Underlay;
 
 impl Worker {
-    /// Returns whether the host's own VXLAN links have changed.
+    /// Records the host's VXLAN links that skep did not create, and returns whether they changed.
     pub(super) fn note_foreign_tunnels(&mut self, seen: &Seen) -> bool {
         let links = seen.places.get(&PlaceId::Host).into_iter().flat_map(|host| &host.links);
         let foreign =
@@ -18,7 +18,7 @@ impl Worker {
         before != self.foreign_tunnels
     }
 
-    /// Tunnels must end where other nodes expect them, on a link that takes their packets.
+    /// Finds the host link that has the node's data path address, and the source address for tunnel packets.
     pub(super) fn look_for_underlay(&mut self) {
         let Some(address) = self.read(|desired| desired.cluster.data_path_address) else {
             (self.underlay, self.source) = (None, None);
@@ -26,7 +26,7 @@ impl Worker {
         };
         match self.kernel.link_mtu_of(address) {
             Ok(mtu) => self.underlay = mtu.map(|mtu| Underlay { address, mtu }),
-            // What was seen last is the best guess.
+            // Keep the last known value.
             Err(error) => tracing::warn!(%error, "cannot read the host's addresses"),
         }
         let peer =

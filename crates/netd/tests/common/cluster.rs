@@ -1,5 +1,5 @@
-//! Several hosts of one swarm, each a network namespace with a netd of its own, and what the
-//! managers would tell them.
+//! A test cluster of several hosts, each a network namespace with its own netd, and the state that managers would send
+//! them.
 
 use super::swarm::{container, gateway_bridge, legs, overlay, overlay_id, service_id};
 use super::{Lab, Namespace, connect_request};
@@ -45,7 +45,7 @@ pub fn host_address(host: u8) -> IpAddr {
     format!("10.99.0.{host}").parse().unwrap()
 }
 
-/// The host's own balancer on the overlay.
+/// Returns the host's load balancer address on the overlay.
 pub fn balancer_address(host: u8) -> IpAddr {
     format!("10.0.1.{}", 200 + host).parse().unwrap()
 }
@@ -120,7 +120,7 @@ pub fn ingress_backend(task: &Task, own: u8) -> Option<IngressBackend> {
     (!task.draining).then(|| IngressBackend::Remote { task: id, node_address: mesh_address(task.host), ipv6: true })
 }
 
-/// Hosts with tasks that answer with their number by TCP 80 and 90, and by UDP 53.
+/// Test hosts with tasks that reply with their number on TCP ports 80 and 90 and UDP port 53.
 pub struct Cluster {
     pub hosts: Vec<Lab>,
     pub tasks: BTreeMap<u8, Namespace>,

@@ -1,5 +1,5 @@
-//! A laboratory in network namespaces: an outside machine, a host on which netd runs
-//! as a process of its own, and containers. Everything ends with the value.
+//! A test lab built from network namespaces: an outside machine, a host running netd as a separate process, and
+//! containers. Dropping the lab removes everything.
 
 #![allow(
     dead_code,
@@ -30,7 +30,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
-/// Longer than a retransmission of the first segment, so that one may be lost.
+/// Longer than the first SYN retransmission, so that one SYN may be lost.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(1500);
 const WAIT_MAX: Duration = Duration::from_secs(20);
 pub const STATE_VARIABLE: &str = "SKEP_TEST_NETD_DIRECTORY";
@@ -38,7 +38,7 @@ pub const STATE_VARIABLE: &str = "SKEP_TEST_NETD_DIRECTORY";
 pub const OUTSIDE: &str = "10.99.0.254";
 pub const HOST: &str = "10.99.0.1";
 
-/// A network namespace kept by a sleeping process.
+/// A network namespace kept alive by a sleeping process.
 pub struct Namespace {
     process: Child,
 }
@@ -64,7 +64,7 @@ impl Namespace {
         PathBuf::from(format!("/proc/{}/ns/net", self.pid()))
     }
 
-    /// Runs a program inside and returns what it printed.
+    /// Runs a shell command in the namespace and returns its output.
     pub fn run(&self, line: &str) -> String {
         let (output, ok) = self.try_run(line);
         assert!(ok, "{line}: {output}");
@@ -81,7 +81,7 @@ impl Namespace {
         (text, output.status.success())
     }
 
-    /// Runs code on a thread inside.
+    /// Runs `work` on a thread inside the namespace.
     pub fn enter<T: Send>(&self, work: impl FnOnce() -> T + Send) -> T {
         let file = File::open(self.path()).unwrap();
         std::thread::scope(|scope| {
@@ -95,7 +95,7 @@ impl Namespace {
         })
     }
 
-    /// A TCP server that answers each connection with a word and the client's address.
+    /// Starts a TCP server that replies to each connection with `word` and the client's address.
     pub fn serve_tcp(&self, port: u16, word: &str) {
         let listener = self.enter(|| TcpListener::bind(("0.0.0.0", port)).unwrap());
         let word = word.to_owned();
@@ -109,7 +109,7 @@ impl Namespace {
         });
     }
 
-    /// A TCP server that answers every byte with a word, as long as the client wants.
+    /// Starts a TCP server that replies to every received byte with `word` until the client closes.
     pub fn serve_tcp_echo(&self, port: u16, word: &str) {
         let listener = self.enter(|| TcpListener::bind(("0.0.0.0", port)).unwrap());
         let word = word.to_owned();
@@ -148,7 +148,7 @@ impl Namespace {
         })
     }
 
-    /// Whether an address answers an ICMP echo.
+    /// Returns whether an address responds to an ICMP echo request.
     pub fn pings(&self, address: &str) -> bool {
         use nix::sys::socket::{
             AddressFamily, MsgFlags, SockFlag, SockProtocol, SockType, SockaddrIn, recv, sendto, setsockopt, socket,
@@ -165,7 +165,7 @@ impl Namespace {
             sendto(fd.as_raw_fd(), &ECHO, &target, MsgFlags::empty()).unwrap();
             let mut buffer = [0; 256];
             while let Ok(length) = recv(fd.as_raw_fd(), &mut buffer, MsgFlags::empty()) {
-                // Behind the IP header; 0 is an echo's reply.
+                // After the IP header, ICMP type 0 is an echo reply.
                 if length >= 28 && buffer[20] == 0 && buffer[12..16] == target.ip().octets() {
                     return true;
                 }
@@ -191,7 +191,7 @@ pub fn ask_udp(socket: &UdpSocket, address: SocketAddr) -> io::Result<String> {
     Ok(String::from_utf8_lossy(&buffer[..length]).into_owned())
 }
 
-/// Asks by one socket every 100 ms, as long as it lives.
+/// Sends a UDP datagram from the same socket every 100 ms until dropped.
 pub struct SteadySender {
     in_vain: Arc<AtomicU32>,
 }
@@ -204,7 +204,7 @@ impl SteadySender {
         socket.set_read_timeout(Some(Duration::from_millis(100))).unwrap();
         std::thread::spawn(move || {
             while let Some(count) = count.upgrade() {
-                // There may be no way at the moment.
+                // There may be no route at the moment.
                 let _ = socket.send_to(b"hello", target);
                 match socket.recv_from(&mut [0; 100]) {
                     Ok(_) => count.store(0, Ordering::Relaxed),
@@ -215,7 +215,7 @@ impl SteadySender {
         Self { in_vain }
     }
 
-    /// How many datagrams had no answer since the last one that had.
+    /// Returns the number of unanswered datagrams since the last reply.
     pub fn in_vain(&self) -> u32 {
         self.in_vain.load(Ordering::Relaxed)
     }
@@ -228,7 +228,7 @@ impl Drop for Namespace {
     }
 }
 
-/// A machine that is also the switch between hosts.
+/// Creates the outside machine, which also acts as the switch between hosts.
 fn switch() -> Namespace {
     let outside = Namespace::new();
     outside.run(&format!(
@@ -252,7 +252,7 @@ impl Lab {
         Self::beside(Arc::new(switch()), 1)
     }
 
-    /// Several hosts at one switch, `10.99.0.1` and on.
+    /// Creates several hosts on one switch, with addresses from `10.99.0.1`.
     pub fn several(count: u8) -> Vec<Self> {
         let outside = Arc::new(switch());
         (1..=count).map(|number| Self::beside(outside.clone(), number)).collect()
@@ -291,7 +291,7 @@ impl Lab {
         Self::run_in(&self.directory.join("overlays").join(id.as_str()), line)
     }
 
-    /// Runs a program in a namespace by its name.
+    /// Runs a shell command in the named network namespace.
     pub fn run_in_namespace(&self, name: &str, line: &str) -> String {
         Self::run_in(&self.names_directory().join(name), line)
     }
@@ -303,7 +303,8 @@ impl Lab {
         String::from_utf8_lossy(&output.stdout).into_owned()
     }
 
-    /// Restarts netd with undecodable bytes in these state files; in the changes they form one whole record.
+    /// Restarts netd after overwriting these state files with undecodable bytes. In the change log, the bytes form one
+    /// complete record.
     pub fn restart_netd_damaged(&mut self, files: &[&str]) {
         self.kill_netd();
         for file in files {
@@ -330,7 +331,7 @@ impl Lab {
         self.netd.as_ref().map(Child::id).unwrap()
     }
 
-    /// Processor time that netd has used, in milliseconds.
+    /// Returns the CPU time that netd has used, in milliseconds.
     pub fn netd_cpu_ms(&self) -> u64 {
         let stat = std::fs::read_to_string(format!("/proc/{}/stat", self.netd_pid())).unwrap();
         let fields: Vec<&str> = stat.rsplit(") ").next().unwrap().split(' ').collect();
@@ -338,7 +339,7 @@ impl Lab {
         (fields[11].parse::<u64>().unwrap() + fields[12].parse::<u64>().unwrap()) * 10
     }
 
-    /// Proportional memory of netd, as the kernel prints it.
+    /// Returns netd's proportional set size (PSS) as printed by the kernel.
     pub fn netd_memory(&self) -> String {
         let rollup = std::fs::read_to_string(format!("/proc/{}/smaps_rollup", self.netd_pid())).unwrap();
         rollup.lines().find(|line| line.starts_with("Pss:")).unwrap().to_owned()
@@ -422,7 +423,7 @@ impl Drop for Lab {
     }
 }
 
-/// The body of the `netd_process` test, which is netd when a [`Lab`] starts it.
+/// The body of the `netd_process` test, which runs netd when a [`Lab`] starts it.
 pub fn netd_process() {
     let Some(directory) = std::env::var_os(STATE_VARIABLE) else { return };
     let directory = PathBuf::from(directory);
@@ -432,7 +433,7 @@ pub fn netd_process() {
     skep_netd::main(config).unwrap();
 }
 
-/// The tests hold for each balancer; this variable chooses one.
+/// Returns the load balancer selected by `SKEP_TEST_BALANCER`. The tests must pass with each one.
 pub fn balancer() -> BalancerChoice {
     std::env::var("SKEP_TEST_BALANCER").map_or(BalancerChoice::Nftables, |name| name.parse().unwrap())
 }
@@ -470,7 +471,7 @@ pub fn bridge_network(number: u8) -> DesiredNetwork {
     }
 }
 
-/// A leg of container `last` on a bridge network.
+/// Returns an endpoint for container `last` on a bridge network.
 pub fn endpoint(network: u8, last: u8, namespace: &Path) -> DesiredEndpoint {
     let address: IpAddr = format!("172.30.{network}.{last}").parse().unwrap();
     DesiredEndpoint {

@@ -1,4 +1,4 @@
-//! A swarm's objects for the laboratory: one overlay, the gateway bridge, tasks on both.
+//! Swarm fixtures for the test lab: one overlay, the gateway bridge, and tasks attached to both.
 
 use super::{Namespace, bridge_network, endpoint};
 use skep_model::id::{ContainerId, EndpointId, NetworkId, ServiceId};
@@ -29,7 +29,7 @@ pub fn overlay() -> DesiredNetwork {
     }
 }
 
-/// The gateway bridge: containers do not see each other there.
+/// Returns the gateway bridge network, on which containers cannot reach each other.
 pub fn gateway_bridge() -> DesiredNetwork {
     let mut network = bridge_network(9);
     network.name = GATEWAY_NETWORK.into();
@@ -40,7 +40,7 @@ pub fn gateway_bridge() -> DesiredNetwork {
     network
 }
 
-/// Both legs of task `last`: the overlay first, the way out second.
+/// Returns both endpoints of task `last`: first the overlay, then the gateway bridge.
 pub fn legs(last: u8, namespace: &Namespace) -> Vec<DesiredEndpoint> {
     let address: IpAddr = format!("10.0.1.{last}").parse().unwrap();
     let mut out = endpoint(9, last, &namespace.path());
@@ -62,7 +62,7 @@ pub fn container(last: u8) -> ContainerId {
     endpoint(9, last, std::path::Path::new("/")).container
 }
 
-/// How often each word came first in an answer.
+/// Counts the responses by their first word.
 pub fn spread(answers: impl Iterator<Item = String>) -> BTreeMap<String, usize> {
     let mut counts = BTreeMap::new();
     for answer in answers {

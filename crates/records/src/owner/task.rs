@@ -1,12 +1,12 @@
-//! The owner in the simulation: a task, so that a seed decides when it is done, with a disk
-//! that takes its time, so that a power cut finds writes that are not durable yet.
+//! Runs the owner as a task in the simulation, so that the seed determines its timing. Syncs take simulated time, so
+//! that a power cut can hit writes that are not yet durable.
 
 use super::{Owner, WRITES_MAX, answer_all};
 use crate::{OpenError, Request};
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
 
-/// A sync takes up to this, or ten times as long once in a while.
+/// Maximum duration of a simulated sync, except for occasional stalls ten times as long.
 const SYNC_MS_MAX: u64 = 6;
 const STALLS_PER_MILLE: u32 = 10;
 

@@ -1,4 +1,4 @@
-//! The owner's own thread, for the disk makes it wait.
+//! Runs the owner on a dedicated thread, because it blocks on disk I/O.
 
 use super::{Owner, WRITES_MAX, answer_all};
 use crate::{OpenError, Request};

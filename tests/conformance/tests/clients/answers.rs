@@ -1,4 +1,4 @@
-//! Answers that help on: why nothing runs, what was typed, and what to do next.
+//! Tests that error messages are helpful: why nothing runs, what was typed, and what to do next.
 
 use crate::Scenario;
 use anyhow::{Context, Result, ensure};
@@ -73,7 +73,7 @@ fn refusals_help_on(host: &mut Host) -> Result<()> {
     let refusal = host.refused(&["stack", "deploy", "-c", "nofile.yml", "x"])?;
     ensure!(refusal.to_lowercase().matches("no such file").count() == 1, "{refusal}");
 
-    // Who is in no group of the socket's is told the group, and not to start what runs.
+    // A user outside the socket's group is told about the group, not told to start the running daemon.
     let skep = skep_conformance::client::environment("SKEP_TEST_SKEP");
     let socket = format!("unix://{}", host.socket());
     let stranger =
@@ -114,7 +114,7 @@ fn other_parts_are_found(host: &mut Host) -> Result<()> {
     Ok(())
 }
 
-/// Lists and removals with `--filter`, and what they want beside it.
+/// List and removal commands that accept `--filter`, with the extra arguments they need.
 const FILTERED: [(&[&str], &[&str]); 17] = [
     (&["ps"], &[]),
     (&["images"], &[]),
@@ -142,7 +142,7 @@ fn filters_are_known(host: &mut Host) -> Result<()> {
         let help = host.ok(&[verb, &["--help"]].concat())?.split_whitespace().collect::<Vec<_>>().join(" ");
         let (_, keys) = help.split_once("Only what matches, by ").with_context(|| help.clone())?;
         let keys = keys.split(" (repeatable)").next().unwrap_or_default();
-        // The last is known to nobody, or this could not fail.
+        // The last key is invalid, which proves that the check can fail.
         for key in keys.split(", ").chain(["nosuch"]) {
             let filter = format!("{key}=1");
             let output = host.command(&[verb, more, &["--filter", &filter]].concat()).stdin(Stdio::null()).output()?;

@@ -1,4 +1,4 @@
-//! Archives in and out of containers and builds: nothing is missing in one, and all is where it belongs.
+//! Tests that archives copied into and out of containers and builds are complete and unpacked in the right place.
 
 use crate::Scenario;
 use crate::builds::folder;

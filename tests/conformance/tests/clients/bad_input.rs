@@ -1,4 +1,5 @@
-//! Mistakes of users and hostile files: the reference's text, nothing half-made, and a daemon that still answers.
+//! Tests that user mistakes and malicious files produce Docker's error text, leave no partial state, and keep the
+//! daemon responsive.
 
 use crate::Scenario;
 use anyhow::{Result, ensure};

@@ -15,13 +15,13 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
     ("build_takes_a_long_argument", takes_a_long_argument),
 ];
 
-/// With the client that has BuildKit's side built in.
+/// Scenarios for the client with built-in BuildKit support.
 pub(crate) const BUILDKIT: &[Scenario] =
     &[("buildkit_session", buildkit_session), ("buildkit_upload_and_errors", buildkit_upload_and_errors)];
 
 pub(crate) const OWN: &[Scenario] = &[("skep_build_shows_steps", skep_build_shows_steps)];
 
-/// Writes files into a folder of the host's own.
+/// Writes files into a new directory under the host's scratch directory.
 pub(crate) fn folder(host: &Host, name: &str, files: &[(&str, &str)]) -> Result<PathBuf> {
     let folder = host.scratch().join(name);
     for (path, content) in files {
@@ -71,7 +71,7 @@ CMD cat /log /both /script /inline
     Ok(())
 }
 
-/// The classic builder has arguments in the request's address.
+/// The classic builder passes build arguments in the request URL.
 fn takes_a_long_argument(host: &mut Host) -> Result<()> {
     host.import_busybox()?;
     let dockerfile = "FROM busybox\nARG A\nRUN echo ${#A} > /length\n";
@@ -99,7 +99,7 @@ fn errors_name_the_line(host: &mut Host) -> Result<()> {
     Ok(())
 }
 
-/// Runs a verb with BuildKit's side of the stock client.
+/// Runs a stock client command with BuildKit enabled.
 fn with_buildkit(host: &Host, args: &[&str], input: Option<&[u8]>) -> Result<Output> {
     let mut command = host.command(args);
     command.env("DOCKER_BUILDKIT", "1").env("BUILDKIT_PROGRESS", "plain");
@@ -159,7 +159,7 @@ CMD [\"cat\", \"/length\", \"/two\", \"/list\"]
     is_only_in(host, "top-secret-token", &aside.join("token"))
 }
 
-/// Nothing the daemon keeps holds the secret: no layer, no record of a cache, no log.
+/// Asserts that the secret appears in no file but `own`: not in a layer, cache record or log.
 fn is_only_in(host: &Host, secret: &str, own: &Path) -> Result<()> {
     let (scratch, run) = (host.scratch().to_string_lossy(), host.exec_root().to_string_lossy());
     let found = host.inside_ok(&["grep", "-rlF", "-D", "skip", "-e", secret, &scratch, &run])?;

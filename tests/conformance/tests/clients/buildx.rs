@@ -47,7 +47,7 @@ pub(crate) fn command(host: &Host, args: &[&str]) -> Result<Command> {
     Ok(command)
 }
 
-/// The same command with a shell around it, in which it is `"$@"`.
+/// Wraps a command in a shell script, in which it is available as `"$@"`.
 fn through_shell(command: &mut Command, line: &str) -> Command {
     let mut shell = Command::new("sh");
     shell.args(["-c", line, "sh"]).arg(command.get_program()).args(command.get_args());
@@ -82,7 +82,7 @@ fn builds_and_pushes(host: &mut Host) -> Result<()> {
     let id = host.ok(&["images", "-q", "--no-trunc", NAME])?;
     let told: Value = serde_json::from_str(&fs::read_to_string(told)?)?;
     ensure!(told["containerimage.config.digest"] == id.as_str(), "{told} of {id}");
-    // What the registry has is the same, and found by the digest that was told.
+    // The registry has the same image, under the digest that buildx reported.
     let digest = told["containerimage.digest"].as_str().context("a digest")?;
     host.ok(&["pull", &format!("{}@{digest}", NAME.trim_end_matches(":1"))])?;
     host.ok(&["rmi", "-f", &id])?;
@@ -104,14 +104,14 @@ fn builds_and_pushes(host: &mut Host) -> Result<()> {
     let output = buildx(host, &["build", "--check", &odd.to_string_lossy()])?;
     let said = String::from_utf8_lossy(&output.stdout);
     ensure!(!output.status.success() && said.contains("StageNameCasing") && said.contains("Dockerfile:2"), "{said}");
-    // A file that wants no warnings is not built with one.
+    // A build that treats lint warnings as errors fails on a warning.
     let strict = ["build", "--build-arg", "BUILDKIT_DOCKERFILE_CHECK=error=true", &odd.to_string_lossy()];
     let said = failure(&buildx(host, &strict)?)?;
     ensure!(said.contains("lint violation found for rules: ") && said.contains("StageNameCasing"), "{said}");
     Ok(())
 }
 
-/// Files from other places than a folder, and results that are no image here.
+/// Tests build contexts other than a directory, and outputs other than a local image.
 fn contexts_and_outputs(host: &mut Host, command: fn(&Host, &[&str]) -> Result<Command>) -> Result<()> {
     let ok = |host: &Host, args: &[&str]| success(&command(host, args)?.output()?).with_context(|| args.join(" "));
     host.import_busybox()?;
@@ -141,7 +141,7 @@ fn contexts_and_outputs(host: &mut Host, command: fn(&Host, &[&str]) -> Result<C
     ensure!(host.refused(&["inspect", "kept:1"])?.contains("No such"), "it went to the client");
     ensure!(host.ok(&["load", "-i", &at("image.tar")])?.contains("Loaded image: kept:1"));
 
-    // The context on standard input, and behind an address.
+    // The context on standard input, and at a URL.
     host.inside_ok(&["tar", "-C", &path, "-czf", &at("context.tgz"), "."])?;
     host.inside_ok(&["tar", "-C", &at("other"), "-czf", &at("other.tgz"), "."])?;
     let server = ["python3", "-m", "http.server", "--bind", "127.0.0.1", "--directory", &at(""), "8099"];
@@ -158,7 +158,7 @@ fn contexts_and_outputs(host: &mut Host, command: fn(&Host, &[&str]) -> Result<C
     Ok(())
 }
 
-/// Several images by one file, built side by side.
+/// Builds several images in parallel from one bake file.
 fn bake(host: &mut Host) -> Result<()> {
     host.import_busybox()?;
     let file = "group \"default\" { targets = [\"left\", \"right\"] }\n\

@@ -40,7 +40,7 @@ volumes:
   data: {}
 "#;
 
-/// A folder with a compose file, and the tools to use it with.
+/// A directory with a Compose file, and helpers to run Compose commands in it.
 pub(crate) struct Project<'h> {
     host: &'h Host,
     folder: PathBuf,
@@ -143,7 +143,7 @@ fn everyday(host: &mut Host) -> Result<()> {
     ensure!(shop.skep(&["ps", "-q", "store"])?.lines().count() == 3, "three of store");
     shop.skep(&["scale", "store=1"])?;
     ensure!(shop.skep(&["ps", "--format", "{{.Name}}", "store"])? == "shop-store-1", "the first stays");
-    // The anonymous volumes of those that went are nobody's now.
+    // The anonymous volumes of the removed containers are now unused.
     host.ok(&["volume", "prune", "-f"])?;
     let once = shop.skep(&["run", "--rm", "-T", "store", "echo", "once"])?;
     ensure!(once == "once", "{once}");
@@ -158,7 +158,7 @@ fn everyday(host: &mut Host) -> Result<()> {
     shop.skep(&["start"])?;
     wait::until("an answer after start", || host.who_answers("http://127.0.0.1:8085/"))?;
 
-    // Without its files a project goes by its name.
+    // Without its files, a project is addressed by name.
     let elsewhere = success(&shop.skep_command(&["-p", "shop", "ps", "-q"]).current_dir("/").output()?)?;
     ensure!(elsewhere.lines().count() == 2, "{elsewhere}");
     shop.skep(&["down", "-v", "-t", "5"])?;
@@ -203,7 +203,7 @@ fn dependencies(host: &mut Host) -> Result<()> {
     ensure!(label == "migrate:service_completed_successfully:false,store:service_healthy:false", "{label}");
     shop.skep(&["down", "-v", "-t", "0"])?;
 
-    // A step that fails keeps what waits for it from starting.
+    // A failed step keeps its dependents from starting.
     shop.write(&CHAIN.replace("CODE", "3"))?;
     let said = shop.refused(&["up", "-d"])?;
     ensure!(said.contains("didn't complete successfully: exit 3"), "{said}");
@@ -268,7 +268,7 @@ configs: {text: {content: "hello ${WORD}\n"}}
     let config = shop.skep(&["--env-file", "special", "config"])?;
     ensure!(config.contains("name: shop") && config.contains("TWO: \"1 and magic\""), "{config}");
 
-    // Which files there are may stand in the file of variables.
+    // The `.env` file may select the Compose files.
     fs::write(shop.folder.join(".env"), "COMPOSE_FILE=one.yml:two.yml\nCOMPOSE_PROJECT_NAME=other\n")?;
     fs::write(shop.folder.join("one.yml"), "services: {app: {image: busybox}}\n")?;
     fs::write(shop.folder.join("two.yml"), "services: {app: {command: 'true'}, more: {image: busybox}}\n")?;
@@ -318,7 +318,7 @@ services:
     shop.nothing_is_left()
 }
 
-/// An image that another service's is made from is built first, whoever asks.
+/// An image that another service's image is based on is built first, whichever service is requested.
 fn builds_on_others(host: &mut Host) -> Result<()> {
     let text = r#"
 services:
@@ -364,7 +364,7 @@ fn is_taken_over(host: &mut Host) -> Result<()> {
     // And back again.
     shop.skep(&["up", "-d"])?;
     ensure!(shop.skep(&["exec", "-T", "store", "cat", "/data/file"])? == "kept");
-    // It keeps anonymous volumes that it took over, so the last word is ours.
+    // docker-compose keeps the anonymous volumes that it took over, so skep does the final cleanup.
     shop.skep(&["down", "-v", "-t", "5"])?;
     shop.nothing_is_left()?;
     shop.skep(&["up", "-d"])?;

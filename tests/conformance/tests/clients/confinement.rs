@@ -14,8 +14,7 @@ const PROBE: &str = include_str!("confinement/probe.py");
 const EPERM: &str = "1";
 const ENOSYS: &str = "38";
 
-/// Calls by their numbers on x86-64 that need a capability which containers do not have, or that
-/// nobody gets.
+/// x86-64 system call numbers that are always denied, or that need a capability that containers lack.
 #[rustfmt::skip]
 const DENIED: &[(u32, &str)] = &[
     (103, "syslog"), (134, "uselib"), (136, "ustat"), (139, "sysfs"), (153, "vhangup"), (155, "pivot_root"),
@@ -35,15 +34,16 @@ const DENIED: &[(u32, &str)] = &[
 ];
 /// `clone3` hides its flags from a filter, so C libraries are told to use `clone`.
 const CLONE3: u32 = 435;
-/// Calls that came later and are allowed, or missing for a filter that does not know them.
+/// Newer system calls, which are either allowed or reported as missing by a filter that does not know them.
 const NEWER: [u32; 13] = [451, 452, 453, 454, 455, 456, 457, 458, 462, 463, 464, 465, 466];
-/// Never given out on x86-64. The two before are the kernel's own, and pass every filter.
+/// System call numbers never assigned on x86-64. The two before this range are internal to the kernel and bypass every
+/// filter.
 const GAP: std::ops::Range<u32> = 337..424;
-/// `socket`, `clone` and `personality` are looked at with arguments that make sense.
+/// `socket`, `clone` and `personality`, which are tested separately with meaningful arguments.
 const BY_ARGUMENTS: [u32; 3] = [41, 56, 135];
-/// No kernel has it.
+/// A system call number higher than any kernel has.
 const CALLS_END: u32 = 480;
-/// vsock, and what came after SMC and XDP.
+/// vsock, and the socket families added after SMC and XDP.
 const DENIED_FAMILIES: [&str; 5] = ["40", "46", "47", "48", "49"];
 /// DECnet, Econet, ATM, IrDA, WANPIPE, ISDN, CAIF and ALG look as if the kernel did not have them.
 const ABSENT_FAMILIES: [&str; 8] = ["12", "19", "20", "23", "25", "34", "37", "38"];
@@ -92,7 +92,7 @@ fn system_calls(host: &mut Host) -> Result<()> {
     Ok(())
 }
 
-/// Nothing can be read below the first ones, nothing written below the others.
+/// Checks that masked paths cannot be read and read-only paths cannot be written.
 fn system_files(host: &mut Host) -> Result<()> {
     host.import_busybox()?;
     let masked = "/proc/asound /proc/acpi /proc/interrupts /proc/kcore /proc/keys /proc/latency_stats \

@@ -1,4 +1,4 @@
-//! `cp` and mounts: it sees and changes what the container's processes would, running or not.
+//! Tests that `cp` sees and changes the same mounts as the container's processes, whether or not it is running.
 
 use crate::Scenario;
 use anyhow::{Result, ensure};
@@ -12,7 +12,7 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
     ("cp_keeps_mounts_and_what_is_read_only", cp_keeps_mounts_and_what_is_read_only),
 ];
 
-/// A folder with what the container `cc` gets mounted, and a file to copy.
+/// Prepares the container `cc` and returns a directory with its mount sources and a file to copy.
 fn container(host: &Host) -> Result<PathBuf> {
     host.import_busybox()?;
     let folder = host.scratch().join("cp");
@@ -107,7 +107,7 @@ fn cp_keeps_mounts_and_what_is_read_only(host: &mut Host) -> Result<()> {
             let said = host.refused(&["cp", &new, &format!("cc:{file}")])?;
             ensure!(said.contains(&format!("unlinkat {file}: device or resource busy")), "{said}");
         }
-        // A file in the place of a folder would take the mounts below it away.
+        // Replacing a directory with a file would remove the mounts below it.
         let output = put_tree(host, "etc", "no folder", "cc:/")?;
         ensure!(!output.status.success(), "the folder of a mounted file was replaced");
     }

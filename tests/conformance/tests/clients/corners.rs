@@ -1,4 +1,4 @@
-//! Flags of `run` that few use: log services, namespaces of others, addresses.
+//! Tests of rarely used `run` flags: log drivers, shared namespaces and addresses.
 
 use crate::Scenario;
 use anyhow::{Context, Result, ensure};

@@ -1,4 +1,4 @@
-//! kill -9 of every role while work goes on, and hands in the kernel.
+//! Tests `kill -9` of every skep process under load, and manual changes to the kernel state.
 
 use crate::Scenario;
 use anyhow::{Context, Result, ensure};
@@ -43,7 +43,7 @@ fn a_mounted_api_socket_outlives_the_daemon(host: &mut Host) -> Result<()> {
     Ok(())
 }
 
-/// Programs that rotate logs or reload services send the others.
+/// Only termination signals stop the daemon; log rotation and reload tools send the others.
 fn only_signals_that_end_a_daemon_do(host: &mut Host) -> Result<()> {
     let pid = host.daemon_pid().to_string();
     for (signal, told) in [("-USR2", ""), ("-HUP", "reloaded configuration"), ("-USR1", "waits_in")] {
@@ -59,7 +59,7 @@ fn only_signals_that_end_a_daemon_do(host: &mut Host) -> Result<()> {
     host.stop_daemon()
 }
 
-/// Calls a list of URLs round and round and notes each failure, until stopped.
+/// Requests a list of URLs in a loop and records each failure, until stopped.
 struct CurlLoop {
     child: Child,
     stop: PathBuf,
@@ -67,10 +67,10 @@ struct CurlLoop {
     rounds: PathBuf,
 }
 
-/// The daemon asks several times, each with the time limit of any call.
+/// The daemon retries several times, each with the usual call timeout.
 const SILENCE_MAX: Duration = Duration::from_secs(240);
 
-/// Rounds before and after what is done to the host.
+/// Number of request rounds before and after the host is disrupted.
 const ROUNDS: u64 = 3;
 
 impl CurlLoop {
@@ -93,7 +93,7 @@ impl CurlLoop {
         Ok(load)
     }
 
-    /// Lets a few more rounds pass, then ends and demands that no request failed.
+    /// Waits for a few more rounds, then stops the loop and asserts that no request failed.
     fn finish(mut self) -> Result<()> {
         self.wait_for_rounds(fs::metadata(&self.rounds)?.len() + ROUNDS)?;
         fs::write(&self.stop, "")?;
@@ -171,7 +171,7 @@ fn a_killed_daemon_stops_nothing(host: &mut Host) -> Result<()> {
 
 fn kernel_state(host: &Host) -> Result<String> {
     let links = host.inside_ok(&["ip", "-o", "link"])?;
-    // IPv4 only: whether a link-local IPv6 address is still tentative is the kernel's own clock.
+    // IPv4 only: whether a link-local IPv6 address is still tentative depends on kernel timing.
     let addresses = host.inside_ok(&["ip", "-o", "-4", "addr"])?;
     let routes = host.inside_ok(&["ip", "route"])?;
     let rules = host.inside_ok(&["nft", "list", "ruleset"])?;

@@ -7,10 +7,10 @@ use skep_conformance::client::environment;
 use skep_conformance::{Ending, Host, wait};
 use std::process::Stdio;
 
-/// Scenarios of a verb that no other client has.
+/// Scenarios for a command that only the skep client has.
 pub(crate) const OWN: &[Scenario] = &[("system_doctor", system_doctor)];
 
-/// The findings, and whether there was no problem among them.
+/// Returns the doctor's findings, and whether none of them is a problem.
 fn findings(host: &Host) -> Result<(Vec<Value>, bool)> {
     let skep = environment("SKEP_TEST_SKEP");
     let mut command = host.inside(&[&skep.to_string_lossy(), "system", "doctor", "--format", "json"]);
@@ -41,7 +41,7 @@ fn system_doctor(host: &mut Host) -> Result<()> {
         ensure!(finding["Cost"].as_str().is_some_and(|cost| !cost.is_empty()), "{finding}");
     }
 
-    // A port that a swarm wants, in another's hands.
+    // Another program occupies a port that the swarm needs.
     let script = "import socket,time\ns=socket.socket()\ns.bind(('0.0.0.0',2377))\ns.listen()\ntime.sleep(1000)";
     let listener = Ending(host.inside(&["/usr/bin/python3", "-c", script]).stdin(Stdio::null()).spawn()?);
     wait::until("the finding", || {

@@ -228,7 +228,7 @@ fn limits_reach_the_kernel(host: &mut Host) -> Result<()> {
 fn confinement(host: &mut Host) -> Result<()> {
     host.import_busybox()?;
     let status = host.ok(&["run", "--rm", "busybox", "cat", "/proc/self/status"])?;
-    // The reference's fourteen default capabilities, as a mask.
+    // Docker's fourteen default capabilities, as a mask.
     ensure!(status.contains("CapEff:\t00000000a80425fb"), "{status}");
     ensure!(status.contains("Seccomp:\t2"), "{status}");
     let refused = host.refused(&["run", "--rm", "busybox", "sh", "-c", "echo 1 > /proc/sys/kernel/domainname"])?;

@@ -1,4 +1,4 @@
-//! Escapes that a hostile image or container tries: none reaches a file of the machine.
+//! Tests that a malicious image or container cannot reach the host's files.
 
 use crate::Scenario;
 use anyhow::{Context, Result, ensure};
@@ -16,14 +16,14 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
     ("the_reserved_user_id_is_never_root", the_reserved_user_id_is_never_root),
 ];
 
-/// Content of the machine's file, which must never be seen.
+/// Content of the host file, which must never appear in any output.
 const MARKER: &str = "a-file-of-the-machine";
 /// Descriptors to be tried as working directories.
 const DESCRIPTORS: std::ops::Range<u32> = 3..24;
-/// Copies each way while the path changes.
+/// Number of copies in each direction while the path is being swapped.
 const COPIES: usize = 30;
 
-/// A file of the machine, and a folder that must stay empty.
+/// Creates a host file that must not be read and a host directory that must stay empty.
 fn bait(host: &Host) -> Result<(PathBuf, PathBuf)> {
     let (file, folder) = (host.scratch().join("bait/file"), host.scratch().join("bait/folder"));
     fs::create_dir_all(&folder)?;
@@ -34,7 +34,7 @@ fn bait(host: &Host) -> Result<(PathBuf, PathBuf)> {
 fn ensure_nothing_seen(output: &Output) -> Result<()> {
     let shown = [&output.stdout[..], &output.stderr].concat();
     let shown = String::from_utf8_lossy(&shown);
-    // The name of the folder may be told, its content not.
+    // The directory's name may appear, but not its content.
     ensure!(!shown.contains(MARKER), "the machine's file was read: {shown}");
     Ok(())
 }
@@ -72,7 +72,7 @@ fn links_that_change_under_cp_stay_inside(host: &mut Host) -> Result<()> {
     let (file, folder) = bait(host)?;
     let name = file.file_name().context("a name")?.to_string_lossy().into_owned();
     let outside = file.parent().context("a folder")?.display().to_string();
-    // /x is a folder and a link to the machine's folder in turn, as fast as it goes.
+    // `/x` alternates as fast as possible between a directory and a symlink to the host directory.
     let script = format!(
         "mkdir /a; echo inside > /a/{name}; mkdir -p /a/folder; \
          while :; do mv /a /x; touch /started; mv /x /a; ln -s {outside} /x; rm /x; done"

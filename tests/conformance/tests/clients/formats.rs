@@ -1,5 +1,5 @@
-//! Data that released versions left opens whole. Each format has a fixture: a data root that its
-//! version has made, with a swarm and containers that ran when the machine lost its power.
+//! Tests that data written by released versions can be fully opened. Each format has a fixture: a data root created by
+//! that version, with a swarm and containers that were running when the machine lost power.
 
 use crate::Scenario;
 use anyhow::{Result, ensure};
@@ -11,7 +11,7 @@ use std::process::Command;
 pub(crate) const SCENARIOS: &[Scenario] =
     &[("format_1_opens_whole", format_1), ("a_later_format_is_left_alone", later_format)];
 
-/// Puts a fixture in the place of the data root, which is not the path that it was made at.
+/// Replaces the data root with a fixture, which was created at a different path.
 fn open(host: &mut Host, fixture: &str) -> Result<()> {
     host.stop_daemon()?;
     let data = host.scratch().join("lib");

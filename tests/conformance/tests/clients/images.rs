@@ -73,8 +73,7 @@ fn save_and_load(host: &mut Host) -> Result<()> {
     Ok(())
 }
 
-/// Starts Debian's registry on the host's loopback and waits for its answer, `more` being lines
-/// of its configuration.
+/// Starts Debian's registry on the host's loopback and waits until it responds. `more` holds extra configuration lines.
 pub(crate) fn start_registry(host: &Host, port: u16, more: &str) -> Result<Ending> {
     let folder = host.scratch().join(format!("registry-{port}"));
     fs::create_dir_all(&folder)?;
@@ -93,7 +92,7 @@ pub(crate) fn start_registry(host: &Host, port: u16, more: &str) -> Result<Endin
         .spawn()
         .context("docker-registry")?;
     let registry = Ending(child);
-    // One that wants a password answers too.
+    // A registry that requires a password responds too.
     let url = format!("http://127.0.0.1:{port}/v2/");
     wait::until("the registry", || host.inside_ok(&["curl", "--silent", &url]))?;
     Ok(registry)

@@ -35,7 +35,7 @@ fn heals(host: &mut Host) -> Result<()> {
     let hierarchies = || std::fs::read_to_string("/proc/self/cgroup");
     let before = hierarchies()?;
     let machine = Machine::beside(host)?;
-    // Within the time of a test.
+    // Shorten systemd's timeouts for the test.
     let fast = "[Service]\nWatchdogSec=4\nTimeoutAbortSec=1\nRestartSec=100ms\n";
     machine.write("/etc/systemd/system/skep.service.d/fast.conf", fast)?;
     let installer = machine.shell("sha256sum --quiet -c SHA256SUMS; tar xzf skep-*.tar.gz; echo skep-*/install.sh")?;
@@ -51,7 +51,7 @@ fn heals(host: &mut Host) -> Result<()> {
 
     let unit = Unit(&machine);
     let mut daemon = unit.property("MainPID")?;
-    // One that is killed, and one that does nothing any more.
+    // Once with a killed daemon and once with a hung one.
     for signal in ["KILL", "STOP"] {
         machine.run(&["systemctl", "kill", "--kill-whom=main", "--signal", signal, "skep.service"])?;
         daemon = unit.new_daemon(&daemon)?;

@@ -1,5 +1,5 @@
-//! kill -9 of the daemon at random moments of everything that changes its disk, and what a new
-//! one must then find: no half state.
+//! Kills the daemon with SIGKILL at random moments during operations that write to disk, and checks that a restarted
+//! daemon finds no partial state.
 
 mod audit;
 
@@ -18,20 +18,20 @@ pub(crate) const SCENARIOS: &[Scenario] =
 
 /// Rounds in a normal run; `SKEP_TEST_ROUNDS` asks for more.
 const ROUNDS: usize = 6;
-/// Clients at a time: more than one, so that their work overlaps.
+/// Number of concurrent clients; more than one, so that their work overlaps.
 const CLIENTS: u64 = 3;
-/// The daemon is killed so long after the clients began.
+/// Maximum delay between starting the clients and killing the daemon.
 const MOMENT_MS_MAX: u64 = 900;
 const PULLED: &str = "127.0.0.1:5000/pulled:1";
 /// Made before the first round, and not touched by any client.
 const KEPT: &str = "kept";
 
-/// Numbers that a seed decides.
+/// A seeded pseudo-random number generator.
 struct Dice(u64);
 
 impl Dice {
     fn below(&mut self, end: u64) -> u64 {
-        // splitmix64; neighbouring seeds have nothing in common.
+        // splitmix64, so that adjacent seeds give unrelated sequences.
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut word = self.0;
         word = (word ^ (word >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -40,7 +40,7 @@ impl Dice {
     }
 }
 
-/// A client's knowledge of a container: it is there, it is gone, or nobody answered.
+/// What a client knows about a container: present, removed, or unknown because the request got no response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Known {
     Present,
@@ -62,7 +62,7 @@ fn kills_at_random_moments_leave_no_half_state(host: &mut Host) -> Result<()> {
             outcome.with_context(|| format!("SKEP_TEST_SEED={round_seed} SKEP_TEST_ROUNDS=1 repeats the clients"))?;
     }
     say(&format!("{count} kills of an engine, {known} acknowledged containers were as told"));
-    // Nothing may hold what nobody wants any more.
+    // Nothing may still hold unused resources.
     let ids = host.ok(&["ps", "-aq"])?;
     for id in ids.lines() {
         host.ok(&["rm", "-f", id])?;
@@ -74,7 +74,7 @@ fn kills_at_random_moments_leave_no_half_state(host: &mut Host) -> Result<()> {
     wait::until("the processes to end", || leftovers::none(host))
 }
 
-/// An image to pull and to build from, and one that nobody touches.
+/// Creates an image to pull and build from, and one that no client touches.
 fn prepare(host: &Host) -> Result<()> {
     let context = host.scratch().join("context");
     fs::create_dir_all(&context)?;
@@ -101,7 +101,7 @@ fn archive(context: &str) -> String {
     format!("{context}.tar")
 }
 
-/// Lets clients work, kills the daemon under them, starts another and looks at everything.
+/// Runs clients, kills the daemon while they work, restarts it and checks all state.
 fn killed_once(host: &mut Host, seed: u64) -> Result<usize> {
     let stop = AtomicBool::new(false);
     let mut dice = Dice(seed);
@@ -116,7 +116,7 @@ fn killed_once(host: &mut Host, seed: u64) -> Result<usize> {
                 scope.spawn(move || client(cli, context, &format!("s{seed}c{number}"), dice, stop))
             })
             .collect();
-        // The moment is what the test is about: nobody knows what is under way then.
+        // The sleep is deliberate: the kill must hit an arbitrary operation.
         std::thread::sleep(moment);
         let killed = host.kill_daemon();
         stop.store(true, Ordering::Relaxed);
@@ -140,7 +140,7 @@ fn killed_once(host: &mut Host, seed: u64) -> Result<usize> {
     Ok(known.values().filter(|known| **known != Known::Unsure).count())
 }
 
-/// One verb after the other until the daemon is gone.
+/// Runs client commands one after another until the daemon is gone.
 fn client(cli: &Cli, context: &str, prefix: &str, mut dice: Dice, stop: &AtomicBool) -> BTreeMap<String, Known> {
     let mut known = BTreeMap::new();
     let say = |args: &[&str]| cli.command(args).output().is_ok_and(|output| success(&output).is_ok());

@@ -1,4 +1,5 @@
-//! Processors, disk weights and devices: containers get what the machine has, whatever the daemon itself is given.
+//! Tests of CPU, block I/O weight and device limits: containers get the host's resources, regardless of the daemon's
+//! own limits.
 
 use crate::Scenario;
 use anyhow::{Result, ensure};

@@ -1,4 +1,4 @@
-//! A swarm whose manager is locked, whose root is replaced, and that comes back from a backup.
+//! Tests of swarm autolock, root CA rotation, and restore from a backup.
 
 use crate::Scenario;
 use anyhow::{Context, Result, ensure};
@@ -13,14 +13,14 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
     ("the_root_certificate_is_replaced", the_root_certificate_is_replaced),
 ];
 
-/// Verbs that only skep has.
+/// Scenarios for commands that only skep has.
 pub(crate) const SKEP_SCENARIOS: &[Scenario] = &[("backup_restore_and_dump", backup_restore_and_dump)];
 
 fn state(host: &Host) -> Result<String> {
     host.ok(&["info", "--format", "{{.Swarm.LocalNodeState}} {{.Swarm.ControlAvailable}}"])
 }
 
-/// Runs a verb with `input` on standard input; its output if it succeeds, else what it says.
+/// Runs a client command with `input` on stdin. Returns its output on success, or its error message.
 fn with_input(host: &Host, args: &[&str], input: &str) -> Result<Result<String, String>> {
     let mut command = host.command(args);
     let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
@@ -70,7 +70,7 @@ fn a_locked_manager_waits_for_its_key(host: &mut Host) -> Result<()> {
         [&["node", "ls"][..], &["service", "ls"], &["swarm", "unlock-key", "-q"], &["swarm", "join-token", "worker"]]
     {
         let refusal = host.refused(verb)?;
-        // The stock client says for some verbs itself that the node is no manager.
+        // For some commands, the stock client itself reports that the node is not a manager.
         ensure!(refusal.contains(text) || refusal.contains("locked"), "{verb:?}: {refusal}");
     }
     let refusal = host.refused(&["swarm", "leave"])?;
@@ -117,7 +117,7 @@ fn autolock_is_turned_on_and_off(host: &mut Host) -> Result<()> {
         Ok(())
     })?;
 
-    // A locked node can still be given up.
+    // A locked node can still leave the swarm.
     host.ok(&["swarm", "update", "--autolock=true"])?;
     host.kill_daemon()?;
     host.start_daemon()?;
@@ -151,7 +151,7 @@ fn the_root_certificate_is_replaced(host: &mut Host) -> Result<()> {
     let expiry = host.ok(&["info", "--format", "{{.Swarm.Cluster.Spec.CAConfig.NodeCertExpiry}}"])?;
     ensure!(expiry == "300h0m0s" || expiry == "1080000000000000", "{expiry}");
 
-    // A root of the user's own, and bad ones.
+    // A user-supplied root CA, and invalid ones.
     let file = |name: &str| host.scratch().join(name).to_string_lossy().into_owned();
     let (cert, key) = (file("own.crt"), file("own.key"));
     let subject = ["-subj", "/O=Example/CN=Example Root", "-days", "3650"];
@@ -165,7 +165,7 @@ fn the_root_certificate_is_replaced(host: &mut Host) -> Result<()> {
     ensure!(refusal.contains("no certificate in the PEM text"), "{refusal}");
     host.ok(&["swarm", "ca", "--rotate", "--quiet", "--ca-cert", &cert, "--ca-key", &key])?;
     ensure!(host.ok(&["swarm", "ca"])? == std::fs::read_to_string(&cert)?.trim());
-    // What the client sends back of the spec changes nothing.
+    // The client sends the spec back unchanged, which must not affect the CA.
     host.ok(&["swarm", "update", "--task-history-limit", "3"])?;
     ensure!(host.ok(&["swarm", "ca"])? == std::fs::read_to_string(&cert)?.trim());
     let refusal = host.refused(&["swarm", "update", "--external-ca", "protocol=cfssl,url=https://127.0.0.1:1/x"])?;

@@ -1,4 +1,4 @@
-//! Containers' logs on their way to services, each the real one.
+//! Tests of log drivers against the real logging services.
 
 use crate::Scenario;
 use anyhow::{Context, Result, ensure};
@@ -19,7 +19,7 @@ const CERTIFICATES: &str = include_str!("remote/certificates.sh");
 /// The script of each container.
 const WORDS: &str = "echo one; echo two >&2; echo three";
 
-/// A service whose output goes to a file.
+/// Starts a logging service with its output redirected to a file.
 fn start(host: &Host, words: &[&str], variables: &[(&str, &Path)], output: &Path) -> Result<Ending> {
     let file = fs::File::create(output)?;
     let mut command = host.inside(words);
@@ -27,7 +27,7 @@ fn start(host: &Host, words: &[&str], variables: &[(&str, &Path)], output: &Path
     Ok(Ending(command.spawn().with_context(|| words.join(" "))?))
 }
 
-/// Runs a container that is gone at once: its last lines must come all the same.
+/// Runs a container that is removed immediately. Its last lines must still be delivered.
 fn speak(host: &Host, driver: &str, options: &[&str]) -> Result<()> {
     let options = options.iter().flat_map(|option| ["--log-opt", option]);
     let before = ["run", "--rm", "--name", "speaker", "--label", "team=red", "--log-driver", driver];
@@ -35,7 +35,7 @@ fn speak(host: &Host, driver: &str, options: &[&str]) -> Result<()> {
     host.ok(&before.into_iter().chain(options).chain(after).collect::<Vec<_>>()).map(drop)
 }
 
-/// Both outputs come by ways of their own, so lines of one may overtake those of the other.
+/// Waits until the file has the expected lines, in any order, since stdout and stderr lines may overtake each other.
 fn until_shown(file: &Path, expect: &[&str]) -> Result<()> {
     wait::until("the lines", || {
         let shown = fs::read_to_string(file).unwrap_or_default();
@@ -61,7 +61,7 @@ fn syslog(host: &mut Host) -> Result<()> {
     let configuration = folder.join("rsyslog.conf");
     fs::write(&configuration, include_str!("logs/rsyslog.conf").replace("FOLDER", &keys))?;
     let (configuration, pid) = (configuration.display().to_string(), folder.join("pid").display().to_string());
-    // Nobody is there yet, and the container does not wait.
+    // The server is not running yet, and the container does not wait for it.
     speak(host, "syslog", &["syslog-address=tcp://127.0.0.1:5140", "tag={{.Name}}", "syslog-facility=local3"])?;
     let words = ["rsyslogd", "-n", "-f", &configuration, "-i", &pid];
     let _server = start(host, &words, &[], &folder.join("rsyslog.log"))?;
@@ -96,7 +96,7 @@ fn gelf(host: &mut Host) -> Result<()> {
     host.import_busybox()?;
     let (output, modules) = (folder(host)?.join("gelf.log"), environment("SKEP_TEST_NODE_MODULES"));
     let _server = start(host, &["node", "-e", include_str!("logs/gelf.js")], &[("NODE_PATH", &modules)], &output)?;
-    // What comes by datagram before somebody listens is lost.
+    // Datagrams sent before the server listens are lost.
     wait::until("the server", || host.inside_ok(&["sh", "-c", "ss -lun | grep -q :12201"]))?;
     speak(host, "gelf", &["gelf-address=udp://127.0.0.1", "labels=team", "tag=t"])?;
     until_shown(&output, &["t 6 speaker red one", "t 3 speaker red two", "t 6 speaker red three"])

@@ -1,5 +1,5 @@
-//! Stock clients against a running daemon. Each trial has a host of its own and runs once per client:
-//! Debian's docker, a newer docker, and skep. In a normal run they take turns.
+//! Tests stock clients against a running daemon. Each trial has its own host and runs once per client: Debian's docker,
+//! a newer docker, and skep. A normal run alternates between the clients.
 
 #![allow(clippy::unwrap_used, reason = "a test's unwrap is its assertion")]
 
@@ -162,13 +162,12 @@ fn trial(client: &Client, name: &str, run: fn(&mut Host) -> Result<()>, long: bo
     })
 }
 
-/// How often a scenario repeats its fault: as often as `SKEP_TEST_ROUNDS` says, for a long
-/// run at night, or `normal` times.
+/// Returns how often a scenario repeats its fault: `SKEP_TEST_ROUNDS` if set, as in nightly runs, otherwise `normal`.
 pub(crate) fn rounds(normal: usize) -> usize {
     std::env::var("SKEP_TEST_ROUNDS").ok().and_then(|text| text.parse().ok()).unwrap_or(normal)
 }
 
-/// A measured figure, for whoever reads the run.
+/// Prints a measurement to the test output.
 #[expect(clippy::print_stderr, reason = "figures are part of what a run says")]
 pub(crate) fn say(text: &str) {
     eprintln!("    {text}");

@@ -1,4 +1,4 @@
-//! Very many containers, at once and one after the other: nothing grows.
+//! Tests that resource use does not grow with very many concurrent or sequential containers.
 
 use crate::{Scenario, rounds, say};
 use anyhow::{Context, Result, ensure};
@@ -15,19 +15,19 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
     ("clients_that_stop_reading_hold_up_nobody", clients_that_stop_reading),
 ];
 
-/// Clients of each kind; more than a daemon has threads for file work.
+/// Number of stalled clients of each kind; more than the daemon has threads for file I/O.
 const STOPPED_CLIENTS: usize = 80;
 
-/// Containers at once in a normal run; `SKEP_TEST_ROUNDS` asks for more.
+/// Number of concurrent containers in a normal run; `SKEP_TEST_ROUNDS` overrides it.
 const AT_ONCE: usize = 20;
-/// One after the other, for each of those at once.
+/// Number of sequential containers for each concurrent one.
 const CYCLES_EACH: usize = 25;
-/// Every so manieth is started too.
+/// One in this many containers is also started.
 const STARTED: usize = 10;
-/// Clients at a time.
+/// Number of concurrent clients.
 const CLIENTS: usize = 4;
 const PATIENCE: Duration = Duration::from_secs(60);
-/// Connections that are kept for the next caller.
+/// Allowed growth in file descriptors, for pooled connections.
 const DESCRIPTORS_MORE_MAX: usize = 16;
 /// Growth allowed for memory that allocators keep. Thousands of cycles may not need more than hundreds.
 const MEMORY_MORE_KIB_MAX: u64 = 8 * 1024;
@@ -36,7 +36,7 @@ fn many_containers_leave_nothing(host: &mut Host) -> Result<()> {
     host.import_busybox()?;
     let count = rounds(AT_ONCE);
     all_at_once(host, count)?;
-    // What is made once and kept is there before anything is counted.
+    // Warm up, so that one-time allocations happen before measuring.
     one_after_the_other(host, count * CYCLES_EACH / 5)?;
     let before = Held::by(host)?;
     one_after_the_other(host, count * CYCLES_EACH)?;
@@ -51,10 +51,10 @@ fn many_containers_leave_nothing(host: &mut Host) -> Result<()> {
     Ok(())
 }
 
-/// A log in a pager, or a collector whose own server is down.
+/// Models a log left open in a pager, or a log collector whose server is down.
 fn clients_that_stop_reading(host: &mut Host) -> Result<()> {
     host.import_busybox()?;
-    // More than fits between a daemon and its client.
+    // More output than the buffers between daemon and client can hold.
     let talk = "yes 'a line of the log that nobody reads to its end' | head -n 40000";
     host.ok(&["run", "--name", "talks", "--detach", "busybox", "sh", "-c", &format!("{talk}; sleep 10000")])?;
     wait::until("the whole log", || {
@@ -82,7 +82,7 @@ fn clients_that_stop_reading(host: &mut Host) -> Result<()> {
 #[derive(Debug)]
 struct Held {
     descriptors: usize,
-    /// Their own, not what they share with files.
+    /// Anonymous memory, excluding file-backed pages.
     memory_kib: u64,
     /// Mounts, cgroups, processes, links and tables.
     in_the_kernel: usize,
@@ -101,7 +101,7 @@ impl Held {
     }
 }
 
-/// All of them run, each with an address of its own, and go.
+/// Starts `count` containers at once, checks that each has its own address, and removes them.
 fn all_at_once(host: &Host, count: usize) -> Result<()> {
     let ids = in_parallel(host, count, |cli, _| {
         let id = create(cli)?;
@@ -130,7 +130,7 @@ fn one_after_the_other(host: &Host, count: usize) -> Result<()> {
     in_parallel(host, count, cycle).map(drop)
 }
 
-/// Does it for every number below `count`, by a few clients.
+/// Runs `work` for every number below `count`, spread over a few clients.
 fn in_parallel<T: Send>(host: &Host, count: usize, work: impl Fn(&Cli, usize) -> Result<T> + Sync) -> Result<Vec<T>> {
     let share = |client: usize| (client..count).step_by(CLIENTS);
     let done = std::thread::scope(|scope| {

@@ -173,7 +173,7 @@ fn a_container_on_the_hosts_own_network(host: &mut Host) -> Result<()> {
     host.ok(&["network", "rm", "lan"]).map(drop)
 }
 
-/// A part with a tag of its own is made with the network, and goes with it.
+/// A VLAN sub-interface is created and removed together with its network.
 fn parts_of_the_wire(host: &mut Host) -> Result<()> {
     let create = ["network", "create", "-d", "macvlan", "--subnet", "10.50.0.0/24", "-o", "parent=eth0.50", "tagged"];
     let mut has_tags = host.inside(&["ip", "link", "add", "link", "eth0", "name", "try", "type", "vlan", "id", "9"]);

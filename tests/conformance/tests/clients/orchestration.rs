@@ -1,4 +1,4 @@
-//! Jobs, reasons, moves and renewed secrets, on a swarm of one node.
+//! Tests of jobs, `service why`, rebalancing and secret renewal on a single-node swarm.
 
 use crate::Scenario;
 use anyhow::{Result, ensure};
@@ -97,7 +97,7 @@ fn what_happens_in_the_swarm_is_told(host: &mut Host) -> Result<()> {
     })
 }
 
-/// Kind, action, name, and the new number of replicas if that has changed.
+/// Summarizes an event as its type, action, name, and the new replica count if that changed.
 fn short(line: &str) -> Result<String> {
     let event: Value = serde_json::from_str(line)?;
     let attributes = &event["Actor"]["Attributes"];

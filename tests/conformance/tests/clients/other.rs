@@ -1,5 +1,4 @@
-//! Clients that nobody here wrote and that are no docker command line: docker-compose 1.29 and
-//! the SDKs.
+//! Tests with third-party clients other than the Docker CLI: docker-compose 1.29 and the SDKs.
 
 use crate::Scenario;
 use crate::compose::{Project, SHOP};
@@ -61,12 +60,12 @@ fn compose_v1(host: &mut Host) -> Result<()> {
     project.nothing_is_left()
 }
 
-/// As Debian ships it.
+/// Tests the Python SDK as Debian ships it.
 fn sdk_for_python(host: &mut Host) -> Result<()> {
     says_all_is_well(host, &["/usr/bin/python3", "-c", include_str!("sdk/script.py")], &[])
 }
 
-/// With the newest SDK for Python below it, and without the container that cleans up for it.
+/// Tests Testcontainers on the newest Python SDK, without its cleanup container (Ryuk).
 fn sdk_testcontainers(host: &mut Host) -> Result<()> {
     let modules = environment("SKEP_TEST_PYTHON_MODULES");
     let variables = [("PYTHONPATH", modules.as_path()), ("TESTCONTAINERS_RYUK_DISABLED", Path::new("true"))];

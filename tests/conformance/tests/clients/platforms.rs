@@ -30,7 +30,7 @@ fn own(host: &Host, args: &[&str]) -> Result<Command> {
 
 const NAME: &str = "127.0.0.1:5000/many:1";
 const BOTH: &str = "linux/amd64,linux/arm64";
-/// Built here, and put into an image for there.
+/// A Dockerfile that builds on the native platform and copies the result into an image for the target platform.
 const DOCKERFILE: &str = "\
 FROM --platform=$BUILDPLATFORM busybox AS made
 ARG TARGETARCH
@@ -39,7 +39,7 @@ FROM scratch
 COPY --from=made /made /made
 CMD [\"/made\"]
 ";
-/// An architecture that no machine of ours has, by the beginning of its programs.
+/// An architecture that no test machine has, followed by the ELF header of its executables.
 const OTHER: &str = "linux/loong64";
 const PROGRAM: &[u8] = b"\x7fELF\x02\x01\x01\0\0\0\0\0\0\0\0\0\x02\0\x02\x01";
 const ENTRIES: &str = "/proc/sys/fs/binfmt_misc";
@@ -73,7 +73,7 @@ fn several(host: &mut Host, command: Verb) -> Result<()> {
     Ok(())
 }
 
-/// The result for each platform beside the others, and as one image in a file.
+/// Exports the result for each platform side by side, and as one image archive.
 fn folders(host: &mut Host, command: Verb) -> Result<()> {
     let ok = |host: &Host, args: &[&str]| success(&command(host, args)?.output()?).with_context(|| args.join(" "));
     host.import_busybox()?;
@@ -105,9 +105,9 @@ fn folders(host: &mut Host, command: Verb) -> Result<()> {
     Ok(())
 }
 
-/// Ends the emulator with the test: all of the machine would see it.
+/// Guard that unregisters the emulator when the test ends, because binfmt_misc entries are machine-wide.
 struct Registered {
-    /// Mounted for it, as a machine does it at its start.
+    /// Whether the test mounted binfmt_misc, as a machine does at boot.
     mounted: bool,
 }
 
@@ -126,7 +126,7 @@ impl Registered {
 
 impl Drop for Registered {
     fn drop(&mut self) {
-        // There is no entry where the kernel took none.
+        // The entry is missing if the kernel rejected it.
         let _ended = fs::write(Path::new(ENTRIES).join("skep-test-loong64"), "-1");
         if self.mounted {
             let _ended = Command::new("umount").arg(ENTRIES).output();

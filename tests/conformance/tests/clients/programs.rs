@@ -1,4 +1,4 @@
-//! Programs that people run, from Debian's packages, built by our builder and under load.
+//! Tests real applications from Debian's packages, built with skep's builder and run under load.
 
 use crate::builds::folder;
 use crate::{Scenario, say};
@@ -55,7 +55,7 @@ fn sql(host: &Host, text: &str) -> Result<String> {
     host.ok(&["exec", "db", "psql", "-qtAc", text])
 }
 
-/// Waits until the database answers, and counts what it has.
+/// Waits until the database responds, and returns its record count.
 fn records(host: &Host) -> Result<usize> {
     wait::until("the database to be healthy", || {
         let health = host.ok(&["inspect", "--format", "{{.State.Health.Status}}", "db"])?;
@@ -77,7 +77,7 @@ fn postgresql_keeps_its_word(host: &mut Host) -> Result<()> {
         sql(host, &format!("insert into records values ({number})"))?;
     }
 
-    // Everything at once: the daemon, what stands between, and the database in the midst of its load.
+    // Kill the daemon, the shims and the database at once, under load.
     let first = host.ok(&["inspect", "--format", "{{.State.Pid}}", "db"])?;
     host.kill_daemon()?;
     let all = host.role_pids("shim")?.iter().map(ToString::to_string).chain([first]).collect::<Vec<_>>();
@@ -86,7 +86,7 @@ fn postgresql_keeps_its_word(host: &mut Host) -> Result<()> {
     host.ok(&["start", "db"])?;
     ensure!(records(host)? == RECORDS, "after the kill");
 
-    // Another daemon, as after an upgrade, under a database that works on.
+    // Restart the daemon, as in an upgrade, while the database keeps working.
     host.ok(&["exec", "-d", "db", "sh", "-c", "pgbench -c 4 -T 3 > /tmp/report"])?;
     host.stop_daemon()?;
     host.start_daemon()?;

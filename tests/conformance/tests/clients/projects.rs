@@ -101,7 +101,7 @@ fn project(host: &Host, file: &Path) -> Result<()> {
 
 /// Service and number.
 type Key = (String, String);
-/// To a container's id and the time of its last start.
+/// Maps a service and number to the container's ID and last start time.
 type Containers = BTreeMap<Key, (String, String)>;
 
 fn containers(host: &Host, project: &str) -> Result<Containers> {
@@ -118,7 +118,7 @@ fn containers(host: &Host, project: &str) -> Result<Containers> {
     Ok(all.as_array().into_iter().flatten().map(one).collect())
 }
 
-/// `web db; again: cache`, or `-`.
+/// Describes which containers changed, such as `web db; again: cache`, or `-` if none did.
 fn difference(before: &Containers, after: &Containers) -> String {
     let services = |of: &Containers, meant: &dyn Fn(&Key, &(String, String)) -> bool| {
         let found: BTreeSet<&str> =

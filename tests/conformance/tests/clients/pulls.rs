@@ -1,4 +1,4 @@
-//! Pulls that are broken off.
+//! Tests of interrupted pulls.
 
 use crate::Scenario;
 use crate::images::start_registry;
@@ -11,7 +11,7 @@ use std::process::Stdio;
 pub(crate) const SCENARIOS: &[Scenario] = &[("a_pull_killed_with_its_daemon_goes_on", a_killed_pull_goes_on)];
 
 const NAME: &str = "127.0.0.1:5000/large:1";
-/// Bytes that cannot be compressed: long enough on their way to be met there.
+/// Size of the incompressible layer, large enough to interrupt its download.
 const CONTENT_BYTES: u64 = 96 << 20;
 /// A pull that was quicker than the kill is tried again.
 const ATTEMPTS_MAX: usize = 5;
@@ -52,7 +52,8 @@ fn a_killed_pull_goes_on(host: &mut Host) -> Result<()> {
     host.ok(&["rm", &id]).map(drop)
 }
 
-/// Kills the daemon while a layer arrives; returns the bytes that a new one finds, 0 if the pull was quicker.
+/// Kills the daemon during a layer download. Returns the partial bytes that a new daemon finds, or 0 if the pull
+/// finished first.
 fn kill_in_the_middle(host: &mut Host) -> Result<u64> {
     let mut pull = host.command(&["pull", NAME]).stdout(Stdio::null()).stderr(Stdio::null()).spawn()?;
     let partial = host.scratch().join("lib/image/partial");

@@ -24,7 +24,7 @@ fn data_root(host: &Host) -> PathBuf {
     host.scratch().join("lib")
 }
 
-/// A container whose data would be missed.
+/// Starts a container with data that must not be lost.
 fn precious(host: &Host) -> Result<(String, u64)> {
     let script = "echo precious >/data; echo precious >/anonvol/x; echo said; sleep 100000";
     let id = host.ok(&["run", "-d", "--name", "db", "-v", "/anonvol", "busybox", "sh", "-c", script])?;
@@ -46,7 +46,7 @@ fn a_container_outlives_its_record(host: &mut Host) -> Result<()> {
     ensure!(newer != whole);
     for damaged in ["", &whole[..whole.len() / 2], &newer] {
         host.stop_daemon()?;
-        // Otherwise an empty one would be mended.
+        // Otherwise an empty record would be repaired.
         let _ = fs::remove_file(&acknowledged);
         fs::write(&record, damaged)?;
         host.start_daemon()?;
@@ -210,19 +210,19 @@ fn other_users_read_nothing(host: &mut Host) -> Result<()> {
         fs::set_permissions(data.join(folder), fs::Permissions::from_mode(0o755))?;
     }
     host.start_daemon()?;
-    // The daemon closes the roots themselves, too: what is in them must not depend on it.
+    // The daemon also restricts the root directories, but their contents must not rely on that.
     for folder in [&data, &exec] {
         fs::set_permissions(folder, fs::Permissions::from_mode(0o755))?;
     }
     let open = host.scratch().join("open");
     fs::write(&open, "")?;
     let mut found = readable_by_nobody(host, &[&open, &data, &exec])?;
-    // What is not the daemon's is the test's.
+    // These paths are expected to be readable.
     let expected = [open, data, exec.clone(), exec.join("skep.pid"), exec.join("owner"), exec.join("home")];
     ensure!(found.contains(&expected[0]), "the way to the roots is closed: nothing is tested");
     found.retain(|path| !expected.contains(path));
     ensure!(found.is_empty(), "any user may read {found:#?}");
-    // Whoever runs in a container is as free as before.
+    // Users inside a container are unaffected.
     let script = "cat /etc/resolv.conf /etc/hosts /etc/hostname /d/x >/dev/null && ls / >/dev/null && echo fine";
     let seen = host.ok(&["run", "--rm", "-u", "1000", "-v", "store:/d", "busybox", "sh", "-c", script])?;
     ensure!(seen == "fine", "{seen}");

@@ -68,7 +68,7 @@ fn over_tls(host: &mut Host) -> Result<()> {
     other.stop()
 }
 
-/// Reads the console's link, logs in and lists the images; its end closes the console's input, the pipe `open`.
+/// Reads the console's link, logs in and lists the images. On exit it closes the pipe `open`, the console's input.
 const BROWSE: &str = r#"{ exec 3>open; read -r link
   token=$(curl -sS -d "{\"key\": \"${link#*key=}\"}" "${link%#*}session" | cut -d '"' -f 4)
   curl -sS -H "Authorization: Bearer $token" "${link%#*}api/images/json"; }"#;
@@ -79,7 +79,7 @@ fn over_ssh(host: &mut Host) -> Result<()> {
     let at = |name: &str| folder.join(name).display().to_string();
     fs::create_dir_all(folder.join("bin"))?;
     fs::create_dir_all(folder.join("client"))?;
-    // What the server's side finds on its path.
+    // Put the clients on the SSH server's `PATH`.
     for client in [Client::skep(), Client::newer_docker()] {
         let name = if client.label == "skep" { "skep" } else { "docker" };
         symlink(&client.program, folder.join("bin").join(name))?;

@@ -1,5 +1,4 @@
-//! Compares what a container's specification asks for with what its processes get, as the kernel
-//! tells it inside. Runs on both versions of control groups.
+//! Compares a container's OCI spec with what the kernel reports for its processes. Runs on cgroup v1 and v2.
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
@@ -7,15 +6,15 @@ use skep_conformance::Host;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 
-/// Letters of a container's id in the name of its run directory.
+/// Number of container ID characters in the name of its run directory.
 const RUN_ID_LETTERS: usize = 16;
-/// Options of a mount that are there when they are asked for, and only then.
+/// Mount options that must be present if and only if they are requested.
 const RESTRICTIONS: [&str; 4] = ["ro", "nosuid", "nodev", "noexec"];
-/// The capabilities of a container that names none, as the kernel prints them.
+/// The default capability mask, as the kernel prints it.
 const USUAL_CAPABILITIES: &str = "00000000a80425fb";
 const CONTROL_GROUPS: &str = "/sys/fs/cgroup";
 
-/// A default container, and one more process in it.
+/// Checks a default container and an additional exec process against the spec.
 pub(crate) fn is_kept(host: &mut Host) -> Result<()> {
     host.import_busybox()?;
     let id = host.ok(&["run", "-d", "--name", "usual", "busybox", "sleep", "10000"])?;
@@ -43,9 +42,9 @@ fn texts(list: &Value) -> BTreeSet<&str> {
     list.as_array().into_iter().flatten().filter_map(Value::as_str).collect()
 }
 
-/// Every mount that is asked for is there with its restrictions, and nothing else is mounted.
+/// Checks that every requested mount exists with its restrictions, and that nothing else is mounted.
 fn mounts(spec: &Value, mountinfo: &str) -> Result<()> {
-    // The last mount at a place covers those before.
+    // The last mount on a path hides the earlier ones.
     let present: BTreeMap<&str, BTreeSet<&str>> = mountinfo
         .lines()
         .filter_map(|line| {
@@ -114,7 +113,7 @@ fn status(spec: &Value, status: &str) -> Result<()> {
     Ok(())
 }
 
-/// `Max open files            1024                 524288               files`
+/// Checks the rlimits against `/proc/PID/limits`, whose lines look like `Max open files 1024 524288 files`.
 fn limits(spec: &Value, limits: &str) -> Result<()> {
     for limit in spec["process"]["rlimits"].as_array().into_iter().flatten() {
         let name = match limit["type"].as_str() {
@@ -135,7 +134,7 @@ fn limits(spec: &Value, limits: &str) -> Result<()> {
     Ok(())
 }
 
-/// In each hierarchy it is in its own group.
+/// Checks that the process is in its own cgroup in every hierarchy.
 fn groups(group: &str, membership: &str) -> Result<()> {
     let others: Vec<&str> = membership.lines().filter(|line| line.splitn(3, ':').nth(2) != Some(group)).collect();
     ensure!(others.is_empty() && !membership.is_empty(), "not in {group}: {others:?}");

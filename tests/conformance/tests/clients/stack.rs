@@ -33,7 +33,7 @@ fn begin(host: &Host) -> Result<()> {
     host.ok(&["swarm", "init", "--advertise-addr", HOST_ADDRESS]).map(drop)
 }
 
-/// A file in a folder of its own; gives its path.
+/// Writes a file into the stack directory and returns its path.
 fn file(host: &Host, name: &str, text: &str) -> Result<String> {
     let folder = host.scratch().join("stack");
     fs::create_dir_all(&folder)?;
@@ -89,7 +89,7 @@ fn a_stack_from_deploy_to_rm(host: &mut Host) -> Result<()> {
     for line in ["Removing service demo_flask", "Removing service demo_redis-server", "Removing network demo_default"] {
         ensure!(removed.contains(line), "{removed}");
     }
-    // While its tasks still stop, there is nothing left of it for who deploys it again.
+    // A redeployment sees nothing of the removed stack, even while its tasks are still stopping.
     host.ok(&["stack", "deploy", "--compose-file", &path, "demo"])?;
     converged(host, &["demo_flask 1/1", "demo_redis-server 1/1"])?;
     host.ok(&["stack", "rm", "demo"])?;
@@ -165,7 +165,7 @@ fn deploying_again_changes_only_what_differs(host: &mut Host) -> Result<()> {
     wait::until("the new environment", || {
         let seen = host.inspect(&["service", "inspect", "demo_a"])?;
         ensure!(seen["Spec"]["TaskTemplate"]["ContainerSpec"]["Env"] == json!(["A=2"]), "{seen}");
-        // The stock client does not ask again when a service changes under its hands.
+        // The stock client does not retry when a service changes concurrently.
         ensure!(seen["UpdateStatus"]["State"] == "completed", "{seen}");
         Ok(())
     })?;
@@ -263,7 +263,7 @@ fn secret_and_config_verbs(host: &mut Host) -> Result<()> {
     Ok(())
 }
 
-/// Ids differ from deploy to deploy; names do not.
+/// Returns a service's spec with IDs replaced by names, because IDs differ between deployments.
 fn comparable(host: &Host, service: &str) -> Result<Value> {
     let mut spec = host.inspect(&["service", "inspect", service])?["Spec"].clone();
     for network in spec["TaskTemplate"]["Networks"].as_array_mut().into_iter().flatten() {
@@ -276,7 +276,7 @@ fn comparable(host: &Host, service: &str) -> Result<Value> {
             reference[id] = Value::Null;
         }
     }
-    // The stock client of that time leaves this order to chance.
+    // The older stock client orders these lists randomly.
     for list in ["Env", "Ulimits", "Secrets", "Configs"] {
         if let Some(list) = container[list].as_array_mut() {
             list.sort_by_key(Value::to_string);

@@ -27,7 +27,7 @@ const ADVERTISE: &str = include_str!("surroundings/advertise.py");
 const OLDER_KERNEL: &str = include_str!("surroundings/older_kernel.py");
 const KEYRING: &str = include_str!("surroundings/keyring.py");
 
-/// Hides the system calls that Linux has learned since.
+/// Simulates the oldest supported kernel by hiding newer system calls.
 fn oldest_kernel(host: &mut Host) -> Result<()> {
     const SINCE_5_11: &str = "441";
     const SINCE_5_6: &str = "437";
@@ -123,14 +123,14 @@ fn folders_of_the_user(host: &mut Host) -> Result<()> {
     Ok(())
 }
 
-/// The host's daemon, started again in another way; ended before the host's own comes back.
+/// The host's daemon, restarted with a different command. It is stopped before the regular daemon returns.
 pub(crate) struct Other<'a> {
     pub(crate) host: &'a mut Host,
     daemon: Child,
 }
 
 impl<'a> Other<'a> {
-    /// `start` is the beginning of a shell line.
+    /// Restarts the daemon. `start` is the shell command prefix that it runs under.
     pub(crate) fn start(host: &'a mut Host, start: &str, options: &str) -> Result<Self> {
         host.stop_daemon()?;
         let line = format!(
@@ -164,7 +164,7 @@ impl<'a> Other<'a> {
 
 impl Drop for Other<'_> {
     fn drop(&mut self) {
-        // One that ended in order is as good.
+        // Errors are ignored, since the daemon may already have exited.
         let _ = self.daemon.kill();
         let _ = self.daemon.wait();
     }
@@ -193,7 +193,7 @@ fn inheritance(host: &mut Host) -> Result<()> {
     other.stop()
 }
 
-/// The strongest way to send one that an ordinary container has: as a frame of its own making.
+/// Sends a router advertisement as a raw frame, the most that an ordinary container can do.
 fn router_advertisement(host: &mut Host) -> Result<()> {
     host.ok(&["import", &environment("SKEP_TEST_PYTHON_TAR").to_string_lossy(), "python"])?;
     host.ok(&["network", "create", "--internal", "inner"])?;
@@ -274,7 +274,7 @@ fn reloaded_configuration(host: &mut Host) -> Result<()> {
     )?;
     let changed = [r#"["rack=2"]"#, "r:5000", "https://mirror.test"];
     wait::until("the new configuration", || shown(&changed))?;
-    // What cannot be read changes nothing.
+    // An unparsable configuration changes nothing.
     reload(r#"{"labels": "#)?;
     wait::until("a word about the damaged one", || {
         ensure!(other.log().contains("cannot reload the configuration"), "nothing is told");

@@ -43,7 +43,7 @@ fn init_and_leave(host: &mut Host) -> Result<()> {
     Ok(())
 }
 
-/// Calls until `count` different tasks have answered; gives how often each did.
+/// Sends requests until `count` different tasks have responded, and returns the count per task.
 fn spread(host: &Host, url: &str, count: usize) -> Result<BTreeMap<String, u32>> {
     let mut seen = BTreeMap::new();
     wait::until(&format!("{count} tasks behind {url}"), || {

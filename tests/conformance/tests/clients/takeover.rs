@@ -1,4 +1,4 @@
-//! Taking over from Docker: Debian's own, which runs beside the host on a machine of its own.
+//! Tests migration from Debian's Docker, which runs on its own machine next to the host.
 
 use crate::Scenario;
 use anyhow::{Context, Result, ensure};
@@ -15,9 +15,9 @@ pub(crate) const OWN: &[Scenario] = &[
     ("a_copy_that_is_interrupted_leaves_nothing", a_copy_is_interrupted),
 ];
 
-/// Zeros that take no room on Docker's side, and some seconds on the way.
+/// Size of a sparse file that takes no space on Docker's side but several seconds to transfer.
 const LARGE_FILE: &str = "4G";
-/// No text, and no line end: what a terminal or a log would change.
+/// Binary data without a trailing newline, which a terminal or a log would alter.
 const SECRET: &[u8] = b"\x00\xff\r\npass\x1b[0m\nword";
 
 /// A stack with a network, a config and a secret.
@@ -116,8 +116,8 @@ fn interrupted(host: &Host, docker: &Docker) -> Result<()> {
     Ok(())
 }
 
-/// Images, a volume with its owners, a network and containers, one of a project; and data for a volume that is
-/// here already and empty.
+/// Migrates images, a volume with its file ownership, a network and containers (one from a Compose project), plus data
+/// for a volume that already exists and is empty.
 fn a_machine_is_taken_over(host: &mut Host) -> Result<()> {
     let docker = Docker::start(host)?;
     let shell = "echo hello > /data/x; chown 33:44 /data/x; chmod 640 /data/x; echo done; exec sleep 10000";

@@ -1,4 +1,4 @@
-//! Containers of tasks: what a service says reaches them, and users reach into them.
+//! Tests that service settings reach task containers, and that users can access those containers.
 
 use crate::Scenario;
 use crate::images::start_registry;
@@ -30,7 +30,7 @@ fn a_task_is_reached_by_its_slot_and_its_id(host: &mut Host) -> Result<()> {
         let name_of = host.ok(&["container", "inspect", "--format", "{{.Name}}", name])?;
         ensure!(name_of == format!("/web.1.{task}"), "{name}: {name_of}");
     }
-    // Whoever means the task finds the task.
+    // Inspecting the task ID returns the task, not its container.
     let state = host.ok(&["inspect", "--format", "{{.Status.State}} {{.Slot}}", &task])?;
     ensure!(state == "running 1", "{state}");
     // A client may tell the size only after the start.
@@ -44,7 +44,7 @@ fn a_task_is_reached_by_its_slot_and_its_id(host: &mut Host) -> Result<()> {
     ensure!(host.ok(&["top", "web.1"])?.contains("sleep 10000"));
     let refusal = host.refused(&["exec", "web.2", "true"])?;
     ensure!(refusal.contains("No such container: web.2"), "{refusal}");
-    // What decides over a container's life is the service's business.
+    // Only the service controls the lifecycle of a task's container.
     let refusal = host.refused(&["kill", "web.1"])?;
     ensure!(refusal.contains("No such container: web.1"), "{refusal}");
     Ok(())
@@ -113,7 +113,7 @@ fn secrets_and_configs_become_files(host: &mut Host) -> Result<()> {
         |host: &Host| host.inside(&["grep", "-rl", &password, &host.scratch().join("lib").to_string_lossy()]).output();
     let found = leaks(host)?;
     ensure!(found.stdout.is_empty(), "the secret is on disk: {}", String::from_utf8_lossy(&found.stdout));
-    // A daemon that comes back does without: the container has its files, and new tasks get theirs.
+    // A restarted daemon needs no stored copy: the container keeps its files, and new tasks get theirs.
     host.kill_daemon()?;
     host.start_daemon()?;
     wait::until("the task to be reached again", || {

@@ -1,5 +1,4 @@
-//! Typed and piped commands: the same command line with skep and with the stock client prints the same and ends with
-//! the same code.
+//! Tests that the same command line gives the same output and exit code with skep and with the stock client.
 
 use crate::Scenario;
 use crate::images::start_registry;
@@ -24,18 +23,18 @@ pub(crate) const OWN: &[Scenario] = &[
 /// Standard output and exit code of one client.
 type Told = (String, Option<i32>);
 
-/// Runs a line with a client that types one line end and nothing more.
+/// Runs a client command with a single newline on stdin.
 fn told(host: &Host, client: &Client, folder: &Path, args: &[&str]) -> Result<Told> {
     let mut command = client.command(&host.socket(), args);
     command.current_dir(folder).env("DOCKER_CONFIG", folder.join("config"));
     let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn()?;
-    // One that wants no input may have ended already.
+    // A command that reads no input may already have exited.
     let _ = child.stdin.take().context("standard input is piped")?.write_all(b"\n");
     let output = child.wait_with_output()?;
     Ok((String::from_utf8_lossy(&output.stdout).into_owned(), output.status.code()))
 }
 
-/// Runs a line with both clients; `before` is done ahead of each.
+/// Runs a command with both clients and checks that the results match. `before` runs ahead of each.
 fn same_after(host: &Host, folder: &Path, args: &[&str], before: impl Fn() -> Result<()>) -> Result<Told> {
     let run = |client: &Client| before().and_then(|()| told(host, client, folder, args));
     let (own, stock) = (run(&Client::skep())?, run(&Client::newer_docker())?);
@@ -107,7 +106,7 @@ fn lists(host: &mut Host) -> Result<()> {
                 "{{.NoSuchField}}",
             ][..],
         ),
-        // Of one that never ran: how long another runs changes while both clients look.
+        // Use a container that never ran, because the uptime of a running one changes between the two clients.
         (&["ps", "--all", "--filter", "name=never"], &["raw"]),
         (&["ps", "--quiet"], &["raw", "table", "{{.Names}}"]),
         (&["images"], &["{{.Repository}} {{.CreatedAt}} {{.Containers}}", "raw", "table {{.ID}}\\t{{.VirtualSize}}"]),
@@ -120,7 +119,7 @@ fn lists(host: &mut Host) -> Result<()> {
             same(host, &[verb, &["--format", format]].concat())?;
         }
     }
-    // A setting of the user's takes the place of the table.
+    // A user's configured format replaces the table.
     let config = host.scratch().join("config");
     fs::create_dir_all(&config)?;
     fs::write(config.join("config.json"), r#"{"psFormat": "{{.Names}} is {{.State}}"}"#)?;
@@ -129,7 +128,7 @@ fn lists(host: &mut Host) -> Result<()> {
     Ok(())
 }
 
-/// A folder with files, from which clients are run.
+/// Creates the working directory, with files, that clients run in.
 fn folder(host: &Host) -> Result<PathBuf> {
     let folder = host.scratch().join("work");
     fs::create_dir_all(folder.join("files"))?;
@@ -204,7 +203,7 @@ fn attached(host: &mut Host) -> Result<()> {
     let (_, code) = same_after(host, host.scratch(), &["attach", "ends"], fresh)?;
     ensure!(code == Some(7), "{code:?}");
 
-    // Who detaches leaves it running, and gets the shell back.
+    // Detaching leaves the container running and returns to the shell.
     let mut terminal = host.on_terminal(&["run", "-it", "--name", "left", "busybox", "sh"])?;
     terminal.expect("/ #")?;
     terminal.send("\u{10}\u{11}")?;
@@ -214,7 +213,7 @@ fn attached(host: &mut Host) -> Result<()> {
     Ok(())
 }
 
-/// Runs a line in which the context, and not the environment, says which daemon is meant.
+/// Runs a command that selects the daemon through its context instead of `DOCKER_HOST`.
 fn by_context(host: &Host, client: &Client, args: &[&str]) -> Result<String> {
     let mut command = client.command(&host.socket(), args);
     let output = command.env_remove("DOCKER_HOST").env("DOCKER_CONFIG", host.scratch().join("config")).output()?;

@@ -1,4 +1,4 @@
-//! Containers whose root is nobody on the machine.
+//! Tests of containers whose root user is unprivileged on the host.
 
 use crate::Scenario;
 use crate::surroundings::Other;
@@ -10,7 +10,7 @@ pub(crate) const SCENARIOS: &[Scenario] = &[("containers_have_users_of_their_own
 
 fn own_users(host: &mut Host) -> Result<()> {
     host.import_busybox()?;
-    // The daemon reserves a range of users; in a copy of the machine's files.
+    // The daemon reserves a range of user IDs, so give it a copy of `/etc`.
     let etc = host.scratch().join("etc").display().to_string();
     host.inside_ok(&["cp", "-a", "/etc", &etc])?;
     let script = format!("mount --bind {etc} /etc && exec \"$0\" \"$@\"");

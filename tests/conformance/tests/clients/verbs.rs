@@ -1,4 +1,4 @@
-//! The small verbs on containers: files in and out, changes, counters, limits.
+//! Tests of minor container commands: copying files, changes, statistics and limits.
 
 use crate::Scenario;
 use anyhow::{Context, Result, ensure};

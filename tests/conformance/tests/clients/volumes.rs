@@ -1,4 +1,4 @@
-//! Volumes that another machine or a plugin keeps.
+//! Tests of volumes backed by another machine or a plugin.
 
 use crate::Scenario;
 use crate::images::start_registry;
@@ -16,18 +16,18 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
     ("files_of_an_image_beside_the_containers_own", files_of_an_image),
 ];
 
-/// With one client: what it tries is the daemon.
+/// Scenarios that test the daemon and so run with only one client.
 pub(crate) const CRASHES: &[Scenario] =
     &[("a_daemon_killed_anywhere_leaves_no_half_plugin", a_daemon_killed_anywhere_leaves_no_half_plugin)];
 
-/// Kills, each so much later in the life of a plugin than the one before.
+/// Number of kills, each `LATER` further into the plugin's lifecycle than the previous one.
 const KILLS: u32 = 10;
 const LATER: Duration = Duration::from_millis(110);
 
 const PASSWORD: &str = "hush-31415";
 
-/// An SSH server on the host's loopback, with a user of its own who is in no file of this machine, and with
-/// `more` lines of configuration.
+/// Starts an SSH server on the host's loopback with a user that exists only for the test. `more` holds extra
+/// configuration lines.
 pub(crate) fn start_sshd(host: &Host, more: &str) -> Result<Ending> {
     let folder = host.scratch().join("sshd");
     let home = folder.join("home");
@@ -45,7 +45,7 @@ pub(crate) fn start_sshd(host: &Host, more: &str) -> Result<Ending> {
         at("key")
     );
     fs::write(at("config"), config)?;
-    // What is in the machine's /run stays there for who comes in, beside a folder that the server wants.
+    // Keep the contents of the machine's `/run` visible to SSH sessions, and add the directory that sshd needs.
     let script = "mount --bind \"$1\" /etc/passwd && mount --bind \"$2\" /etc/shadow && \
                   mkdir \"$4\" && mount --rbind /run \"$4\" && mount -t tmpfs tmpfs /run && ln -s \"$4\"/* /run && \
                   rm -f /run/sshd && mkdir -m 755 /run/sshd && exec /usr/sbin/sshd -D -e -f \"$3\"";
@@ -172,7 +172,7 @@ fn a_managed_plugin(host: &mut Host) -> Result<()> {
     Ok(())
 }
 
-/// To another version, which keeps name and settings.
+/// Upgrades the plugin to another version, which keeps its name and settings.
 fn upgraded(host: &Host, name: &str) -> Result<()> {
     let folder = environment("SKEP_TEST_VOLUME_PLUGIN").to_string_lossy().into_owned();
     let newer = "127.0.0.1:5000/team/shelf:2";
@@ -220,7 +220,7 @@ fn a_daemon_killed_anywhere_leaves_no_half_plugin(host: &mut Host) -> Result<()>
             }
         }
         if begin.elapsed() < LATER * kill {
-            // All was over before its turn.
+            // Everything finished before the kill was due.
             host.kill_daemon()?;
         }
         host.start_daemon()?;

@@ -1,4 +1,5 @@
-//! The world inside a container, and what programs count on when they start, watch and end one.
+//! Tests the environment inside a container, and the behaviour that programs rely on when they start, watch and stop
+//! one.
 
 use crate::Scenario;
 use anyhow::{Result, ensure};
@@ -18,7 +19,7 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
     ("world_events", events),
 ];
 
-/// Host names, by the mode of the network; names and links of others.
+/// Checks host names in each network mode, and the names and links of other containers.
 fn names(host: &mut Host) -> Result<()> {
     host.import_busybox()?;
     let said = |args: &[&str]| host.ok(&[&["run", "--rm"], args].concat());
@@ -91,7 +92,7 @@ fn settings(host: &mut Host) -> Result<()> {
     Ok(())
 }
 
-/// Memory that containers share, and a port that answers whichever way a program takes to it.
+/// Checks shared memory between containers, and that a published port is reachable by every route.
 fn shared(host: &mut Host) -> Result<()> {
     host.import_busybox()?;
     host.ok(&["run", "-d", "--name", "offers", "--ipc", "shareable", "busybox", "sleep", "1000"])?;
@@ -109,7 +110,7 @@ fn shared(host: &mut Host) -> Result<()> {
     Ok(())
 }
 
-/// One request without an upgrade, and all that comes back.
+/// Sends one request without a connection upgrade and returns the whole response.
 fn talk(host: &Host, path: &str, body: &str, input: &str) -> Result<String> {
     let mut stream = UnixStream::connect(host.socket())?;
     let length = body.len();
@@ -146,7 +147,7 @@ fn conversations(host: &mut Host) -> Result<()> {
     let answer = talk(host, &format!("/v1.41/exec/{id}/start"), r#"{"Tty": false}"#, "")?;
     ensure!(answer.ends_with("\u{1}\0\0\0\0\0\0\u{4}hi\r\n"), "{answer:?}");
 
-    // An end is an end, whatever the policy does next.
+    // `wait` returns when the container exits, even if the restart policy then restarts it.
     host.ok(&["run", "-d", "--name", "again", "--restart", "always", "busybox", "sleep", "0.3"])?;
     ensure!(host.ok(&["wait", "again"])? == "0");
     let told = host.refused(&["run", "--rm", "-u", "nosuch", "busybox", "id"])?;
@@ -161,7 +162,7 @@ fn requests(host: &mut Host) -> Result<()> {
         host.inside_ok(&[&curl, args].concat())
     };
     ensure!(curl(&[r#"http://d/v1.41/containers/json?filters={"status":["running"]}"#])?.trim() == "[]");
-    // A refusal is heard by who is still sending.
+    // The error reaches a client that is still uploading.
     let much = host.scratch().join("much.tar");
     std::fs::write(&much, vec![0; 4 << 20])?;
     for _ in 0..10 {

@@ -1,4 +1,4 @@
-//! Machines that get another address, and clients whose address a node has too.
+//! Tests of nodes whose address changes, and of clients whose address overlaps a node's networks.
 
 use crate::Scenario;
 use crate::swarm::{all_ready, create, formed, ids_beside, logged, nodes_become, on_all, settled};
@@ -39,7 +39,7 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
     },
 ];
 
-/// Does what a DHCP server does when it has given the old address away.
+/// Changes a node's address, as a DHCP server would.
 fn move_to(node: &Node, address: &str) -> Result<()> {
     let script = format!(
         "ip address del {}/24 dev eth0; ip address add {address}/24 dev eth0; ip route replace default via 10.99.0.254",
@@ -73,7 +73,7 @@ fn all_answer(lab: &Lab, address: &str) -> Result<()> {
     })
 }
 
-/// Waits until a session has told `node` of a manager at `address`.
+/// Waits until `node` has learned of a manager at `address` through its session.
 fn knows_manager(node: &Node, address: &str) -> Result<()> {
     wait::until(&format!("{} to know of {address}", node.name()), || {
         let swarm = &node.get("/info")?["Swarm"];
@@ -109,7 +109,7 @@ fn nodes_move(lab: &mut Lab) -> Result<()> {
     Ok(())
 }
 
-/// The manager calls h2; h3 lets no call in, and is told by hand.
+/// The manager contacts h2 itself; h3 blocks incoming connections and is updated manually.
 fn the_only_manager_moves(lab: &Lab) -> Result<()> {
     let (first, called, closed) = (lab.node(1), lab.node(2), lab.node(3));
     closed.inside_ok(&[
@@ -136,7 +136,7 @@ fn the_only_manager_moves(lab: &Lab) -> Result<()> {
     })
 }
 
-/// Takes the manual's way out: neither manager can find the other.
+/// Neither manager can find the other, so the test follows the manual's recovery procedure.
 fn all_managers_move(lab: &mut Lab) -> Result<()> {
     formed(lab, 2)?;
     let (first, second) = (lab.node(1), lab.node(2));

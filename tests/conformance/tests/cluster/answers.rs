@@ -1,4 +1,4 @@
-//! A manager's diagnoses of a swarm in trouble.
+//! Tests of the diagnoses that a manager gives for an unhealthy swarm.
 
 use crate::Scenario;
 use crate::swarm::formed;

@@ -1,4 +1,4 @@
-//! Containers that nobody's service made, on a network of the swarm.
+//! Tests of standalone containers on attachable swarm networks.
 
 use crate::Scenario;
 use crate::network_truth::verified;
@@ -54,7 +54,7 @@ fn address(node: &Node, container: &str) -> Result<String> {
     node.ok(&["inspect", "--format", "{{.NetworkSettings.Networks.open.IPAddress}}", container])
 }
 
-/// By its name, over the tunnel.
+/// Waits until container `from` can ping `name` over the overlay at the expected address.
 fn reaches(node: &Node, from: &str, name: &str, expect: &str) -> Result<()> {
     wait::until(&format!("{from} to reach {name}"), || {
         let said = node.ok(&["exec", from, "ping", "-c", "1", "-W", "2", name])?;
@@ -63,7 +63,7 @@ fn reaches(node: &Node, from: &str, name: &str, expect: &str) -> Result<()> {
     })
 }
 
-/// As a task has one: a second leg, on this machine's own bridge.
+/// Checks that the container, like a task, has a second interface on the node's gateway bridge.
 fn has_a_way_out(node: &Node) -> Result<()> {
     let links = node.ok(&["exec", "three", "ip", "-o", "addr"])?;
     let mtu = node.ok(&["exec", "three", "cat", "/sys/class/net/eth0/mtu"])?;
@@ -113,7 +113,7 @@ fn refused(manager: &Node, worker: &Node) -> Result<()> {
     Ok(())
 }
 
-/// Through a restart of the container, of all daemons, and of a machine.
+/// Checks that attachments survive a restart of the container, of all daemons, and of a machine.
 fn kept(lab: &Lab) -> Result<()> {
     let (second, third) = (lab.node(2), lab.node(3));
     let two = address(second, "two")?;
@@ -133,7 +133,8 @@ fn kept(lab: &Lab) -> Result<()> {
     verified(lab)
 }
 
-/// Nothing of the network stays where nothing uses it, and a container outlives its node's membership.
+/// Checks that the network is removed from nodes that no longer use it, and that a container survives its node leaving
+/// the swarm.
 fn gone(lab: &Lab) -> Result<()> {
     let (manager, second, third) = (lab.node(1), lab.node(2), lab.node(3));
     second.ok(&["rm", "-f", "two", "plain"])?;

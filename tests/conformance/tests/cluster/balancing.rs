@@ -1,5 +1,4 @@
-//! Backends, read from the kernel's tables with the programs that people use, whichever of the two balancers fills
-//! them.
+//! Reads load balancer backends from the kernel with standard tools, for both IPVS and nftables.
 
 use crate::network_store::{Port, list, text};
 use anyhow::{Context, Result};
@@ -7,7 +6,7 @@ use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-/// Where the mesh's tunnels between nodes begin, of both families.
+/// Prefixes of the mesh's hop addresses for IPv4 and IPv6.
 const HOPS: [&str; 2] = ["198.18.", "fd73:6b65:702d:6d65:7368:"];
 /// Firewall mark of the mesh's ports in IPVS; protocol and port fill the low bits.
 const MESH_MARK: u32 = 0x5ce0_0000;
@@ -17,7 +16,7 @@ pub(crate) fn is_by_ipvs() -> bool {
     std::env::var("SKEP_TEST_BALANCER").is_ok_and(|name| name == "ipvs")
 }
 
-/// IPVS' services: firewall mark and whether it is of IPv4, to destinations with their weights.
+/// IPVS services, keyed by firewall mark and whether they are IPv4, with their destinations and weights.
 pub(crate) type Services = BTreeMap<(u32, bool), BTreeMap<String, u32>>;
 
 /// Parses the output of `ipvsadm -L -n`.
@@ -42,7 +41,7 @@ pub(crate) fn ipvs_services(listing: &str) -> Services {
     services
 }
 
-/// The mark by which IPVS knows a virtual address: its last four bytes.
+/// Returns the IPVS firewall mark of a virtual IP: its last four bytes.
 pub(crate) fn mark_of(vip: IpAddr) -> u32 {
     match vip {
         IpAddr::V4(vip) => vip.into(),
@@ -50,18 +49,17 @@ pub(crate) fn mark_of(vip: IpAddr) -> u32 {
     }
 }
 
-/// A shell's line that shows how a namespace balances.
+/// Returns the shell command that lists a namespace's load-balancing state.
 pub(crate) fn show_line() -> &'static str {
     if is_by_ipvs() { "ipvsadm -L -n" } else { "nft -j list table inet skep" }
 }
 
-/// Says as [`ways`] does that connections to a virtual address are led to a task.
+/// Formats a virtual IP and task pair the way [`ways`] does.
 pub(crate) fn way(vip: IpAddr, task: IpAddr) -> String {
     if is_by_ipvs() { format!("{:?} to {task}", (mark_of(vip), vip.is_ipv4())) } else { format!("{vip} to {task}") }
 }
 
-/// Where connections to virtual addresses are led in a network's namespace, by what [`show_line`]
-/// gave there. Who only ends what is open counts as well.
+/// Parses the output of [`show_line`] into pairs of virtual IP and backend, including draining backends.
 pub(crate) fn ways(shown: &str) -> Result<BTreeSet<String>> {
     if !is_by_ipvs() {
         return ways_of_rules(shown);
@@ -92,7 +90,7 @@ fn maps(rules: &str) -> Result<BTreeMap<String, Vec<(Value, Value)>>> {
     Ok(maps.map(|map| (text(&map["name"]), pairs(map))).collect())
 }
 
-/// How often a published port leads to tasks here, and to other nodes.
+/// The number of a published port's targets that are local tasks, and that are other nodes.
 pub(crate) type Shares = (usize, usize);
 
 /// Adds one more target.
@@ -114,8 +112,8 @@ pub(crate) fn mesh_maps(rules: &str) -> Result<BTreeMap<String, Shares>> {
     Ok(found)
 }
 
-/// The shares of every port in IPVS' table of the host, as [`mesh_service`] names it. Other nodes stay in it
-/// for what is open.
+/// Returns the shares of every port in the host's IPVS table, keyed as by [`mesh_service`]. Other nodes stay listed for
+/// their open connections.
 pub(crate) fn mesh_services(listing: &str) -> BTreeMap<(u32, bool), Shares> {
     let of_service = |destinations: BTreeMap<String, u32>| {
         let mut shares = Shares::default();

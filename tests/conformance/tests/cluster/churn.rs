@@ -1,5 +1,5 @@
-//! Very many tasks that come and go: the daemons answer all the while, whatever their disks have to do.
-//! `SKEP_TEST_ROUNDS` says how many rounds, or how many replicas.
+//! Tests that the daemons stay responsive under heavy task churn and disk load. `SKEP_TEST_ROUNDS` sets the number of
+//! rounds or replicas.
 
 use crate::swarm::{create, formed, leader, on_all, settled_within};
 use crate::{Scenario, rounds, say};
@@ -35,10 +35,10 @@ const REPLICAS_EACH: &str = "60";
 const REPLICAS: usize = 80;
 const SETTLE_MAX: Duration = Duration::from_secs(300);
 const LIST_EVERY: Duration = Duration::from_millis(100);
-/// Where a machine has nothing else to do a list takes milliseconds. Whoever is silent for so long hangs.
+/// Listing takes milliseconds on an idle machine, so a daemon that takes this long is hung.
 const ANSWER_MAX: Duration = Duration::from_secs(15);
 
-/// Lists nodes again and again while `work` goes on. Gives the longest time that took.
+/// Lists nodes repeatedly while `work` runs, and returns the longest response time.
 fn while_listing<T>(node: &Node, work: impl FnOnce() -> Result<T>) -> Result<(T, Duration)> {
     let over = AtomicBool::new(false);
     std::thread::scope(|scope| {
@@ -46,7 +46,7 @@ fn while_listing<T>(node: &Node, work: impl FnOnce() -> Result<T>) -> Result<(T,
             let mut longest = Duration::ZERO;
             while !over.load(Ordering::Relaxed) {
                 let asked = Instant::now();
-                // Without a leader it may refuse, but must say so.
+                // Without a leader the request may fail, but it must get a response.
                 node.request("GET", "/nodes", None, ANSWER_MAX).context("listing nodes")?;
                 longest = longest.max(asked.elapsed());
                 std::thread::sleep(LIST_EVERY);
@@ -106,7 +106,7 @@ fn hundreds_of_replicas(lab: &mut Lab, daemons_die: bool) -> Result<()> {
         settled_within(SETTLE_MAX, asked, "many", count)?;
         asked.ok(&["service", "update", "--detach", "--env-add", "NEW=1", "many"])?;
         if daemons_die {
-            // The one that is asked stays; the leader is another one, or a plain manager dies.
+            // The queried manager stays up. Kill the leader if it is another node, otherwise a follower.
             let leading = leader(lab, asked)?.number();
             for victim in [if leading == 1 { 2 } else { leading }, 4] {
                 lab.node(victim).kill_daemon()?;

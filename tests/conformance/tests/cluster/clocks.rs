@@ -1,4 +1,4 @@
-//! A machine without a battery for its clock, before its time service has answered.
+//! Tests a machine without a real-time clock battery, before its time is synchronized.
 
 use crate::Scenario;
 use crate::swarm::{all_ready, create_patiently, formed, logged, settled};

@@ -25,7 +25,7 @@ const WORKER_1: &str = "swarm-worker1";
 const WORKER_2: &str = "swarm-worker2";
 /// No command of the course takes longer.
 const COMMAND_SECONDS_MAX: &str = "120";
-/// The address that the course pings; the outside machine answers to it.
+/// The address that the course pings; the outside machine responds to it.
 const THE_INTERNET: &str = "8.8.8.8";
 
 fn options() -> Options {
@@ -35,7 +35,7 @@ fn options() -> Options {
     options
 }
 
-/// Somebody at the keyboards of three machines.
+/// A simulated user typing commands on three machines.
 struct Course<'a> {
     lab: &'a Lab,
     /// Holds a `docker`, which is the client under test.
@@ -77,7 +77,7 @@ impl<'a> Course<'a> {
         let mut command = Command::new("docker-registry");
         command.arg("serve").arg(&config).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
         let mut registry = self.lab.spawn_outside(command)?;
-        // It ends with the lab; somebody has to hear of it.
+        // The registry stops with the lab, and this thread reaps it.
         std::thread::spawn(move || registry.wait());
         wait::until("Docker Hub", || self.lab.outside_ok(&["curl", "-sf", &format!("http://{HUB}/v2/")]).map(drop))
     }
@@ -111,7 +111,7 @@ impl<'a> Course<'a> {
         }
     }
 
-    /// An image under its name in Docker Hub, and gone from the machine that made it.
+    /// Pushes an image to the mock Docker Hub and removes it from the machine that built it.
     fn publish(&self, name: &str) -> Result<()> {
         let path = if name.contains('/') { name.to_owned() } else { format!("library/{name}") };
         self.on(
@@ -163,7 +163,7 @@ fn row<'a>(listing: &'a str, name: &str) -> Result<Vec<&'a str>> {
     Ok(row.with_context(|| format!("no row {name} in:\n{listing}"))?.split_whitespace().collect())
 }
 
-/// Readers counted so far, as the page says.
+/// Parses the visit counter from the page.
 fn count(page: &str) -> Result<u64> {
     let number = page.split_once("I have been seen ").and_then(|(_, rest)| rest.split(' ').next());
     number.and_then(|word| word.parse().ok()).with_context(|| page.to_owned())
@@ -224,7 +224,7 @@ fn services(course: &Course) -> Result<()> {
     Ok(())
 }
 
-/// Three readers in a row; the image's health check reads the page too.
+/// Checks that the counter increases over three requests. The image's health check also reads the page.
 fn counts_up(course: &Course, host: &str, address: &str) -> Result<()> {
     let mut last = count(&wait::until("the page", || course.on(host, &format!("curl -sSf {address}")))?)?;
     for _ in 1..=2 {

@@ -1,4 +1,4 @@
-//! Machines that are far apart, or behind slow lines.
+//! Tests of nodes connected by high-latency or slow links.
 
 use crate::swarm::{create, formed, leader, nodes, settled_within};
 use crate::{Scenario, say};
@@ -34,14 +34,14 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
     },
 ];
 
-/// Frames lost of a thousand.
+/// Frame loss per thousand.
 const LOST: u32 = 10;
-/// In which no other manager may come to lead.
+/// Period during which the leader must not change.
 const QUIET: Duration = Duration::from_secs(30);
 /// Limit for replacing a leader, on a busy machine too.
 const REPLACED_WITHIN: Duration = Duration::from_secs(20);
 
-/// Lines of a machine's log that say who leads, which it writes once a change.
+/// Counts the leader changes in a node's log.
 fn changes_of_leader(node: &Node) -> Result<usize> {
     let log = std::fs::read_to_string(node.log_path())?;
     Ok(log.lines().filter(|line| line.contains("a manager leads the swarm")).count())
@@ -94,16 +94,16 @@ fn managers_keep_and_replace_their_leader(lab: &mut Lab, round_trip: Duration) -
 
 /// Bytes of a large config; the limit is a million.
 const LARGE: usize = 990_000;
-/// Queue of a usual router.
+/// Queueing delay of a typical router.
 const QUEUE: Duration = Duration::from_millis(400);
-/// A line of 5 Mbit/s carries a large config to two managers in 3.2 s, and to the leader before in 1.6 s. The
-/// rest is for busy processors, which encode and seal it without optimisation.
+/// A 5 Mbit/s link carries a large config to two managers in 3.2 s, after 1.6 s to reach the leader. The rest allows
+/// for busy CPUs that encode and encrypt it in a debug build.
 const LARGE_TAKEN_WITHIN: Duration = Duration::from_secs(40);
 
-/// A new manager gets three such configs in 4.8 s; the rest as above.
+/// A new manager receives three such configs in 4.8 s; the rest allows for busy CPUs.
 const SNAPSHOT_SENT_WITHIN: Duration = Duration::from_secs(120);
 
-/// Has managers keep a snapshot and no older entries beside it.
+/// Configures the managers to keep a snapshot and no older log entries.
 fn snapshot_alone(node: &Node) -> Result<()> {
     let swarm = node.get("/swarm")?;
     let mut spec = swarm["Spec"].clone();
@@ -123,7 +123,7 @@ fn large_contents_do_not_cost_the_leader(lab: &mut Lab) -> Result<()> {
     let leading = leader(lab, lab.node(1))?;
     let changes = changes_of_leader(lab.node(1))?;
     let mut taken = Vec::new();
-    // Also by managers that send it on.
+    // Also through followers, which forward the write.
     for number in [1, 2, 3] {
         let begin = Instant::now();
         write(lab.node(number), &format!("large{}", taken.len()), LARGE)?;
@@ -155,7 +155,7 @@ fn large_contents_do_not_cost_the_leader(lab: &mut Lab) -> Result<()> {
     Ok(())
 }
 
-/// Configs of one service, and the line that they come over: 36 seconds' worth.
+/// Number of configs of one service, which take 36 seconds over the worker's link.
 const CONFIGS: usize = 10;
 const WORKER_MEGABITS: u32 = 2;
 const LONG_QUEUE: Duration = Duration::from_secs(2);

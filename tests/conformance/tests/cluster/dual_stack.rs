@@ -48,7 +48,7 @@ fn virtual_address(manager: &Node, service: &str) -> Result<String> {
     addresses.find(|vip| vip.starts_with("fd77::")).map(str::to_owned).with_context(|| text.clone())
 }
 
-/// As a task on the node sees them.
+/// Checks service names and the virtual IP from a task on the node.
 fn names_and_virtual_address(node: &Node, vip: &str) -> Result<()> {
     let found = wait::until("the client to be here", || {
         let found = node.ok(&["ps", "-q", "--filter", "name=client"])?;
@@ -89,7 +89,7 @@ fn names_and_virtual_address(node: &Node, vip: &str) -> Result<()> {
     Ok(())
 }
 
-/// By the node's addresses, from outside and from itself.
+/// Checks the published port at the node's addresses, from outside and from the node itself.
 fn published(lab: &Lab, node: &Node) -> Result<()> {
     let url = format!("http://[{}]:8080/", node.address_ipv6());
     wait::until(&format!("three tasks behind {url}"), || {
@@ -114,8 +114,7 @@ fn published(lab: &Lab, node: &Node) -> Result<()> {
     Ok(())
 }
 
-/// Where bridged frames pass the rules for routed ones, nobody waits for an answer that cannot
-/// come; elsewhere it comes.
+/// Checks that connections to `::1` never hang, with or without `br_netfilter`.
 fn own_loopback(node: &Node) -> Result<()> {
     let url = "http://[::1]:8080/";
     let filter = |value: &str| {
@@ -139,7 +138,7 @@ fn own_loopback(node: &Node) -> Result<()> {
     filter("1").map(drop)
 }
 
-/// A network without a subnet of its own.
+/// Checks that the swarm picks an IPv6 subnet for a network that specifies none.
 fn chosen_by_the_swarm(manager: &Node) -> Result<()> {
     manager.ok(&["network", "create", "-d", "overlay", "--ipv6", "own"])?;
     wait::until("a subnet", || {

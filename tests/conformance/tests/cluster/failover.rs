@@ -1,4 +1,4 @@
-//! Managers that die, are cut off, and are gone altogether.
+//! Tests of managers that crash, are partitioned, or are lost permanently.
 
 use crate::Scenario;
 use crate::swarm::{all_ready, create, formed, leader, running, settled};
@@ -37,12 +37,12 @@ const WRITES: u64 = 40;
 /// Limits for replacing a leader: the worst case, and the median.
 const WORST: Duration = Duration::from_secs(3);
 const MEDIAN: Duration = Duration::from_secs(1);
-/// From so many leaders on the run is a measurement, which `cargo xtask nightly` makes alone and optimised.
+/// With at least this many rounds the run is a benchmark, which `cargo xtask nightly` runs alone in an optimised build.
 const MEASURED_ROUNDS: usize = 10;
-/// The limit of a normal run. Beside other scenarios heartbeats are slow, and managers wait longer for that.
+/// The failover limit in a normal run. Parallel scenarios slow down heartbeats, so managers use longer timeouts.
 const WORST_WHEN_BUSY: Duration = Duration::from_secs(20);
-/// In which a leader without a majority must refuse: it notices within a second and waits one more
-/// for the next leader. The rest is for a busy machine.
+/// Time within which a leader without a quorum must reject writes. It notices within a second and waits one more for a
+/// new leader; the rest allows for a busy machine.
 const REFUSES_WITHIN: Duration = Duration::from_secs(5);
 
 fn clis(lab: &Lab, managers: &[usize]) -> Vec<Cli> {
@@ -79,7 +79,7 @@ fn a_killed_leader_costs_no_write(lab: &mut Lab) -> Result<()> {
     Ok(())
 }
 
-/// A write at one manager, with what it answers.
+/// Sends a write to one manager and returns the response's status and body.
 fn write(node: &Node, name: &str) -> Result<(u16, String)> {
     let spec = serde_json::json!({
         "Name": name,
@@ -96,7 +96,7 @@ fn a_leader_cut_off_refuses_writes(lab: &mut Lab) -> Result<()> {
     create(old, "before", &["--replicas", "0", "busybox", "true"])?;
     lab.part(&[old.number()], &others)?;
     let parted = Instant::now();
-    // It must never say yes: nobody else can hear of it.
+    // The write must never succeed, because it cannot be replicated.
     wait::within(REFUSES_WITHIN, "the old leader to refuse", || {
         let (status, text) = write(old, "lost")?;
         ensure!(status >= 500, "{status} {text}");
@@ -138,7 +138,7 @@ fn tasks_outlive_their_managers(lab: &mut Lab) -> Result<()> {
     let containers = |number: usize| lab.node(number).ok(&["ps", "-q", "--no-trunc"]);
     let held = (containers(4)?, containers(5)?);
 
-    // All managers away from the workers, until both have missed them but are not given up.
+    // Partition the managers from the workers until both workers have noticed, but are not yet declared down.
     manager.ok(&["swarm", "update", "--dispatcher-heartbeat", "10s"])?;
     lab.part(&[1, 2, 3], &[4, 5])?;
     for number in [4, 5] {

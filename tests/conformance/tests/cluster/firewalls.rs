@@ -1,4 +1,4 @@
-//! Machines with packet filters of their own, which refuse what comes in and what is forwarded.
+//! Tests of nodes whose own firewall rejects incoming and forwarded traffic.
 
 use crate::Scenario;
 use crate::network::line;
@@ -51,7 +51,7 @@ fn a_firewall_that_refuses_the_rest_lets_containers_through(lab: &mut Lab) -> Re
         node.ok(&["run", "-d", "--name", "local", "--network", "own", "-p", "8080:80", "whoami"])?;
         passes(lab, node).with_context(|| node.name().to_owned())?;
     }
-    // As when the firewall is loaded anew.
+    // Simulate a firewall reload.
     for node in lab.nodes() {
         node.inside_ok(&["sh", "-c", FIREWALL])?;
         passes(lab, node).with_context(|| format!("{}, loaded anew", node.name()))?;
@@ -61,7 +61,7 @@ fn a_firewall_that_refuses_the_rest_lets_containers_through(lab: &mut Lab) -> Re
     verified(lab)
 }
 
-/// Published ports, the routing mesh and the way out.
+/// Checks published ports, the routing mesh and outbound connectivity.
 fn passes(lab: &Lab, node: &Node) -> Result<()> {
     let page =
         |port: u16| lab.outside_ok(&["curl", "-sS", "--max-time", "2", &format!("http://{}:{port}/", node.address())]);

@@ -1,4 +1,4 @@
-//! The host's own links and firewall rules beside skep's, and networks that must have no way out.
+//! Tests of the host's own links and firewall rules next to skep's, and of internal networks.
 
 use crate::Scenario;
 use crate::everyday::common::{configure, own, shell};

@@ -1,4 +1,4 @@
-//! Managers that are not who they seem, and managers that have forgotten who they were.
+//! Tests of managers that take another's address or have lost their identity.
 
 use crate::Scenario;
 use crate::swarm::{all_ready, create, formed, leader, nodes, settled};
@@ -23,7 +23,7 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
     },
 ];
 
-/// Elections take a fraction of a second: who could win one would have done so several times.
+/// Elections take a fraction of a second, so a manager able to win one would have done so several times over.
 const ELECTED_WITHIN: Duration = Duration::from_secs(5);
 
 fn another_managers_address_is_no_second_vote(lab: &mut Lab) -> Result<()> {

@@ -1,4 +1,4 @@
-//! The lab itself: a fault that does nothing would prove nothing.
+//! Tests of the lab itself, to verify that its injected faults take effect.
 
 use crate::Scenario;
 use anyhow::{Result, ensure};
@@ -79,7 +79,7 @@ fn cables_can_be_cut(lab: &mut Lab) -> Result<()> {
     check("a cable pulled", &[(1, 2)], &[(1, 3), (3, 2)])?;
     lab.mend(&[3])?;
     lab.cut_ways(&[1], &[2])?;
-    // What 2 hears of 1 is nothing, so neither gets an answer; 1 hears 2 all the same.
+    // Packets from 1 to 2 are dropped, so neither gets a reply, although 1 still receives from 2.
     check("one direction cut", &[(1, 3), (2, 3)], &[(1, 2), (2, 1)])?;
     lab.heal()?;
     check("all connected again", &[(1, 2), (2, 3), (3, 1)], &[])

@@ -1,5 +1,5 @@
-//! Requests from the outside machine without a pause, each on a connection of its own, or at a
-//! steady rate on connections that stay open.
+//! Load generators on the outside machine: back-to-back requests on new connections, or a steady rate on persistent
+//! connections.
 
 use anyhow::{Context, Result, ensure};
 use skep_conformance::{Lab, wait};
@@ -11,17 +11,17 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 const THREADS: usize = 4;
-/// For a machine as fast as usual.
+/// Request timeout on a machine of normal speed.
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// Failures that are kept for the report.
+/// Maximum number of failures kept for the report.
 const FAILURES_MAX: usize = 20;
-/// Connections that stay open, and how often each is used: 2,000 requests a second.
+/// Number of persistent connections. With the pause below, they send 2,000 requests a second.
 const KEPT: usize = 50;
 const KEPT_PAUSE: Duration = Duration::from_millis(25);
 const REQUEST: &[u8] = b"GET /bench HTTP/1.1\r\nHost: web\r\n\r\n";
 const LAST_REQUEST: &[u8] = b"GET /bench HTTP/1.1\r\nHost: web\r\nConnection: close\r\n\r\n";
 
-/// See the module.
+/// A running HTTP load generator that records failed requests.
 pub(crate) struct Load {
     stop: Arc<AtomicBool>,
     done: Arc<AtomicU64>,
@@ -31,13 +31,13 @@ pub(crate) struct Load {
 }
 
 impl Load {
-    /// Starts on one address and port.
+    /// Starts sending requests to an address and port, each on a new connection.
     pub(crate) fn start(lab: &Lab, address: &str, port: u16) -> Result<Self> {
         let request = |target| ask(&mut connect(target)?, LAST_REQUEST).map(drop);
         Self::with(lab, THREADS, format!("{address}:{port}").parse()?, || request)
     }
 
-    /// The same on connections that stay open, each until its server asks to close it.
+    /// Starts sending requests on persistent connections, each used until the server asks to close it.
     pub(crate) fn start_kept(lab: &Lab, address: &str, port: u16) -> Result<Self> {
         Self::with(lab, KEPT, format!("{address}:{port}").parse()?, || {
             let mut kept = None;
@@ -51,14 +51,14 @@ impl Load {
                 if ask(&mut stream, REQUEST)? {
                     kept = Some(stream);
                 }
-                // This makes the rate; nothing is waited for.
+                // This sleep sets the request rate.
                 std::thread::sleep(next.saturating_duration_since(Instant::now()));
                 Ok(())
             }
         })
     }
 
-    /// Each thread has a requester of its own.
+    /// Starts `threads` threads, each with its own request function from `requester`.
     fn with<R>(lab: &Lab, threads: usize, target: SocketAddr, requester: impl Fn() -> R) -> Result<Self>
     where
         R: FnMut(SocketAddr) -> Result<()> + Send + 'static,
@@ -92,7 +92,7 @@ impl Load {
         Ok(load)
     }
 
-    /// Waits until so many requests more have ended.
+    /// Waits until `more` additional requests have completed.
     pub(crate) fn wait_for(&self, more: u64) -> Result<()> {
         let goal = self.done.load(Ordering::Relaxed) + more;
         wait::until("further requests", || {
@@ -101,7 +101,7 @@ impl Load {
         })
     }
 
-    /// Goes on until `total` requests have ended; all must have succeeded. Gives their number.
+    /// Continues until `total` requests have completed, asserts that all succeeded, and returns their number.
     pub(crate) fn finish(self, total: u64) -> Result<u64> {
         let done = self.done.load(Ordering::Relaxed);
         if done < total {
@@ -125,15 +125,15 @@ fn connect(target: SocketAddr) -> Result<TcpStream> {
     Ok(stream)
 }
 
-/// Whether the connection may be used again.
+/// Sends one request and returns whether the connection can be reused.
 fn ask(stream: &mut TcpStream, request: &[u8]) -> Result<bool> {
     stream.write_all(request).context("send")?;
     let mut answer = Vec::new();
-    // The answer's one byte is the only thing after an empty line.
+    // The response body is a single byte after the blank line.
     while !answer.ends_with(b"\r\n\r\n1") {
         let mut buffer = [0; 512];
         let count = match stream.read(&mut buffer) {
-            // By a signal to this process, which says nothing of the answer.
+            // Interrupted by a signal; retry the read.
             Err(error) if error.kind() == ErrorKind::Interrupted => continue,
             read => read.context("receive")?,
         };

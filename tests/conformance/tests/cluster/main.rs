@@ -1,4 +1,4 @@
-//! Several machines: each trial has a lab of its own. What costs most starts first.
+//! Multi-node tests. Each trial has its own lab, and the slowest start first.
 
 #![allow(clippy::unwrap_used, reason = "a test's unwrap is its assertion")]
 
@@ -96,7 +96,7 @@ pub(crate) struct Scenario {
     pub(crate) name: &'static str,
     pub(crate) options: fn() -> Options,
     pub(crate) run: fn(&mut Lab) -> Result<()>,
-    /// Also with our own command line; in a normal run it takes turns with the stock one.
+    /// Whether to also run with the skep CLI. A normal run alternates between it and the stock client.
     pub(crate) every_client: bool,
 }
 
@@ -162,13 +162,12 @@ fn trial(client: &Client, scenario: &'static Scenario, long: bool) -> Trial {
     })
 }
 
-/// How often a scenario repeats its fault: as often as `SKEP_TEST_ROUNDS` says, for a long
-/// run at night, or `normal` times.
+/// Returns how often a scenario repeats its fault: `SKEP_TEST_ROUNDS` if set, as in nightly runs, otherwise `normal`.
 pub(crate) fn rounds(normal: usize) -> usize {
     std::env::var("SKEP_TEST_ROUNDS").ok().and_then(|text| text.parse().ok()).unwrap_or(normal)
 }
 
-/// A measured figure, for whoever reads the run.
+/// Prints a measurement to the test output.
 #[expect(clippy::print_stderr, reason = "figures are part of what a run says")]
 pub(crate) fn say(text: &str) {
     eprintln!("    {text}");

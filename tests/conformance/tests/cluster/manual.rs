@@ -1,4 +1,4 @@
-//! The manual, typed page after page on fresh Debians.
+//! Executes the manual page by page on fresh Debian machines.
 
 use crate::Scenario;
 use crate::readme::on_servers;
@@ -36,10 +36,10 @@ const PAGES: [&str; 6] = ["first-server", "more-servers", "stacks", "networks", 
 const EVERYDAY_PAGES: [&str; 7] = ["images", "https", "volumes", "backups", "jobs", "host-access", "upkeep"];
 const TOKEN: &str = "SWMTKN-1-";
 
-/// Goes from an empty swarm of three through all that needs no add-on.
+/// Starts from an empty three-node swarm and runs the pages on built-in features.
 fn everyday(lab: &Lab, servers: &[Machine]) -> Result<()> {
     for server in servers {
-        // No test asks a public authority.
+        // Tests must not contact a public ACME CA.
         server.write("/etc/default/skep", "SKEP_OPTS=--acme-directory=https://localhost:1/directory\n")?;
         server.shell("dpkg -i skep_*.deb")?;
     }
@@ -74,7 +74,7 @@ fn with_address(text: &str, node: &skep_conformance::Node) -> String {
     text.replace(&format!("10.0.0.{}", node.number()), &node.address())
 }
 
-/// Types a line once; one that shows output again and again until it does, as a reader would.
+/// Runs a command from the manual. If it has expected output, repeats it until that output appears.
 fn typed(server: &Machine, line: &str, output: &[String]) -> Result<String> {
     if output.is_empty() {
         return server.shell(line);

@@ -41,7 +41,7 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
     },
 ];
 
-/// The `swarm join` line that a verb printed, without its program.
+/// Extracts the arguments of the `swarm join` line from a command's output.
 fn join_line(shown: &str) -> Result<Vec<String>> {
     let line = shown.lines().find(|line| line.contains("swarm join --token")).with_context(|| shown.to_owned())?;
     Ok(line.split_whitespace().skip(1).map(str::to_owned).collect())
@@ -180,7 +180,7 @@ fn labels_say_where_tasks_go(lab: &mut Lab) -> Result<()> {
     })?;
     manager.ok(&["node", "update", "--label-add", "zone=c", "h1"])?;
     ensure!(settled(manager, "nowhere", 1)?[0].node == "h1");
-    // A label that goes takes its tasks along.
+    // Removing a label evicts the tasks constrained to it.
     manager.ok(&["node", "update", "--label-rm", "disk", "h2"])?;
     wait::until("the tasks to leave", || {
         let seen = running(manager, "ssd")?;
@@ -195,7 +195,7 @@ fn labels_say_where_tasks_go(lab: &mut Lab) -> Result<()> {
 /// Heartbeat of the swarm in this scenario; a node is down after three of them.
 const HEARTBEAT: &str = "1s";
 const DEAD_TIME: Duration = Duration::from_secs(3);
-/// Beyond the dead time and its spread: noticing, planning, starting.
+/// Time allowed, beyond the dead time and its jitter, for detection, scheduling and startup.
 const REPLACED_WITHIN: Duration = Duration::from_secs(5);
 
 fn a_lost_node_is_replaced_and_comes_back(lab: &mut Lab) -> Result<()> {

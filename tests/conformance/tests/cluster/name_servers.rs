@@ -1,4 +1,4 @@
-//! Name servers as containers meet them: those of their machine, and the swarm's.
+//! Tests of DNS from inside containers: the host's name servers and the swarm's resolver.
 
 use crate::Scenario;
 use crate::swarm::{create, formed, tasks};
@@ -45,7 +45,7 @@ fn starting_tasks_find_each_other(lab: &mut Lab) -> Result<()> {
     Ok(())
 }
 
-/// Uses a name server as routers announce it, as slow as a recursive one may be.
+/// Uses a slow name server with a link-local address, as routers advertise them.
 fn a_slow_name_server_with_a_link_local_address(lab: &mut Lab) -> Result<()> {
     let node = lab.node(1);
     node.import_busybox()?;
@@ -69,14 +69,14 @@ fn a_slow_name_server_with_a_link_local_address(lab: &mut Lab) -> Result<()> {
     let found = node.ok(&["run", "--rm", "--network", "own", "busybox", "nslookup", "-type=a", "example.com"])?;
     ensure!(found.contains("192.0.2.7"), "{found}");
     ensure!(begin.elapsed() >= DELAY, "answered before the server did");
-    // Out of its reach, which it must not be sent to.
+    // The container cannot reach a link-local server, so its `resolv.conf` must not list it.
     let file = node.ok(&["run", "--rm", "busybox", "cat", "/etc/resolv.conf"])?;
     ensure!(file.contains("nameserver ") && !file.contains("fe80"), "{file}");
     drop(stop);
     server.join().map_err(|_| anyhow!("the name server died"))?
 }
 
-/// Gives every name one address, until the channel's other end is gone.
+/// Resolves every name to one address, until the channel's sender is dropped.
 fn serve(socket: &UdpSocket, is_stopped: &mpsc::Receiver<()>) -> Result<()> {
     socket.set_read_timeout(Some(Duration::from_millis(100)))?;
     let mut query = [0; 512];
@@ -89,7 +89,7 @@ fn serve(socket: &UdpSocket, is_stopped: &mpsc::Receiver<()>) -> Result<()> {
         reply.write_all(&[0xc0, 12, 0, 1, 0, 1, 0, 0, 0, 60, 0, 4])?;
         reply.write_all(&ANSWER)?;
         std::thread::sleep(DELAY);
-        // Who asked may have gone.
+        // The client may be gone.
         let _ = socket.send_to(&reply, client);
     }
     Ok(())

@@ -111,7 +111,7 @@ fn inspected(node: &Node) -> Result<()> {
     Ok(())
 }
 
-/// `web` behind port 8080 of every machine, none of its tasks on the manager.
+/// Creates the service `web` on ingress port 8080, with four tasks and none on the manager.
 fn four_tasks_on_workers(lab: &Lab) -> Result<&Node> {
     formed(lab, 1)?;
     on_all(lab, |node| node.build_whoami().map(drop))?;
@@ -170,7 +170,7 @@ fn a_lone_task_moves_and_fails_no_request(lab: &mut Lab) -> Result<()> {
     verified(lab)
 }
 
-/// All `tasks` of `web` are replaced by some with another name.
+/// Replaces all `tasks` of `web` by updating the name that they report.
 fn update(manager: &Node, order: &str, name: &str, tasks: usize) -> Result<()> {
     let variable = format!("WHOAMI_NAME={name}");
     let args = ["service", "update", "--detach", "--no-resolve-image", "--update-order", order, "--env-add"];

@@ -1,4 +1,4 @@
-//! Faults of one container, one cable or the managers, which others must not notice.
+//! Tests that a fault in one container, one link or the managers does not affect the rest.
 
 use crate::network_store::Store;
 use crate::network_truth::{agrees, mac_of, task_path, verified};
@@ -26,18 +26,19 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
     },
 ];
 
-/// After a link is whole again.
+/// Time allowed for recovery after a link is restored.
 const HEALED_WITHIN: Duration = Duration::from_secs(2);
 const REQUESTS: u32 = 30;
-/// A task that shares its machine with a flood waits no longer for anything, in seconds.
+/// Maximum delay, in seconds, for a task that shares its machine with a flood.
 const UNNOTICED: u32 = 2;
 const FLOOD_MAX: u32 = 60;
-/// Datagrams of a flood to the resolver, at the least.
+/// Minimum number of datagrams in a flood of the resolver.
 const FLOOD: u64 = 5000;
 /// netd's rate limit for one container.
 const DNS_QUERIES_PER_SECOND_MAX: u64 = 5000;
 
-/// Output of a line in the namespace of a service's only task on a machine, with the machine's programs.
+/// Runs a shell command, using the machine's programs, in the network namespace of a service's only task on that
+/// machine.
 fn in_task(node: &Node, service: &str, line: &str) -> Result<String> {
     node.inside_ok(&["nsenter", &format!("--net={}", task_path(node, service)?), "bash", "-c", line])
 }
@@ -74,7 +75,7 @@ fn a_hostile_container_hurts_nobody_else(lab: &mut Lab) -> Result<()> {
     agrees(lab, "client").map(drop)
 }
 
-/// Poses as the tasks beside it, by address and by station.
+/// Spoofs the IP and MAC addresses of neighbouring tasks.
 fn forges_addresses(lab: &Lab, store: &Store) -> Result<()> {
     let node = lab.node(2);
     let victims =
@@ -95,7 +96,7 @@ fn forges_addresses(lab: &Lab, store: &Store) -> Result<()> {
     let after = forged(node)?;
     ensure!(after >= before + 9, "{before} forged frames became {after}");
     ensure!(forged(lab.node(1))? == 0, "frames of the other machine passed the tunnel");
-    // Nobody sends what is meant for the victims elsewhere.
+    // Traffic for the victims must not be diverted.
     for node in lab.nodes() {
         for victim in &victims {
             let line = format!("busybox ping -c 2 -W 1 -q {victim} > /dev/null && ip neighbour show {victim} dev eth0");
@@ -112,7 +113,7 @@ fn forged(node: &Node) -> Result<u64> {
     Ok(counters["ForgedFrames"].as_object().into_iter().flatten().filter_map(|(_, frames)| frames.as_u64()).sum())
 }
 
-/// Bytes that are no question, to the resolver.
+/// Sends invalid DNS queries to the resolver.
 fn sends_garbage(node: &Node) -> Result<()> {
     let before = counters(node)?;
     in_task(
@@ -128,7 +129,7 @@ fn sends_garbage(node: &Node) -> Result<()> {
     Ok(())
 }
 
-/// A task is told names and reaches its service, each time and at once.
+/// Checks that a task promptly resolves names and reaches its service on every attempt.
 fn answers(node: &Node, service: &str) -> Result<()> {
     let (requests, unnoticed) = (REQUESTS.div_ceil(wait::patience()), UNNOTICED * wait::patience());
     let line = format!(
@@ -141,7 +142,7 @@ fn answers(node: &Node, service: &str) -> Result<()> {
     Ok(())
 }
 
-/// As fast as it can: the resolver, a virtual address, and everybody on its bridge.
+/// Floods the resolver, a virtual IP and a neighbour on the bridge as fast as possible.
 fn floods(lab: &Lab, store: &Store) -> Result<()> {
     let node = lab.node(2);
     let web = store.services.iter().find(|service| service.name == "web").context("no web")?;
@@ -151,7 +152,7 @@ fn floods(lab: &Lab, store: &Store) -> Result<()> {
     let (begin, before) = (Instant::now(), counters(node)?);
     let path = format!("--net={}", task_path(node, "hostile")?);
     let limit = (FLOOD_MAX * wait::patience()).to_string();
-    // An emulated processor would have nothing left for anybody else: there it comes in bursts.
+    // Send in bursts on an emulated CPU, which a continuous flood would saturate.
     let is_emulated = wait::patience() > 1;
     let (burst, pause, least) = if is_emulated { ("count=20", "sleep 0.1;", 50) } else { ("", "", FLOOD) };
     for target in ["127.0.0.11/53", &format!("{vip}/80"), &format!("{neighbour}/9")] {
@@ -169,12 +170,12 @@ fn floods(lab: &Lab, store: &Store) -> Result<()> {
     verified(lab)
 }
 
-/// A `timeout` with what it started, all of which it ends when it is told to.
+/// A running `timeout` process, which stops its children when it is signalled on drop.
 struct Flood(Child);
 
 impl Drop for Flood {
     fn drop(&mut self) {
-        // One that has ended already is as good.
+        // Errors are ignored, since the process may already have exited.
         let _ = Command::new("kill").arg(self.0.id().to_string()).output();
         let _ = self.0.wait();
     }
@@ -195,7 +196,7 @@ fn a_cut_link_and_dead_managers_hurt_nobody_else(lab: &mut Lab) -> Result<()> {
     agrees(lab, "client").map(drop)
 }
 
-/// Whether the task on one machine gets an answer of the web tasks on others.
+/// Checks that the task on machine `from` gets responses from the web tasks on the machines `to`.
 fn reaches(lab: &Lab, store: &Store, from: usize, to: &[usize]) -> Result<()> {
     let mut line = String::from("true");
     for number in to {
@@ -219,7 +220,7 @@ fn cut_link(lab: &Lab, store: &Store) -> Result<()> {
     all.iter().try_for_each(|from| reaches(lab, store, *from, &all))
 }
 
-/// Names, virtual addresses and published ports of every machine, without a manager.
+/// Checks that names, virtual IPs and published ports keep working on every machine without a manager.
 fn dead_managers(lab: &Lab) -> Result<()> {
     for number in 1..=managers() {
         lab.node(number).kill_daemon()?;

@@ -1,4 +1,4 @@
-//! Networks and ports that cannot be had: clear text where somebody asked, nothing half-made.
+//! Tests that unavailable networks and ports produce clear errors and leave no partial state.
 
 use crate::Scenario;
 use crate::network_truth::verified;
@@ -76,7 +76,7 @@ fn refused(manager: &Node) -> Result<()> {
     Ok(())
 }
 
-/// Subnets, then addresses.
+/// Exhausts the subnet pool, then a subnet's addresses.
 fn exhausted(manager: &Node) -> Result<()> {
     manager.ok(&["network", "create", "-d", "overlay", "last"])?;
     let said = manager.refused(&["run", "--network", "last", "--ip", "10.20.0.11", "busybox"])?;
@@ -167,7 +167,7 @@ fn a_port_taken_on_one_node_is_named(lab: &mut Lab) -> Result<()> {
     verified(lab)
 }
 
-/// Somebody who listens on a machine.
+/// A listener that occupies a port on a machine.
 struct Holder(Option<mpsc::Sender<()>>, Option<std::thread::JoinHandle<Result<()>>>);
 
 impl Holder {
@@ -189,7 +189,7 @@ impl Holder {
 impl Drop for Holder {
     fn drop(&mut self) {
         drop(self.0.take());
-        // Its outcome was told when it was ready.
+        // Its result was already reported when it became ready.
         let _ = self.1.take().map(std::thread::JoinHandle::join);
     }
 }

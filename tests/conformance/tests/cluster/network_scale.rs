@@ -28,7 +28,7 @@ const SIZE_EMULATED: (u16, usize) = (10, 2);
 const NETWORKS: usize = 4;
 const FIRST_PORT: u16 = 8001;
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// For two hundred containers on two processors to start, or to end.
+/// Time allowed for two hundred containers to start or stop on two CPUs.
 const TASKS_TIMEOUT: Duration = Duration::from_secs(150);
 
 fn twenty_services_of_ten_tasks(lab: &mut Lab) -> Result<()> {
@@ -71,7 +71,8 @@ fn twenty_services_of_ten_tasks(lab: &mut Lab) -> Result<()> {
     gone_without_a_trace(lab, &store)
 }
 
-/// A client outside reaches every task of every service by every machine, as itself.
+/// Checks that an outside client reaches every task of every service through every node, with its source address
+/// preserved.
 fn every_port_through_every_node(lab: &Lab, services: u16, replicas: usize) -> Result<()> {
     let ipv4 = lab.nodes().iter().map(|node| (node.address(), OUTSIDE_ADDRESS));
     let ipv6 = lab.nodes().iter().map(|node| (node.address_ipv6(), OUTSIDE_ADDRESS_IPV6));
@@ -81,7 +82,7 @@ fn every_port_through_every_node(lab: &Lab, services: u16, replicas: usize) -> R
             for port in FIRST_PORT..FIRST_PORT + services {
                 let target = SocketAddr::new(address.parse()?, port);
                 let mut hosts = BTreeSet::new();
-                // They take turns, but a repeated packet may take one twice.
+                // Tasks are picked round robin, but a retransmitted packet may skip a turn.
                 for _ in 0..2 * replicas {
                     if hosts.len() == replicas {
                         break;

@@ -6,11 +6,11 @@ use skep_conformance::Cli;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-/// See the module.
+/// A snapshot of the services, networks and tasks in the managers' store.
 #[derive(Debug, Default)]
 pub(crate) struct Store {
     pub(crate) services: Vec<Service>,
-    /// By id; overlays without the mesh's.
+    /// Overlay networks by ID, excluding the ingress network.
     pub(crate) networks: BTreeMap<String, Network>,
     pub(crate) tasks: Vec<Task>,
 }
@@ -30,7 +30,7 @@ pub(crate) struct Service {
     pub(crate) name: String,
     /// Its virtual addresses by the network's id.
     pub(crate) vips: BTreeMap<String, Addresses>,
-    /// The mesh's.
+    /// Its ingress ports.
     pub(crate) ports: Vec<Port>,
 }
 
@@ -40,7 +40,7 @@ pub(crate) struct Port {
     pub(crate) published: u16,
 }
 
-/// One that is not over.
+/// A task that has not terminated.
 #[derive(Debug)]
 pub(crate) struct Task {
     pub(crate) id: String,
@@ -48,7 +48,7 @@ pub(crate) struct Task {
     pub(crate) host: String,
     state: String,
     desired: String,
-    /// By the network's id.
+    /// Its addresses by network ID.
     pub(crate) addresses: BTreeMap<String, Addresses>,
 }
 
@@ -60,7 +60,7 @@ pub(crate) fn list(value: &Value) -> &[Value] {
     value.as_array().map_or(&[], Vec::as_slice)
 }
 
-/// `10.0.1.7/24` without its length.
+/// Strips the prefix length from an address like `10.0.1.7/24`.
 pub(crate) fn bare(address: &str) -> &str {
     address.split('/').next().unwrap_or_default()
 }
@@ -113,7 +113,7 @@ impl Store {
         addresses.filter(|address| address.is_ipv4() == is_ipv4).copied().collect()
     }
 
-    /// Every task that is not over runs and is meant to.
+    /// Checks that every unterminated task is running and is meant to run.
     pub(crate) fn is_quiet(&self) -> Result<()> {
         let restless = self.tasks.iter().find(|task| task.state != "running" || task.desired != "running");
         ensure!(restless.is_none(), "{restless:?}");

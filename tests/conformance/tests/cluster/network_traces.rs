@@ -1,14 +1,15 @@
-//! Leaving: a machine's kernel is as it was before there was a swarm.
+//! Tests that leaving a swarm restores a machine's kernel network state.
 
 use crate::say;
 use anyhow::{Result, ensure};
 use skep_conformance::{Lab, Node, wait};
 use std::collections::BTreeSet;
 
-/// A line for everything that networks are made of: links, addresses, routes and their rules, packet
-/// rules, IPVS' services, namespaces, settings. Nothing of it says when or how often it was made: after a
-/// reboot docker0 is made where routers are learned from always (2), which means the same (1) on a host
-/// that forwards nothing.
+/// A script that prints one line per network object: links, addresses, routes, routing rules, packet filter rules, IPVS
+/// services, namespaces and sysctls.
+///
+/// The output omits anything that depends on when or how often an object was created. For example, after a reboot
+/// docker0 gets `accept_ra` 2, which is equivalent to 1 on a host that does not forward.
 const SCRIPT: &str = "
 ip -o link | sed 's/^[0-9]*: /link /; s/[@:].*//'
 ip -o address show scope global | sed 's/^[0-9]*: /address /; s/ *valid_lft.*//'
@@ -29,7 +30,7 @@ pub(crate) fn traces(node: &Node) -> Result<Traces> {
     Ok(node.inside_ok(&["sh", "-c", SCRIPT])?.lines().map(str::to_owned).collect())
 }
 
-/// All machines leave the swarm, whatever runs there; `before` are their traces from before it.
+/// Makes all machines leave the swarm and checks that their network state equals `before`.
 pub(crate) fn left_without_a_trace(lab: &Lab, before: &[Traces]) -> Result<()> {
     for node in lab.nodes().iter().rev() {
         wait::until("the machine to leave", || node.ok(&["swarm", "leave", "--force"]))?;

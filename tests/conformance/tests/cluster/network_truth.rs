@@ -1,5 +1,5 @@
-//! Whether every machine's kernel, names and traffic agree with what the managers' store says
-//! of the network. Asked of the kernel with the programs that people use.
+//! Checks that every node's kernel state, DNS and traffic agree with the managers' store. The kernel is queried with
+//! standard tools.
 
 use crate::balancing;
 use crate::network_store::{Addresses, Service, Store, Task, addresses};
@@ -12,7 +12,7 @@ use std::fmt::Display;
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
-/// For everything that a quiet cluster still has to tidy up.
+/// Time allowed for an idle cluster to finish cleaning up.
 const QUIET_TIMEOUT: Duration = Duration::from_secs(90);
 /// Characters of a difference that are shown during a wait.
 const REASON_LENGTH_MAX: usize = 500;
@@ -36,8 +36,8 @@ fn no_difference(lab: &Lab) -> Result<()> {
     Ok(())
 }
 
-/// Waits until nothing moves, then compares everything; `client` is a service with one task on
-/// each machine, on every network that is looked at through it. Gives the store.
+/// Waits until the cluster is stable, compares everything and returns the store. `client` is a service with one task on
+/// each machine, attached to every network that is checked through it.
 pub(crate) fn agrees(lab: &Lab, client: &str) -> Result<Store> {
     let mut last = Store::default();
     let (begin, mut shown) = (Instant::now(), String::new());
@@ -122,13 +122,13 @@ pub(crate) fn mac_of(address: &str) -> String {
     octets.fold("02:42".to_owned(), |mac, octet: u8| format!("{mac}:{octet:02x}"))
 }
 
-/// The one that all of somebody's addresses share.
+/// Returns the MAC address of an endpoint with these addresses.
 fn mac_of_all(addresses: &Addresses) -> String {
     // IPv4 sorts first.
     addresses.first().map(|address| mac_of(&address.to_string())).unwrap_or_default()
 }
 
-/// The file by which a network's namespace is entered.
+/// Returns the path of a network's namespace.
 pub(crate) fn balancer_path(network: &str) -> String {
     format!("/run/skep/netd/netns/lb_{}", &network[..9])
 }
@@ -138,7 +138,7 @@ pub(crate) fn in_overlay(node: &Node, network: &str, line: &str) -> Result<Strin
     node.inside_ok(&["nsenter", &format!("--net={}", balancer_path(network)), "sh", "-c", line])
 }
 
-/// An overlay's namespace: addresses, tunnel entries, legs and balancing.
+/// Checks an overlay's namespace: addresses, tunnel entries, endpoints and load balancing.
 fn overlay_agrees(lab: &Lab, store: &Store, own: &Own, node: &Node, id: &str) -> Result<()> {
     let line = format!(
         "ip -o address show dev br0 scope global; echo '{SEPARATOR}'; bridge fdb show dev vxlan0; \
@@ -198,13 +198,13 @@ fn tunnel_agrees(elsewhere: &[(&Addresses, String)], stations: &str, neighbours:
     same::<String>("known neighbours", &known.collect(), &elsewhere.iter().flat_map(of_one).collect())
 }
 
-/// `MAC at NODE` of a line of `bridge fdb` about what is behind the tunnel.
+/// Parses a `bridge fdb` line about a remote endpoint into `MAC at NODE`.
 fn station_and_node(line: &str) -> Option<String> {
     let (mac, node) = (line.split_whitespace().next()?, line.split_once(" dst ")?.1);
     Some(format!("{mac} at {}", node.split_whitespace().next()?))
 }
 
-/// The host's own side: names of namespaces, and published ports.
+/// Checks the host namespace: namespace names and published ports.
 fn host_agrees(store: &Store, node: &Node) -> Result<()> {
     let names = node.inside_ok(&["ls", "/run/skep/netd/netns"])?;
     let balancers: BTreeSet<String> = names.lines().filter(|name| name.starts_with("lb_")).map(str::to_owned).collect();
@@ -238,9 +238,9 @@ fn host_agrees(store: &Store, node: &Node) -> Result<()> {
     Ok(())
 }
 
-/// The file by which the namespace of a service's only task on a machine is entered.
+/// Returns the network namespace path of a service's only task on a machine.
 pub(crate) fn task_path(node: &Node, service: &str) -> Result<String> {
-    // Asked often: a command line takes seconds to start on an emulated machine.
+    // Use the API: this is called often, and the CLI takes seconds to start on an emulated machine.
     let containers = node.get(&format!("/containers/json?filters=%7B%22name%22%3A%5B%22{service}.%22%5D%7D"))?;
     let [container] = containers.as_array().map(Vec::as_slice).unwrap_or_default() else { bail!("{containers}") };
     let id = container["Id"].as_str().with_context(|| container.to_string())?;
@@ -273,7 +273,7 @@ fn names_and_traffic_agree(store: &Store, node: &Node, client: &str) -> Result<(
     })
 }
 
-/// One virtual address, and who is behind it.
+/// A virtual IP to check, with its expected backends.
 struct Asked<'a> {
     network: &'a str,
     service: &'a Service,
@@ -285,12 +285,12 @@ struct Asked<'a> {
 impl<'a> Asked<'a> {
     fn new(store: &Store, network: &'a str, service: &'a Service, vip: IpAddr) -> Self {
         let tasks = store.backends(service, network, vip.is_ipv4());
-        // Tasks take turns: so many requests reach each of them once.
+        // With round robin, this many requests reach each task once.
         let requests = if service.ports.is_empty() { 0 } else { tasks.len() };
         Self { network, service, vip, tasks, requests }
     }
 
-    /// Its names, those of its tasks, and pages.
+    /// Returns a script that resolves the service's and tasks' names and fetches pages.
     fn script(&self, store: &Store) -> String {
         let name = format!("{}.{}", self.service.name, store.networks[self.network].name);
         let (record, host) = match self.vip {
@@ -320,7 +320,7 @@ impl<'a> Asked<'a> {
         Ok(())
     }
 
-    /// Whether an address is of the same network, all of which are as long as the swarm chose.
+    /// Returns whether an address is in the virtual IP's subnet, assuming the swarm's default prefix lengths.
     fn is_beside(&self, address: IpAddr) -> bool {
         match (self.vip, address) {
             (IpAddr::V4(vip), IpAddr::V4(address)) => vip.octets()[..3] == address.octets()[..3],

@@ -36,7 +36,7 @@ const ROUNDS: usize = 3;
 /// A power cut comes at most this many acknowledged writes after the last.
 const WRITES_MAX: u64 = 60;
 
-/// Numbers that differ from run to run; a failing run prints the moment it cut at.
+/// A time-seeded pseudo-random number generator. A failing run prints when it cut the power.
 struct Dice(u64);
 
 impl Dice {
@@ -81,7 +81,7 @@ fn power_cuts_of_the_only_manager_lose_no_write(lab: &mut Lab) -> Result<()> {
     Ok(())
 }
 
-/// Clients number their services from the start again.
+/// Removes the test's services, because clients restart their numbering.
 fn remove_services(node: &Node, prefix: &str) -> Result<()> {
     let names = node.ok(&["service", "ls", "--format", "{{.Name}}"])?;
     for name in names.lines().filter(|name| name.starts_with(prefix)) {

@@ -1,4 +1,4 @@
-//! Faults that last: how often a thing is tried again, and how often the log says so.
+//! Tests how often a persistent fault is retried and logged.
 
 use crate::Scenario;
 use crate::swarm::{all_ready, create, formed, leader};
@@ -25,10 +25,10 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
 
 /// How long the log is watched while nothing changes.
 const LOG_WATCHED: Duration = Duration::from_secs(15);
-/// Lines that may come meanwhile, about whatever else goes on.
+/// Number of unrelated log lines allowed while watching.
 const LINES_MAX: usize = 10;
 
-/// The daemon as users run it, without the lines for those who look for faults.
+/// A wrapper script that runs the daemon without `--debug`, as users do.
 const WITHOUT_DEBUG: &str =
     "#!/bin/sh\nfor word; do shift; [ \"$word\" = --debug ] || set -- \"$@\" \"$word\"; done\nexec ";
 
@@ -74,7 +74,7 @@ fn a_manager_that_is_off_is_told_once(lab: &mut Lab) -> Result<()> {
 const DELAY: Duration = Duration::from_secs(2);
 const ATTEMPTS_WATCHED: Duration = Duration::from_secs(9);
 
-/// Ids of all tasks that there are, by service.
+/// Adds the IDs of all current tasks to `seen`, by service.
 fn note_tasks(node: &Node, seen: &mut BTreeMap<String, BTreeSet<String>>) -> Result<()> {
     let list = node.get("/tasks")?;
     for task in list.as_array().context("a list of tasks")? {

@@ -1,4 +1,4 @@
-//! Reaching into tasks of other machines from every manager.
+//! Tests that every manager can access tasks on other nodes.
 
 use crate::Scenario;
 use anyhow::{Context, Result, ensure};
@@ -19,9 +19,9 @@ fn options() -> Options {
     Options::for_test(3)
 }
 
-/// Clients that read nothing of what they follow.
+/// Number of log followers that never read.
 const FOLLOWERS: usize = 8;
-/// Counts aloud, ten lines a second.
+/// Prints ten numbered lines a second.
 const COUNT: &str = "i=0; while :; do echo line $i; i=$((i+1)); sleep 0.1; done";
 
 /// A task of `web` on every machine, slots in no order.
@@ -41,7 +41,7 @@ fn start(lab: &Lab, command: &str) -> Result<()> {
     })
 }
 
-/// `web.N` that runs on that machine.
+/// Returns the name `web.N` of the task on that machine.
 fn slot_on(lab: &Lab, host: &str) -> Result<String> {
     let rows = lab.node(1).ok(&["service", "ps", "web", "--format", "{{.Node}} {{.Name}}"])?;
     let row = rows.lines().find_map(|row| row.strip_prefix(&format!("{host} ")));
@@ -72,7 +72,7 @@ fn tasks_are_reached(lab: &mut Lab) -> Result<()> {
             );
         }
     }
-    // A worker answers for its own tasks alone, and nobody for containers that are no tasks.
+    // A worker serves only its own tasks, and standalone containers are not reachable from other nodes.
     let (own, other) = (slot_on(lab, "h3")?, slot_on(lab, "h1")?);
     lab.node(3).ok(&["exec", &own, "true"])?;
     ensure!(lab.node(3).refused(&["exec", &other, "true"])?.contains("No such container"));
@@ -81,7 +81,7 @@ fn tasks_are_reached(lab: &mut Lab) -> Result<()> {
     Ok(())
 }
 
-/// A terminal, input, and files over two machines.
+/// Checks a terminal, stdin and file copies to a task on another machine.
 fn far_shell(manager: &Node, slot: &str) -> Result<()> {
     // Some clients tell the size only once the command runs.
     let size = "until stty size 2>/dev/null | grep \"33 101\"; do :; done";
@@ -153,7 +153,7 @@ fn slow_reader(lab: &mut Lab) -> Result<()> {
         let mut follow = lab.node(2).command(&["logs", "--follow", &far]);
         followers.push(Ending(follow.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn()?));
     }
-    // The agents' heartbeats and other tunnels go their own ways.
+    // The agents' heartbeats and other tunnels are unaffected.
     for _ in 0..20 {
         lab.node(2).ok(&["exec", &far, "true"])?;
     }

@@ -1,4 +1,4 @@
-//! The README's way from nothing to three servers: its own lines, typed on fresh Debians.
+//! Runs the README's own commands on fresh Debian machines to set up three servers.
 
 use crate::Scenario;
 use anyhow::{Context, Result, bail, ensure};

@@ -67,7 +67,7 @@ fn own_certificates(lab: &mut Lab) -> Result<()> {
     let login = ["login", "-u", "u", "-p", "secret", &registry];
     let refusal = node.refused(&login)?;
     ensure!(refusal.contains("certificate"), "{refusal}");
-    // Known from now on, without a new start.
+    // The certificate is trusted from now on, without a daemon restart.
     let folder = format!("/etc/docker/certs.d/{registry}");
     node.inside_ok(&["mkdir", "-p", &folder])?;
     let certificate = other.scratch().join("registry/certificate.pem");

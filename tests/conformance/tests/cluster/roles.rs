@@ -1,4 +1,4 @@
-//! Managers made of workers and workers of managers.
+//! Tests of node promotion and demotion.
 
 use crate::Scenario;
 use crate::swarm::{all_ready, create, formed, leader, nodes, nodes_become, settled};
@@ -91,7 +91,7 @@ fn steps_that_break_quorum_are_refused(lab: &mut Lab) -> Result<()> {
     ensure!(said.contains("quorum"), "{said}");
     lab.node(3).start_daemon()?;
     all_ready(lab, 3)?;
-    // Without a majority nothing is written, and the reason is the reference's.
+    // Without a quorum, writes fail with Docker's error message.
     let leads = leader(lab, first)?.number();
     let others: Vec<usize> = (1..=3).filter(|number| *number != leads).collect();
     for number in &others {
@@ -102,7 +102,7 @@ fn steps_that_break_quorum_are_refused(lab: &mut Lab) -> Result<()> {
         ensure!(said.contains("The swarm does not have a leader."), "{said}");
         Ok(())
     })?;
-    // What it still answers says that it may be old.
+    // Reads still succeed, with a warning that they may be stale.
     let socket = lab.node(leads).socket();
     let asked = ["--silent", "--include", "--unix-socket", &socket, "http://skep/services"];
     let answer = success(&Command::new("curl").args(asked).output()?)?;
@@ -119,7 +119,7 @@ fn steps_that_break_quorum_are_refused(lab: &mut Lab) -> Result<()> {
             ensure!(seen.iter().any(|row| *row == format!("h{number} Ready Active")), "{seen:?}");
             Ok(())
         })?;
-        // At once, also where the machine has yet to hear that it is one.
+        // Immediately, even if the node has not yet learned of its demotion.
         lab.node(number).ok(&["swarm", "leave"])?;
     }
     let said = first.refused(&["node", "demote", "h1"])?;
@@ -128,7 +128,7 @@ fn steps_that_break_quorum_are_refused(lab: &mut Lab) -> Result<()> {
         wait::until("the removal", || first.ok(&["node", "rm", &format!("h{number}")]))?;
     }
     nodes_become(first, &remaining)?;
-    // A manager that goes on alone is where it is told to be from then on.
+    // After `--force-new-cluster`, the manager uses the given address.
     let elsewhere = format!("{}:2400", first.address());
     let anew =
         ["swarm", "init", "--force-new-cluster", "--listen-addr", "0.0.0.0:2400", "--advertise-addr", &elsewhere];

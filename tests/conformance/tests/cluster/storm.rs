@@ -1,6 +1,7 @@
-//! A storm: services, tasks, machines and cables do what they want, and whenever it is quiet
-//! everything agrees. A seed says what happens in which order; `SKEP_TEST_SEED` repeats one,
-//! `SKEP_TEST_ROUNDS=100` storms for ten minutes.
+//! A chaos test: random changes and faults hit services, tasks, machines and links, and all state must agree whenever
+//! they pause.
+//!
+//! A seed determines the events. `SKEP_TEST_SEED` repeats a run, and `SKEP_TEST_ROUNDS=100` runs for ten minutes.
 
 use crate::network_traces::{left_without_a_trace, traces};
 use crate::network_truth::agrees;
@@ -26,7 +27,7 @@ const REPLICAS_MAX: usize = 6;
 /// The longest pause between two events.
 const PAUSE_MAX_MS: usize = 400;
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(90);
-/// With their networks, the second of which has IPv6, and ports.
+/// The services, each with its network and ports. The second network has IPv6.
 const SERVICES: [(&str, &str, &[&str]); 3] = [
     ("alpha", "one", &["-p", "8081:80"]),
     ("beta", "one", &["-p", "8082:80"]),
@@ -34,7 +35,7 @@ const SERVICES: [(&str, &str, &[&str]); 3] = [
 ];
 const GUEST: (&str, &str) = ("guest", "guests");
 
-/// Chance from a seed (SplitMix64).
+/// A seeded pseudo-random number generator (SplitMix64).
 struct Dice(u64);
 
 impl Dice {
@@ -103,7 +104,7 @@ impl Storm<'_> {
             4 | 5 => self.kill_task(node)?,
             6 => {
                 self.note(format!("netd of {} dies", node.name()));
-                // Between two of them there is none to kill.
+                // There is no netd to kill while it is being restarted.
                 wait::until("a netd to kill", || node.kill_netd())?;
             }
             7 => {
@@ -141,15 +142,15 @@ impl Storm<'_> {
         self.events.push(event);
     }
 
-    /// Time in which what was begun goes on, or not.
+    /// Sleeps for a random time, so that the previous event may or may not finish.
     fn pause(&mut self) {
         std::thread::sleep(Duration::from_millis(self.dice.below(PAUSE_MAX_MS) as u64));
     }
 
-    /// A verb that may have to wait for the next leader.
+    /// Runs a write command, retrying until a leader accepts it.
     fn told(&self, args: &[&str]) -> Result<()> {
         wait::until("a manager that writes", || {
-            // One that is cut off from the leader alone says that there is none.
+            // A manager that is cut off from only the leader reports that there is none.
             let mut told = self.lab.node(1).ok(args);
             for number in 2..=managers() {
                 told = told.or_else(|_| self.lab.node(number).ok(args));
@@ -158,7 +159,7 @@ impl Storm<'_> {
         })
     }
 
-    /// The same for a removal, of which the answer may have been lost.
+    /// Runs a removal until it succeeds. "Not found" counts as success, because an earlier response may have been lost.
     fn gone(&self, args: &[&str]) -> Result<()> {
         wait::until("a manager that removes", || match self.lab.node(1).ok(args) {
             Err(error) if !format!("{error:#}").to_lowercase().contains("not found") => Err(error),
@@ -197,13 +198,13 @@ impl Storm<'_> {
         Ok(())
     }
 
-    /// A service with a network of its own comes or goes.
+    /// Creates or removes a service that has its own network.
     fn guest(&mut self) -> Result<()> {
         let (service, network) = GUEST;
         self.guest = !self.guest;
         if self.guest {
             self.note("a guest comes".into());
-            // The last one's network may still be on its way out, under the same name.
+            // The previous guest's network of the same name may still be being removed.
             wait::until("a network for the guest", || {
                 match self.lab.node(1).ok(&["network", "create", "-d", "overlay", network]) {
                     Err(error) if !format!("{error:#}").contains("already exists") => return Err(error),

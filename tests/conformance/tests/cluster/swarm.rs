@@ -21,7 +21,7 @@ impl Task {
     }
 }
 
-/// All tasks of a service, those of the past too.
+/// Returns all tasks of a service, including finished ones.
 pub(crate) fn tasks(node: &Node, service: &str) -> Result<Vec<Task>> {
     let format = "{{.ID}}|{{.Node}}|{{.DesiredState}}|{{.CurrentState}}|{{.Error}}";
     let rows = node.ok(&["service", "ps", "--no-trunc", "--format", format, service])?;
@@ -42,12 +42,12 @@ pub(crate) fn running(node: &Node, service: &str) -> Result<Vec<Task>> {
     Ok(tasks)
 }
 
-/// Waits until exactly `count` tasks run and none is wanted beside them; gives them.
+/// Waits until exactly `count` tasks are running and no others are desired, and returns them.
 pub(crate) fn settled(node: &Node, service: &str, count: usize) -> Result<Vec<Task>> {
     settled_within(wait::DEADLINE, node, service, count)
 }
 
-/// The same with another deadline.
+/// Like [`settled`], with a custom deadline.
 pub(crate) fn settled_within(deadline: Duration, node: &Node, service: &str, count: usize) -> Result<Vec<Task>> {
     wait::within(deadline, &format!("{count} tasks of {service}"), || {
         let all = tasks(node, service)?;
@@ -85,7 +85,7 @@ pub(crate) fn nodes_become(node: &Node, expect: &[&str]) -> Result<()> {
     })
 }
 
-/// The machine whose manager leads, as `asked` says; while there is none, it is waited for.
+/// Returns the leader according to `asked`, waiting while there is none.
 pub(crate) fn leader<'a>(lab: &'a Lab, asked: &Node) -> Result<&'a Node> {
     wait::until("a leader", || {
         let rows = nodes(asked)?;
@@ -105,25 +105,25 @@ pub(crate) fn all_ready(lab: &Lab, managers: usize) -> Result<()> {
     })
 }
 
-/// Managers of a scenario that is not about them. On an emulated machine one is all there is: several
-/// are too slow there to keep a leader.
+/// Returns the number of managers for scenarios that do not test managers. An emulated machine gets one, because it is
+/// too slow for several to keep a leader.
 pub(crate) fn managers() -> usize {
     if wait::patience() == 1 { 3 } else { 1 }
 }
 
-/// A swarm with `managers` managers on all machines, busybox on each.
+/// Forms a swarm of all machines with `managers` managers, and imports busybox on each.
 pub(crate) fn formed(lab: &Lab, managers: usize) -> Result<()> {
     formed_with(lab, managers, &[])
 }
 
-/// The same, founded with options of `swarm init`.
+/// Like [`formed`], with extra options for `swarm init`.
 pub(crate) fn formed_with(lab: &Lab, managers: usize, options: &[&str]) -> Result<()> {
     lab.form_swarm(managers, options)?;
     on_all(lab, |node| node.import_busybox())?;
     all_ready(lab, managers)
 }
 
-/// Does the same on all machines at once.
+/// Runs `work` on all machines in parallel.
 pub(crate) fn on_all(lab: &Lab, work: impl Fn(&Node) -> Result<()> + Sync) -> Result<()> {
     std::thread::scope(|scope| {
         let work = &work;
@@ -139,15 +139,15 @@ pub(crate) fn ids_beside(tasks: &[Task], host: &str) -> Vec<String> {
     ids
 }
 
-/// `service create` that does not wait for its tasks. Nothing here has a registry to ask.
+/// Runs `service create` without waiting for tasks and without resolving the image, since there is no registry.
 pub(crate) fn create(node: &Node, name: &str, args: &[&str]) -> Result<String> {
-    // busybox's `sleep` does not end by itself as process 1.
+    // As PID 1, busybox's `sleep` ignores SIGTERM.
     let head = ["service", "create", "--detach", "--no-resolve-image", "--stop-grace-period", "100ms", "--name", name];
     node.ok(&[head.as_slice(), args].concat())
 }
 
-/// The same on a busy swarm, where a leader may be missing for a moment, or its answer: then
-/// the service that stands in the way of the second try is the one of the first.
+/// Like [`create`], but retries on a busy swarm where the leader or its response may be lost. A conflict on retry means
+/// that an earlier attempt succeeded.
 pub(crate) fn create_patiently(node: &Node, name: &str, args: &[&str]) -> Result<()> {
     let own_port = format!("is already in use by service '{name}'");
     wait::until("a manager that creates", || match create(node, name, args).map_err(|error| format!("{error:#}")) {

@@ -1,4 +1,4 @@
-//! Changing what runs under load: the daemons themselves, and the replicas of a service.
+//! Tests of daemon upgrades and service updates under load.
 
 use crate::load::Load;
 use crate::swarm::{all_ready, create, formed, ids_beside, nodes, settled, tasks};
@@ -27,7 +27,7 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
 fn watch_nodes(managers: &[Cli], stop: &AtomicBool) -> Result<()> {
     while !stop.load(Ordering::Relaxed) {
         for manager in managers {
-            // One that is being restarted, or has no leader for the moment, says nothing.
+            // Skip a manager that is restarting or has no leader.
             let Ok(list) = manager.get("/nodes") else { continue };
             for node in list.as_array().context("a list of nodes")? {
                 let (host, state) = (&node["Description"]["Hostname"], &node["Status"]["State"]);
@@ -48,7 +48,7 @@ fn daemons_are_upgraded_under_their_tasks(lab: &mut Lab) -> Result<()> {
         || -> Result<Vec<String>> { lab.nodes().iter().map(|node| node.ok(&["ps", "-q", "--no-trunc"])).collect() };
     let held = containers()?;
 
-    // Another file, as an upgrade puts there: the network daemon must be replaced too.
+    // A different binary, as an upgrade installs, so that netd must be replaced too.
     let newer = lab.node(1).scratch().join("skep");
     std::fs::copy(client::environment("SKEP_TEST_SKEP"), &newer)?;
     let managers: Vec<Cli> = (1..=3).map(|number| (**lab.node(number)).clone()).collect();
@@ -80,7 +80,7 @@ fn daemons_are_upgraded_under_their_tasks(lab: &mut Lab) -> Result<()> {
     Ok(())
 }
 
-/// Requests of each update at least.
+/// Minimum number of requests during each update.
 const REQUESTS: u64 = 3_500;
 const REPLICAS: usize = 20;
 

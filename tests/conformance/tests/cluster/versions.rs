@@ -1,5 +1,5 @@
-//! A released version and this version in one swarm: three managers and two workers change their program one by
-//! one, forth and back, under requests and writes.
+//! Tests a released version and this version in one swarm: three managers and two workers upgrade and downgrade one by
+//! one, under requests and writes.
 
 use crate::load::Load;
 use crate::swarm::{all_ready, create, formed, leader, on_all, settled};
@@ -159,7 +159,7 @@ fn adopted(node: &Node) -> Result<()> {
     Ok(())
 }
 
-/// Checks that the feature runs now, and that a worker which goes back is told so and gets none of it.
+/// Checks that the new feature now works, and that a downgraded worker is warned and gets no tasks that use it.
 fn uses_the_new_level(lab: &Lab, old: &Path) -> Result<()> {
     let (manager, worker) = (lab.node(1), lab.node(5));
     let skep = manager.with(Client::skep());

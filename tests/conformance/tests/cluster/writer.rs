@@ -1,9 +1,8 @@
-//! Clients that write without a pause, keep account of every answer, and compare in the end.
+//! Clients that write continuously, record every response, and finally compare their records with the managers' state.
 //!
-//! Each client works on services of its own, so it knows what every one of its writes must
-//! do. Names are never used twice: a name that is taken at its first use, a version that is
-//! out of sequence although nobody else writes, or a service that is gone before it was
-//! removed shows that a write was applied twice.
+//! Each client works on its own services, so it knows the expected result of every write. Names are never reused. A
+//! write was therefore applied twice if a new name is already taken, a version is out of sequence with no other writer,
+//! or a service is gone before its removal.
 
 use anyhow::{Context, Result, bail, ensure};
 use serde_json::{Value, json};
@@ -13,27 +12,27 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-/// Beyond this a client gives a manager up and asks the next.
+/// After this long, a client gives up on a manager and tries the next.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(20);
-/// Between two tries when no manager takes a write.
+/// Pause between attempts while no manager accepts writes.
 const RETRY: Duration = Duration::from_millis(5);
 /// Each write of a service carries the next number in this label.
 const NUMBER_LABEL: &str = "number";
-/// Replicas follow the number, below this; none is ever placed.
+/// The replica count is the write's number modulo this. No replica is ever scheduled.
 const REPLICAS_END: u64 = 5;
-/// The answer to a write at an old version, with status 500.
+/// The error text, with status 500, for a write based on an outdated version.
 const OUT_OF_SEQUENCE: &str = "update out of sequence";
-/// Beginning of the names of the clients' services.
+/// Name prefix of the clients' services.
 pub(crate) const PREFIX: &str = "writer";
 /// Services a client keeps at once.
 const KEPT: usize = 5;
 
-/// A client's knowledge of one of its services.
+/// What a client knows about the state of one of its services.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Known {
     /// The write of this number was acknowledged, and no later one is in doubt.
     Is(u64),
-    /// One of these: a write got no answer. `None` is "not there".
+    /// A write got no response, so the service has one of these numbers. `None` means that it does not exist.
     OneOf(Vec<Option<u64>>),
 }
 
@@ -44,12 +43,12 @@ pub(crate) struct Accepted {
     ended: Instant,
 }
 
-/// The clients and what they learned.
+/// A group of running writer clients and their results.
 pub(crate) struct Writers {
     stop: Arc<AtomicBool>,
     accepted: Arc<AtomicU64>,
     times: Arc<Mutex<Vec<Accepted>>>,
-    /// The finding of the first client that gave up.
+    /// The error of the first client that failed.
     failed: Arc<Mutex<Option<String>>>,
     threads: Vec<std::thread::JoinHandle<Result<BTreeMap<String, Known>>>>,
 }
@@ -102,7 +101,7 @@ impl Writers {
         failed.map_or(Ok(()), |reason| bail!("a client found: {reason}"))
     }
 
-    /// How long after `moment` the first write that was begun after it was acknowledged.
+    /// Returns the time from `moment` until a write started after it was acknowledged.
     pub(crate) fn accepted_after(&self, moment: Instant) -> Result<Duration> {
         wait::until("a write to be accepted", || {
             let times = self.times.lock().unwrap();
@@ -111,7 +110,7 @@ impl Writers {
         })
     }
 
-    /// Ends the clients and compares what they know with what each manager says.
+    /// Stops the clients and compares their expected state with each manager's.
     pub(crate) fn finish(self, managers: &[Cli]) -> Result<u64> {
         self.stop.store(true, Ordering::Relaxed);
         let mut expected = BTreeMap::new();
@@ -169,9 +168,9 @@ fn compare(expected: &BTreeMap<String, Known>, found: &BTreeMap<String, u64>) ->
 /// The outcome of a write.
 enum Answer {
     Done,
-    /// Refused for certain; nothing was written.
+    /// Definitely rejected; nothing was written.
     Refused(u16, String),
-    /// It may have been applied or not.
+    /// The write may or may not have been applied.
     Unknown,
 }
 
@@ -258,8 +257,8 @@ impl OneWriter {
         Ok(())
     }
 
-    /// The version at which the service shows `before`, which was acknowledged; a
-    /// manager that lags behind is given time. `None` when the client is to end.
+    /// Returns the version at which the service shows the acknowledged number `before`, waiting for a lagging manager.
+    /// Returns `None` if the client is stopping.
     fn version(&mut self, name: &str, before: u64, after: u64) -> Result<Option<u64>> {
         let begin = Instant::now();
         while !self.stop.load(Ordering::Relaxed) {
@@ -291,7 +290,7 @@ impl OneWriter {
         Ok(None)
     }
 
-    /// Sends one write until it is taken or its outcome is open.
+    /// Sends one write, retrying until it gets a definite response or its outcome is unknown.
     fn write(&mut self, method: &str, path: &str, body: Option<&Value>) -> Result<Answer> {
         loop {
             let begun = Instant::now();
@@ -309,7 +308,7 @@ impl OneWriter {
                 Ok((status, text)) => return Ok(Answer::Refused(status, text)),
                 Err(error) => {
                     self.another_manager();
-                    // Nobody listened, so nobody heard it.
+                    // The connection was never established, so the write was not applied.
                     let unheard = error.downcast_ref::<std::io::Error>().is_some_and(|error| {
                         matches!(error.kind(), std::io::ErrorKind::ConnectionRefused | std::io::ErrorKind::NotFound)
                     });
@@ -345,7 +344,7 @@ fn spec(name: &str, number: u64) -> Value {
     })
 }
 
-/// Waits until all managers hold the same: nodes, services, tasks, word for word.
+/// Waits until all managers hold identical nodes, services and tasks.
 pub(crate) fn same_state(lab: &Lab, managers: &[usize]) -> Result<()> {
     wait::until("the same state on all managers", || {
         let mut seen: Option<(String, Value)> = None;

@@ -6,7 +6,7 @@ use skep_conformance::{Guest, wait};
 
 const DEFAULT: &str = "docker-default (enforce)";
 const SHOW: &str = "cat /proc/self/attr/current";
-/// The same by a program at the path that the host's profile `by-path` attaches to.
+/// Prints the current profile from a program at the path that the host's profile `by-path` attaches to.
 const SHOW_BY_PATH: &str = "cp /bin/busybox /tmp/cat; /tmp/cat /proc/self/attr/current";
 const HOST_PROFILES: &str = "
 profile by-path /tmp/cat flags=(attach_disconnected) { file, }

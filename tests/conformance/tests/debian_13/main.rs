@@ -86,7 +86,7 @@ fn docker(cli: &Cli, line: &str) -> Result<String> {
     cli.ok(&line.split_whitespace().collect::<Vec<_>>())
 }
 
-/// The same, with `sh -c script` appended.
+/// Runs a client command with `sh -c script` appended.
 fn docker_sh(cli: &Cli, line: &str, script: &str) -> Result<String> {
     cli.ok(&line.split_whitespace().chain(["sh", "-c", script]).collect::<Vec<_>>())
 }

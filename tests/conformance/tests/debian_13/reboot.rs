@@ -82,7 +82,7 @@ fn start_database(world: &World) -> Result<()> {
     manager.ok(&["save", "-o", &archive, "database"])?;
     guest.ok(&["load", "-i", &archive])?;
     let placement = format!("--constraint node.hostname=={} --mount src=rows,dst=/data", Guest::NAME);
-    // Past the balancer, so that the writes go on until the stop signal.
+    // Bypass the load balancer, so that writes continue until the stop signal.
     let port = "-p mode=host,published=5432,target=5432";
     let service = format!("--name db {placement} {port} --stop-grace-period 60s database");
     docker(manager, &format!("service create --detach --no-resolve-image {service}"))?;

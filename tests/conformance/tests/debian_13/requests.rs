@@ -18,7 +18,7 @@ const TIMEOUT: Duration = Duration::from_secs(15);
 /// The number of responses from each node's replica.
 type Responses = BTreeMap<String, usize>;
 
-/// See the module. Dropping it ends the requests.
+/// A background request loop against the service `web`. Dropping it stops the requests.
 pub(crate) struct Requests {
     running: Sender<()>,
     thread: JoinHandle<Result<Responses>>,

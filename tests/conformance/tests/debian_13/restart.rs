@@ -1,4 +1,4 @@
-//! `systemctl restart skep` is no shutdown of the host.
+//! Tests that `systemctl restart skep` is not treated as a host shutdown.
 
 use crate::{World, docker};
 use anyhow::{Context, Result, ensure};

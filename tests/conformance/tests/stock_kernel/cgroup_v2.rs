@@ -83,7 +83,7 @@ fn limits(host: &Host) -> Result<()> {
     Ok(())
 }
 
-/// Programs that start containers of their own take what they see for their own.
+/// Programs that start nested containers treat every cgroup they see as their own.
 fn a_privileged_container_sees_its_own_groups(host: &Host) -> Result<()> {
     let script = "cat /proc/self/cgroup; cd /sys/fs/cgroup; cat cgroup.procs | wc -l; mkdir x && echo made";
     let seen = host.ok(&["run", "--rm", "--privileged", "busybox", "sh", "-c", script])?;
@@ -94,7 +94,7 @@ fn a_privileged_container_sees_its_own_groups(host: &Host) -> Result<()> {
     Ok(())
 }
 
-/// The first console could be opened by root without any capability.
+/// Checks the device filter using the first console, which root could otherwise open without any capability.
 fn devices(host: &Host) -> Result<()> {
     let open = "mknod /tmp/tty c 4 0 && true <>/tmp/tty";
     let text = host.refused(&["exec", "limited", "sh", "-c", open])?;

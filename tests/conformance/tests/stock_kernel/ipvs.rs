@@ -1,5 +1,4 @@
-//! A service balanced by IPVS on an encrypted overlay, from the client's words to the kernel's
-//! tables.
+//! Tests a service load-balanced by IPVS on an encrypted overlay, from the client's commands to the kernel's tables.
 
 use anyhow::{Context, Result, ensure};
 use skep_conformance::host::{HOST_ADDRESS, OUTSIDE_ADDRESS};
@@ -88,7 +87,7 @@ impl Service {
     }
 }
 
-/// The mesh leads to so many tasks, by IPv4 and by IPv6.
+/// Checks that the mesh has `count` backends for both IPv4 and IPv6.
 fn ensure_mesh_backends(host: &Host, count: usize) -> Result<()> {
     let table = host.inside_ok(&["ipvsadm", "-L", "-n"])?;
     let (ipv6, ipv4): (Vec<&str>, Vec<&str>) =
@@ -97,7 +96,7 @@ fn ensure_mesh_backends(host: &Host, count: usize) -> Result<()> {
     Ok(())
 }
 
-/// Calls so often that each replica has the same share, and demands exactly that.
+/// Sends requests and checks that each replica gets exactly the same share.
 fn spread(ask: impl Fn() -> Result<String>) -> Result<BTreeMap<String, usize>> {
     // The last replica may just have become a backend: the first calls do not count.
     let mut seen = BTreeMap::new();

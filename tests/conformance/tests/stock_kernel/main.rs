@@ -1,6 +1,7 @@
-//! Differences of a stock Debian 12: cgroup v2 alone, a kernel of before 6.5, IPVS. Runs in a virtual machine where
-//! this machine is another one (`cargo xtask test`), so the scenarios are few and long: each start of a daemon costs
-//! seconds there.
+//! Tests what differs on a stock Debian 12: cgroup v2 only, a kernel older than 6.5, and IPVS.
+//!
+//! On other hosts `cargo xtask test` runs this in a virtual machine, where each daemon start takes seconds, so the
+//! scenarios are few and long.
 
 #![allow(clippy::unwrap_used, reason = "a test's unwrap is its assertion")]
 

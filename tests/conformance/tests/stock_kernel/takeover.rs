@@ -1,4 +1,4 @@
-//! A swarm of Docker's that serves requests is taken over. Its routing mesh needs IPVS.
+//! Tests migrating a Docker swarm that is serving requests. Its routing mesh needs IPVS.
 
 use anyhow::{Context, Result, ensure};
 use skep_conformance::docker::{DOCKER_ADDRESS, Docker};

@@ -181,7 +181,7 @@ impl Faults {
         self.cures.push((until_ms, Cure::StartNode(node)));
     }
 
-    /// Undoes everything.
+    /// Undoes all active faults.
     pub fn heal(&mut self, world: &mut World) {
         std::mem::take(&mut self.cures).into_iter().for_each(|(_, cure)| apply(world, cure));
         world.raft.commit_max_ms = 250;
@@ -192,7 +192,7 @@ impl Faults {
     }
 }
 
-/// Between managers and nodes, and among managers.
+/// Cuts the links between `host` and all other managers and nodes, in the given directions.
 fn cut(world: &mut World, host: Host, out: bool, back: bool) {
     let managers = (0..world.managers.len()).map(Host::Manager);
     let nodes = (0..world.nodes.len()).map(Host::Node);

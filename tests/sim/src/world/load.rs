@@ -1,5 +1,5 @@
-//! Users: they create, scale, update, roll back, drain and remove, ask again when they
-//! get no answer, and remember what was promised to them.
+//! Simulated users that create, scale, update, roll back, drain and remove. They retry when they get no response, and
+//! record which requests were acknowledged.
 
 use crate::dice::Dice;
 use crate::raft::Origin;
@@ -18,12 +18,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Chance per tick that a user wants something.
+/// Probability per tick of a user request.
 const REQUEST_PER_MILLE: u32 = 120;
 const SERVICES_MAX: usize = 6;
-/// Worlds with containers that belong to no task.
+/// Share of simulations that have standalone containers.
 const CONTAINERS_PER_MILLE: u32 = 300;
-/// Worlds whose jobs run by the clock.
+/// Share of simulations that have scheduled jobs.
 const SCHEDULES_PER_MILLE: u32 = 300;
 const SCHEDULE_LABELS: [&str; 2] = ["skep.schedule", "skep.schedule-overlap"];
 const ANSWER_TIMEOUT_MS: u64 = 6_000;
@@ -40,12 +40,12 @@ struct Request {
 
 pub struct Load {
     dice: Dice,
-    /// Dice for users who run containers of their own on the swarm's networks; in some worlds nobody does.
+    /// Random source for standalone containers on swarm networks; `None` if this simulation has none.
     containers: Option<Dice>,
-    /// Dice for users who give their jobs a schedule; in most worlds nobody does.
+    /// Random source for job schedules; `None` if this simulation has none, as most do.
     schedules: Option<Dice>,
     requests: Vec<Request>,
-    /// Commands a user was told are done.
+    /// IDs of the commands that were acknowledged to users.
     pub acked: BTreeSet<String>,
     healed: bool,
     names: u64,
@@ -171,7 +171,7 @@ impl Load {
             self.acked.insert(command.id.clone());
         }
         world.raft.propose(world.now_ms, leader, command.clone(), Origin::User(number));
-        // Who was answered does not ask again.
+        // An acknowledged request is not retried.
         let open = !self.acked.contains(&command.id);
         self.requests.push(Request { command, asked_at_ms: world.now_ms, attempts: 0, open, applied: 0 });
     }

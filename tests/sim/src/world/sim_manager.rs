@@ -1,4 +1,4 @@
-//! One manager: its copy of the store, and what it does while it thinks it leads.
+//! A simulated manager: its copy of the store, and its actions while it believes it is the leader.
 
 use crate::net::{Body, Host};
 use crate::raft::{Committed, Origin};
@@ -14,11 +14,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 const HEARTBEAT_TIMEOUT_MS: u64 = 15_000;
-/// A new leader has heard of nobody yet.
+/// Grace period for node heartbeats after an election, since a new leader has no sessions yet.
 const GRACE_AFTER_ELECTION_MS: u64 = 30_000;
 /// A set that was not confirmed is sent again.
 const RESEND_AFTER_MS: u64 = 2_000;
-/// Reports that planners keep overtaking come again from the node.
+/// Maximum attempts to store a status report that conflicts with planner writes. The node then resends it.
 const STATUS_ATTEMPTS_MAX: u32 = 5;
 /// A plan whose commands were not agreed on by then is given up.
 const PLAN_TIMEOUT_MS: u64 = 10_000;
@@ -36,7 +36,7 @@ pub struct SimManager {
     pub up: bool,
     pub store: Store,
     snapshot: Vec<u8>,
-    /// It thinks so.
+    /// Whether this manager believes that it is the leader.
     pub leading: bool,
     led_since_ms: u64,
     dirty: BTreeSet<Key>,
@@ -45,7 +45,7 @@ pub struct SimManager {
     plans_in_flight: usize,
     planned_at_ms: u64,
     pub sessions: BTreeMap<usize, Session>,
-    /// How wrong its clock is.
+    /// The offset of this manager's clock.
     pub skew_ms: i64,
     commands: u64,
     /// Index at which sets were last derived.
@@ -76,7 +76,7 @@ impl SimManager {
         self.derived_at = 0;
     }
 
-    /// Nothing to look at, and nothing on its way.
+    /// Returns whether there is nothing to plan and no plan in flight.
     pub fn idle(&self) -> bool {
         self.plans_in_flight == 0 && self.dirty.is_empty() && !self.all_dirty
     }
@@ -91,7 +91,7 @@ impl World {
         self.time_at(self.managers[manager].skew_ms)
     }
 
-    /// Applies what is agreed: leaders at once, others as they get it.
+    /// Applies committed entries: immediately on the leader, and on followers as they receive them.
     pub fn apply_log(&mut self) {
         for number in 0..self.managers.len() {
             let leads = self.raft.leader == Some(number);
@@ -358,7 +358,7 @@ impl World {
     }
 }
 
-/// The same state, but every update may take all slots.
+/// Returns a copy of the store in which updates have unlimited parallelism.
 fn hasty(snapshot: &Store, now: Timestamp) -> Store {
     let mut store = snapshot.clone();
     let services: Vec<_> = store.services().cloned().collect();
@@ -378,7 +378,7 @@ fn hasty(snapshot: &Store, now: Timestamp) -> Store {
     if applied.is_ok() { store } else { snapshot.clone() }
 }
 
-/// Makes a write planned from the hasty state one of the real state.
+/// Converts a write planned from the unlimited-parallelism store into one for the real store.
 fn unhurried(write: &mut Write, snapshot: &Store) {
     if let Write::Put { object: skep_cluster::Object::Service(service), expected } = write
         && let Some(real) = snapshot.service(service.id.as_str())
@@ -401,7 +401,7 @@ fn origin_name(origin: &Origin) -> &'static str {
     }
 }
 
-/// A write in a few words.
+/// Formats a write briefly for the trace.
 fn shown(write: &Write, dropped: &[Key]) -> String {
     use skep_cluster::command::Object;
     let fate = if dropped.contains(&write.key()) { " DROPPED" } else { "" };

@@ -17,11 +17,11 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
     ("compose_and_docker_compose_agree_on_networks_and_volumes", agreed),
 ];
 
-/// Runs until it is told to end.
+/// A command that runs until it receives SIGTERM.
 pub(super) const WAITS: &str = r#"["sh", "-c", "trap 'exit 0' TERM; while :; do sleep 0.1; done"]"#;
 
 impl<'h> Project<'h> {
-    /// The project's file, in which `WAITS` stands for a command that does nothing.
+    /// Creates a project from a Compose file in which `WAITS` stands for an idle command.
     fn with(host: &'h Host, text: &str) -> Result<Self> {
         Self::new(host, &text.replace("WAITS", WAITS))
     }
@@ -32,14 +32,14 @@ impl<'h> Project<'h> {
         Ok(listed.lines().filter_map(|line| line.split_once(' ')).map(|(a, b)| (a.into(), b.into())).collect())
     }
 
-    /// `skep compose` with one variable set; what it said.
+    /// Runs `skep compose` with one environment variable set and returns its stderr.
     fn says(&self, variable: (&str, &str), args: &[&str]) -> Result<String> {
         let output = self.skep_command(args).env(variable.0, variable.1).output()?;
         success(&output)?;
         Ok(String::from_utf8_lossy(&output.stderr).into_owned())
     }
 
-    /// Services whose containers are others than before.
+    /// Returns the services whose containers have been replaced since `before`.
     fn replaced(&self, before: &BTreeMap<String, String>) -> Result<Vec<String>> {
         let now = self.ids()?;
         Ok(now
@@ -102,7 +102,7 @@ volumes: {data: {labels: {size: "${V-1}"}}}
     shop.skep(&["exec", "-T", "app", "sh", "-c", "echo kept | tee /data/file > /scratch/file"])?;
     let before = shop.ids()?;
 
-    // A network holds nothing, so it is made again; a volume does, and nobody agreed.
+    // A network holds no data, so it is recreated; a volume does, and the user has not confirmed.
     let said = shop.says(("V", "2"), &["up", "-d", "-t", "1"])?;
     ensure!(said.contains("Volume \"shop_data\" exists but doesn't match configuration in compose file"), "{said}");
     ensure!(shop.replaced(&before)?.is_empty(), "its container is attached to the new network");
@@ -110,7 +110,7 @@ volumes: {data: {labels: {size: "${V-1}"}}}
     ensure!(address.starts_with("10.72.0."), "{address}");
     ensure!(shop.skep(&["exec", "-T", "app", "cat", "/data/file"])? == "kept");
 
-    // Others that are attached to it keep it as it is.
+    // A network with other containers attached is left unchanged.
     host.ok(&["run", "-d", "--name", "guest", "--network", "shop_front", "busybox", "sleep", "1000"])?;
     let said = shop.says(("V", "3"), &["up", "-d", "-t", "1"])?;
     ensure!(said.contains("network \"shop_front\" has changed, but guest uses it too"), "{said}");
@@ -141,7 +141,7 @@ volumes: {data: {name: "${V-one}"}}
     let used = host.ok(&["inspect", "-f", used, "shop-app-1"])?;
     ensure!(used == "two twonet", "{used}");
     ensure!(!host.ok(&["network", "ls"])?.contains("onenet"), "the network of the old name is left");
-    // What was in the old volume is somebody's data.
+    // The old volume holds user data and must be kept.
     ensure!(host.ok(&["volume", "ls", "-q"])?.contains("one"), "the volume of the old name is gone");
     shop.skep(&["down", "-v", "-t", "1"])?;
     shop.nothing_is_left()
@@ -188,7 +188,7 @@ networks: {missing: {external: true}}
     shop.skep(&["down", "-t", "1"])?;
     ensure!(running()? == "shop-tool-1", "a service of another profile was taken down");
 
-    // One that makes no sense is refused where it is wanted, and stands in nobody's way.
+    // An invalid service is rejected when requested, and does not block the others.
     let said = shop.refused(&["up", "-d", "app", "wrong"])?;
     ensure!(said.contains("unknown restart policy: sometimes") && running()? == "shop-tool-1", "{said}");
     shop.skep(&["--profile", "*", "up", "-d", "app"])?;
@@ -197,7 +197,7 @@ networks: {missing: {external: true}}
     shop.nothing_is_left()
 }
 
-/// Both note down what networks and volumes were made of, so neither must take the other's for changed.
+/// Both tools record the configuration of networks and volumes, and neither may consider the other's as changed.
 fn agreed(host: &mut Host) -> Result<()> {
     let text = r#"
 services: {app: {image: busybox, command: WAITS, networks: [front], volumes: ["data:/data"]}}

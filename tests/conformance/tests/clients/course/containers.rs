@@ -46,7 +46,7 @@ pub(super) fn containers(host: &mut Host) -> Result<()> {
     Ok(())
 }
 
-/// Shortens an id as people do: to three digits, or more if another of `all` begins alike.
+/// Shortens an ID to three characters, or more if needed to make it unique in `all`.
 fn unique_start<'a>(id: &'a str, all: &str) -> &'a str {
     let mut starts = (3..id.len()).map(|length| &id[..length]);
     starts.find(|start| all.lines().filter(|other| other.starts_with(start)).count() == 1).unwrap_or(id)

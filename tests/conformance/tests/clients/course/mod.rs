@@ -30,14 +30,14 @@ pub(crate) const BUILDS: &[Scenario] = &[
     ("course_4_flask_and_users", dockerfiles::flask_and_users),
 ];
 
-/// Somebody at the keyboard of one machine.
+/// A simulated user typing commands on one machine.
 struct Desk<'h> {
     host: &'h Host,
     /// Holds `docker` and `docker-compose`, which are the clients under test.
     bin: PathBuf,
-    /// Where commands are typed.
+    /// The working directory for commands.
     folder: PathBuf,
-    /// `docker build` is buildx, as it is for whoever installs docker today.
+    /// Whether `docker build` uses buildx, as in a current Docker installation.
     buildx: bool,
 }
 
@@ -85,12 +85,12 @@ impl<'h> Desk<'h> {
         success(&self.command(line).output()?).with_context(|| format!("$ {line}"))
     }
 
-    /// The complaint about a line.
+    /// Types a line that must fail and returns its error message.
     fn mistypes(&self, line: &str) -> Result<String> {
         failure(&self.command(line).output()?).with_context(|| format!("$ {line}"))
     }
 
-    /// `-it`: on a terminal, with more typed into the container.
+    /// Runs an `-it` command on a terminal, typing input after each prompt.
     fn at_a_terminal(&self, line: &str, typed: &[(&str, &str)]) -> Result<String> {
         let mut terminal = skep_conformance::terminal::Terminal::start(&self.command(line), 33, 101)?;
         for (prompt, text) in typed {
@@ -102,7 +102,8 @@ impl<'h> Desk<'h> {
         Ok(shown.replace("failed to resize tty, using default size", ""))
     }
 
-    /// Whether the classic builder said something; buildx has words of its own, on the other output.
+    /// Returns whether the classic builder printed `words`. Always true for buildx, which prints different text to
+    /// stderr.
     fn built(&self, shown: &str, words: &str) -> bool {
         self.buildx || shown.contains(words)
     }
@@ -118,7 +119,7 @@ impl<'h> Desk<'h> {
         Ok(fs::write(path, text)?)
     }
 
-    /// Makes something that answers at port 80, which the course calls nginx.
+    /// Builds an image named `nginx`, as in the course, that responds on port 80.
     fn has_nginx(&self) -> Result<()> {
         self.types(&format!("docker build -t nginx {}", environment("SKEP_TEST_WHOAMI_CONTEXT").display())).map(drop)
     }

@@ -1,4 +1,4 @@
-//! Compares what a daemon says with what is on its disk and in the kernel.
+//! Compares what the daemon reports with what is on its disk and in the kernel.
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
@@ -10,14 +10,14 @@ use std::io::Read;
 use std::path::Path;
 use std::process::Stdio;
 
-/// Everything that is there belongs to something, and everything that belongs is there.
+/// Checks that there are no orphaned resources and that no known object is missing its resources.
 pub(super) fn whole(host: &Host) -> Result<()> {
     images(host)?;
     layers(host)?;
     containers(host)?;
     volumes(host)?;
     let running = host.ok(&["ps", "-q"])?.lines().count();
-    // What a container that was being removed leaves ends by itself.
+    // The shim of a container that was being removed exits by itself.
     wait::until("a shim for each running container", || {
         let shims = host.role_pids("shim")?.len();
         ensure!(shims == running, "{shims} shims of {running} containers");
@@ -25,7 +25,7 @@ pub(super) fn whole(host: &Host) -> Result<()> {
     })
 }
 
-/// Nothing but what every engine has.
+/// Checks that only the state of an empty engine remains.
 pub(super) fn nothing_is_left(host: &Host) -> Result<()> {
     whole(host)?;
     for folder in ["containers", "overlay", "volumes", "image/layers", "image/blobs/sha256", "image/tmp"] {
@@ -35,7 +35,7 @@ pub(super) fn nothing_is_left(host: &Host) -> Result<()> {
     Ok(())
 }
 
-/// The content of each image has the digests that its names say.
+/// Checks that each image's content matches its digests.
 fn images(host: &Host) -> Result<()> {
     let ids = image_ids(host)?;
     for id in &ids {
@@ -60,7 +60,7 @@ fn image_ids(host: &Host) -> Result<BTreeSet<String>> {
     Ok(host.ok(&["images", "-aq", "--no-trunc"])?.lines().map(str::to_owned).collect())
 }
 
-/// Every layer on disk is one of an image or of a container, and `system df` counts them all.
+/// Checks that every layer on disk belongs to an image or container, and that `system df` counts them all.
 fn layers(host: &Host) -> Result<()> {
     let mut named = BTreeSet::new();
     for id in image_ids(host)? {
@@ -88,7 +88,7 @@ fn layers(host: &Host) -> Result<()> {
     Ok(())
 }
 
-/// Folders of containers that are there, and of no others.
+/// Checks that directories exist for exactly the known containers.
 fn containers(host: &Host) -> Result<()> {
     let known: BTreeSet<String> = host.ok(&["ps", "-aq", "--no-trunc"])?.lines().map(str::to_owned).collect();
     for folder in ["containers", "overlay"] {
@@ -101,7 +101,7 @@ fn containers(host: &Host) -> Result<()> {
     Ok(())
 }
 
-/// Volumes were only made for containers, and go with them.
+/// Checks that every volume belongs to a container, since the test creates no others.
 fn volumes(host: &Host) -> Result<()> {
     let mut used = BTreeSet::new();
     for id in host.ok(&["ps", "-aq"])?.lines() {
@@ -122,7 +122,7 @@ fn entries(folder: &Path) -> Result<BTreeSet<String>> {
     read.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect()
 }
 
-/// Bytes in regular files.
+/// Returns the total size of the regular files under a directory.
 fn content_bytes(folder: &Path) -> Result<u64> {
     let mut bytes = 0;
     for entry in fs::read_dir(folder)? {

@@ -1,4 +1,4 @@
-//! Programs with Rust's SDK: run, build, exec, follow logs and events, copy files, volumes and networks.
+//! Tests with the Rust SDK (bollard): run, build, exec, follow logs and events, copy files, volumes and networks.
 
 use anyhow::{Context, Result, bail, ensure};
 use bollard::Docker;
@@ -20,11 +20,11 @@ use std::io::Read;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tokio::io::AsyncWriteExt;
 
-/// The whole of it, the builds included.
+/// Time limit for the whole script, including builds.
 const TIME_MAX: Duration = Duration::from_secs(120);
 const ANSWER_SECONDS_MAX: u64 = 30;
 
-/// Does it all with the daemon behind a socket that has an image `busybox`.
+/// Runs the script against the daemon at `socket`, which must have a `busybox` image.
 pub(crate) fn script(socket: &str) -> Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
@@ -37,7 +37,7 @@ pub(crate) fn script(socket: &str) -> Result<()> {
 async fn all(docker: &Docker) -> Result<()> {
     let now = SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs();
     build(docker).await?;
-    // With those that came before we listen.
+    // Include events from before the subscription.
     let filters = HashMap::from([("type", vec!["network", "volume", "container"])]);
     let options = EventsOptionsBuilder::default().since(&now.to_string()).filters(&filters).build();
     let events = docker.events(Some(options));
@@ -91,7 +91,7 @@ async fn build(docker: &Docker) -> Result<()> {
     Ok(())
 }
 
-/// Both outputs of something that ends.
+/// Collects stdout and stderr of a finite stream.
 async fn outputs(mut stream: impl Stream<Item = Result<LogOutput, Error>> + Unpin) -> Result<(String, String)> {
     let (mut out, mut err) = (String::new(), String::new());
     while let Some(piece) = stream.try_next().await? {
@@ -160,7 +160,7 @@ fn status_code<T>(answer: Result<T, Error>) -> Option<u16> {
     }
 }
 
-/// Runs a command in the box; gives both outputs and its exit code.
+/// Runs a command in the test container and returns its stdout, stderr and exit code.
 async fn execute(docker: &Docker, words: &[&str], typed: &str) -> Result<(String, String, i64)> {
     let yes = Some(true);
     let config = ExecConfig {
@@ -203,7 +203,7 @@ async fn files(docker: &Docker) -> Result<()> {
     Ok(())
 }
 
-/// Another container that joins the network later and finds the box by name.
+/// Runs another container that joins the network later and resolves the test container by name.
 async fn neighbour(docker: &Docker) -> Result<()> {
     let body = ContainerCreateBody {
         image: Some("busybox".into()),

@@ -28,7 +28,7 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
 const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
 const PASSWORD: &str = "a long password";
 
-/// Starts the daemon's console, with a user of each role and named as it.
+/// Starts the daemon's console with one user per role, named after the role.
 fn serve_users(node: &Node) -> Result<()> {
     let skep = client::environment("SKEP_TEST_SKEP").display().to_string();
     for role in ["look", "change"] {
@@ -37,7 +37,7 @@ fn serve_users(node: &Node) -> Result<()> {
     configure(node, r#"{"console": ":8443"}"#)
 }
 
-/// Returns the answer's text and, behind a blank, its status.
+/// Returns the response body and status code, separated by a space.
 fn ask(node: &Node, token: &str, request: &str, more: &[&str]) -> Result<String> {
     let (method, path) = request.split_once(' ').context("no path")?;
     let (proof, url) = (format!("Authorization: Bearer {token}"), format!("https://127.0.0.1:8443{path}"));
@@ -117,7 +117,7 @@ fn users_and_top(lab: &Lab) -> Result<()> {
     ensure!((0..10).all(|_| log_in(manager, "look", "wrong").is_err()));
     ensure!(format!("{:?}", log_in(manager, "look", PASSWORD)).contains("wait five minutes"));
 
-    // It ends with a daemon that is killed, and comes back with the next, and after its own end.
+    // The console stops when the daemon is killed, and is restarted with the next daemon or after it exits.
     manager.kill_daemon()?;
     wait::until("the console's end", || holds(ask(manager, "", "GET /session", &[]).is_err()))?;
     manager.start_daemon()?;

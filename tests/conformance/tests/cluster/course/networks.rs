@@ -1,6 +1,5 @@
-//! 8.4 to 8.6: overlay, routing mesh, virtual address. Where the reference's kernel state looks
-//! different by design, what a reader looks for is there under the same name: namespaces to
-//! enter, the balancer's addresses, its table of backends.
+//! Sections 8.4 to 8.6: overlay, routing mesh and virtual IP. Where Docker's kernel state differs by design, a reader
+//! still finds the namespaces, the load balancer's addresses and its backends under the same names.
 
 use super::{Course, MANAGER, THE_INTERNET, WORKER_1, WORKER_2, row};
 use crate::balancing;
@@ -12,7 +11,7 @@ use skep_conformance::{Lab, Node, wait};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 
-/// The reference has `/var/run/docker/netns`.
+/// Docker uses `/var/run/docker/netns`.
 const NAMESPACES: &str = "/run/skep/netd/netns";
 const TABLE: &str = "nft list table inet skep";
 const IPVS_TABLE: &str = "ipvsadm -L -n";
@@ -36,7 +35,7 @@ pub(super) fn networks(lab: &mut Lab) -> Result<()> {
     virtual_address(&course)
 }
 
-/// The shell's way to the container of a task on its machine.
+/// Returns the shell command prefix that executes in a task's container on its machine.
 fn exec(task: &str) -> String {
     format!("docker container exec $(docker container ls -q --filter name={task})")
 }
@@ -124,7 +123,7 @@ fn named<'a>(listing: &'a str, name: &str) -> Result<Vec<&'a str>> {
     rows.into_iter().find(|row| row.get(1) == Some(&name)).with_context(|| format!("no {name} in:\n{listing}"))
 }
 
-/// Both legs of a task as the course shows them; gives its address on the overlay.
+/// Checks both interfaces of a task as the course shows them, and returns its overlay address.
 fn task_links(shown: &str) -> Result<String> {
     let (leg, way_out) = (link(shown, "eth0")?, link(shown, "eth1")?);
     let [address] = inets(leg)[..] else { anyhow::bail!("{leg}") };
@@ -156,7 +155,7 @@ fn ingress(course: &Course) -> Result<()> {
             ensure!(seen.len() == 2, "{seen:?}");
             Ok(())
         })?;
-        // Somebody elsewhere is seen as who they are.
+        // An external client's source address is preserved.
         let page = course.lab.outside_ok(&["curl", "-sS", "--max-time", "5", &format!("{}:8080", node.address())])?;
         ensure!(page.contains(&format!("RemoteAddr: {}:", skep_lab::OUTSIDE_ADDRESS)), "{page}");
         mesh_tables(course, node)?;
@@ -190,12 +189,12 @@ fn mesh_tables(course: &Course, node: &Node) -> Result<()> {
     Ok(())
 }
 
-/// Where a node leads the published port, by the table of its balancer.
+/// Returns the backends of the published port from a node's load balancer table.
 fn mesh_backends(course: &Course, node: &Node) -> Result<Vec<String>> {
     let enter = format!("nsenter --net={NAMESPACES}/ingress_sbox");
     if balancing::is_by_ipvs() {
         let services = balancing::ipvs_services(&course.on(node.name(), &format!("{enter} {IPVS_TABLE}"))?);
-        // Other nodes stay known without a task, for what is open.
+        // Nodes without a task stay listed, for their open connections.
         let ipv4 = services.into_iter().filter(|((_, is_ipv4), _)| *is_ipv4).flat_map(|(_, targets)| targets);
         return Ok(ipv4.filter(|(_, weight)| *weight > 0).map(|(target, _)| target).collect());
     }

@@ -56,7 +56,7 @@ impl Action {
 pub(super) enum Fault {
     None,
     KillDaemon,
-    /// The cable stays out until the others have declared the node down.
+    /// The link stays down until the other nodes have declared the node down.
     CutLink,
 }
 
@@ -64,7 +64,7 @@ impl Fault {
     pub(super) const ALL: &[Self] = &[Self::None, Self::None, Self::KillDaemon, Self::KillDaemon, Self::CutLink];
 }
 
-/// One step. Actions that only begin something meet their fault while the swarm carries them out.
+/// One test step. For asynchronous actions, the fault strikes while the swarm is still carrying them out.
 struct Step<'s, 'a> {
     shop: &'s mut Shop<'a>,
     lab: &'a Lab,
@@ -132,7 +132,7 @@ impl<'a> Step<'_, 'a> {
         }
     }
 
-    /// Lets the step's fault happen, once, and mends it.
+    /// Injects the step's fault, at most once, and recovers from it.
     fn strike(&mut self) -> Result<()> {
         let victim = if self.dice.below(2) == 0 { self.home } else { self.lab.node(self.dice.below(3) + 1) };
         match std::mem::replace(&mut self.fault, Fault::None) {
@@ -339,7 +339,7 @@ impl<'a> Step<'_, 'a> {
         all_ready(self.lab, 3)
     }
 
-    /// All managers are lost as such, and the swarm is restored on one of them. The others join again.
+    /// Loses all managers and restores the swarm from a backup on one of them. The others rejoin.
     fn restore_swarm(&mut self) -> Result<()> {
         let first = self.lab.node(self.dice.below(3) + 1);
         let key = first.scratch().join("backup.key").display().to_string();

@@ -31,7 +31,7 @@ pub(super) fn never_empty(lab: &Lab) -> Result<()> {
     run(&skep, "exec db.1 touch /pg/old")?;
     run(&skep, "service update --detach --constraint-rm node.hostname==h2 db")?;
 
-    // A look at the volume on the manager makes an empty one there.
+    // Mounting the volume on the manager creates an empty one there.
     run(manager, "run --rm -v pg:/v busybox ls /v")?;
     becomes("[pg h1 stale; pg h2 current db]", || table(&skep))?;
     let file = manager.scratch().join("pg.tar.zst").display().to_string();

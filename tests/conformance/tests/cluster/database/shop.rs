@@ -45,7 +45,7 @@ pub(super) struct Shop<'a> {
     pub(super) lab: &'a Lab,
     stack: String,
     pub(super) ledger: Ledger,
-    /// Raised for an update.
+    /// Incremented to trigger an update.
     pub(super) release: u32,
     pub(super) order: &'static str,
     /// Is appended to the names of the services.
@@ -154,7 +154,7 @@ impl<'a> Shop<'a> {
         found.with_context(|| run(&own(manager), &format!("service why {service}")).unwrap_or_default())
     }
 
-    /// Checks that both databases take new rows, and have all that they owe.
+    /// Checks that both databases accept new rows and still hold all acknowledged ones.
     pub(super) fn check_rows(&mut self) -> Result<()> {
         for database in Database::BOTH {
             let node = self.node_of(database)?;

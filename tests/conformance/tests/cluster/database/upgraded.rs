@@ -1,4 +1,4 @@
-//! Services and volumes that version 0.3 has made.
+//! Tests services and volumes created by version 0.3.
 
 use crate::everyday::common::{becomes, create, form, own, restart_with, run, warnings};
 use crate::swarm::{all_ready, running, settled};

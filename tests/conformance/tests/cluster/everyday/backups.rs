@@ -1,4 +1,4 @@
-//! Backups are consistent and happen; a restore is complete or changes nothing.
+//! Tests that backups run and are consistent, and that a restore is all-or-nothing.
 
 use super::common::{becomes, form, holds, own, refused, restart_with, run, shell, warnings};
 use crate::swarm::{all_ready, leader, settled};
@@ -38,7 +38,7 @@ fn check_one_instant(node: &Node, data: &str, wal: &str) -> Result<()> {
     Ok(())
 }
 
-/// Begins a backup that goes on only when it is read.
+/// Starts a backup that stalls until its output is read.
 fn stalled_backup(node: &Node) -> Result<Ending> {
     let mut command = own(node).command(&["volume", "backup", "data", "-"]);
     let mut backup = Ending(command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn()?);
@@ -228,7 +228,7 @@ pub(super) fn in_a_bucket(lab: &Lab) -> Result<()> {
     );
     let _minio = Ending(store.spawn_inside(&["sh", "-ec", &server])?);
     form(lab, 1)?;
-    // Object Lock brings versions with it.
+    // Object Lock also enables versioning.
     wait::until("a bucket", || minio(store, "s3", "/backups -X PUT -H x-amz-bucket-object-lock-enabled:true"))?;
     create_secrets(manager, store)?;
 

@@ -1,4 +1,4 @@
-//! Steps that several of these scenarios take.
+//! Helpers shared by these scenarios.
 
 use crate::swarm::all_ready;
 use anyhow::{Result, ensure};
@@ -10,7 +10,7 @@ pub(crate) fn own(node: &Node) -> Cli {
     node.with(Client::skep())
 }
 
-/// Runs a command line whose words have no blanks.
+/// Runs a client command line, splitting it at whitespace.
 pub(crate) fn run(client: &Cli, line: &str) -> Result<String> {
     client.ok(&line.split_whitespace().collect::<Vec<_>>())
 }
@@ -68,7 +68,7 @@ pub(crate) fn configure(node: &Node, json: &str) -> Result<()> {
     node.start_daemon()
 }
 
-/// Fills a machine's disk but for so many MiB.
+/// Fills a machine's disk, leaving `left_mib` MiB free.
 pub(crate) fn fill_disk(node: &Node, left_mib: u32) -> Result<()> {
     shell(node, &format!("cat /dev/zero >/var/lib/filler || truncate -s -{left_mib}M /var/lib/filler; sync")).map(drop)
 }
@@ -77,7 +77,7 @@ pub(crate) fn free_disk(node: &Node) -> Result<()> {
     shell(node, "rm /var/lib/filler; sync").map(drop)
 }
 
-/// Makes a condition the result of a step that is waited for.
+/// Turns a condition into a `Result`, for use in wait loops.
 pub(crate) fn holds(condition: bool) -> Result<()> {
     ensure!(condition, "it is not so");
     Ok(())

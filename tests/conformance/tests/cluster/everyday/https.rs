@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// Asks a node from outside.
+/// Sends an HTTPS request to a node from the outside machine.
 pub(crate) fn get(lab: &Lab, node: &Node, host: &str, path: &str, options: &[&str]) -> Result<String> {
     let (place, url) = (format!("{host}:443:{}", node.address()), format!("https://{host}{path}"));
     lab.outside_ok(
@@ -27,7 +27,7 @@ fn self_signed(node: &Node, subject: &str) -> Result<[String; 2]> {
     Ok([certificate, key])
 }
 
-/// Creates a secret named as its host; returns the certificate's path.
+/// Creates a certificate secret named after `host`, and returns the certificate's path.
 pub(crate) fn own_certificate(manager: &Node, host: &str) -> Result<String> {
     let [certificate, key] = self_signed(manager, &format!("DNS:{host}"))?;
     manager.ok_with_input(
@@ -37,7 +37,8 @@ pub(crate) fn own_certificate(manager: &Node, host: &str) -> Result<String> {
     Ok(certificate)
 }
 
-/// Starts an authority on the last machine, which finds `app.test` on `seen`. Returns the path of its root.
+/// Starts an ACME CA (pebble) on the last machine, with `app.test` resolving to `seen`. Returns the path of its root
+/// certificate.
 fn pebble(lab: &Lab, seen: &Node, life_s: u32) -> Result<(Ending, String)> {
     let node = lab.nodes().last().context("no machine")?;
     let [certificate, key] = self_signed(node, &format!("IP:{}", node.address()))?;
@@ -58,7 +59,8 @@ fn pebble(lab: &Lab, seen: &Node, life_s: u32) -> Result<(Ending, String)> {
     Ok((server, root))
 }
 
-/// Does `work` while requests for `app.test` come to a node, on kept and on new connections; none may fail.
+/// Runs `work` while sending requests for `app.test` to a node on both persistent and new connections. No request may
+/// fail.
 fn under_load(lab: &Lab, node: &Node, work: impl FnOnce() -> Result<()>) -> Result<()> {
     let stop = AtomicBool::new(false);
     let ask = |version: &str| {
@@ -189,7 +191,7 @@ pub(super) fn through_faults(lab: &Lab) -> Result<()> {
         leading.kill_daemon()?;
         wait::until("a renewed certificate", || holds(serial()? != first))?;
         leading.start_daemon()?;
-        // Another file, as an upgrade puts there.
+        // A different binary, as an upgrade installs.
         let (newer, before) = (leading.scratch().join("skep"), leading.role_pids("proxy")?);
         fs::copy(client::environment("SKEP_TEST_SKEP"), &newer)?;
         leading.set_program(&newer);
@@ -199,7 +201,7 @@ pub(super) fn through_faults(lab: &Lab) -> Result<()> {
     })?;
     let other = lab.node(leading.number() % 3 + 1);
     leading.power_off()?;
-    // Requests without a body are repeated elsewhere.
+    // Requests without a body are retried on another backend.
     ensure!(
         get(lab, entry, "app.test", "/health?[1-6]", &["-k", "-o", "/dev/null", "-w", "%{http_code} "])?
             == ["200"; 6].join(" ")
@@ -264,12 +266,12 @@ pub(super) fn protocols(lab: &Lab) -> Result<()> {
         becomes("504", || status(&[]))?;
         let large = "x".repeat(2000);
         ensure!(status(&["--data", &large])? == "413");
-        // The answer comes while the client still sends.
+        // The response arrives while the client is still sending.
         ensure!(status(&["--data-binary", "@/bin/busybox"])? == "413");
         ensure!(status(&["--data", &large, "--http1.1", "-H", "Transfer-Encoding: chunked"])? == "413");
         let said = lab.outside_ok(&["node", "-e", CLIENT, &node.address(), &certificate])?;
         ensure!(said == "socket ping\ncall one\ncall two\nstatus 7", "{said}");
-        // Without the proxies' certificate nobody is taken for one.
+        // A client without the proxies' certificate is not treated as a proxy.
         ensure!(get(lab, node, "nodes.skep.invalid", "/", &["--insecure", "-H", "Host: app.test"]).is_err());
     }
     Ok(())

@@ -1,4 +1,4 @@
-//! Images travel from node to node, are kept for rollbacks, and follow their tags.
+//! Tests that images are transferred between nodes, kept for rollbacks, and updated when followed tags move.
 
 use super::common::{
     becomes, build, build_with, configure, create, fill_disk, form, free_disk, holds, own, run, shell,
@@ -206,7 +206,7 @@ pub(super) fn through_faults(lab: &Lab) -> Result<()> {
     Ok(())
 }
 
-/// A full disk takes another node's copy of an image, but not the only one.
+/// Checks that a full disk prunes a node's copy of an image only if another copy exists.
 pub(super) fn only_copies(lab: &Lab) -> Result<()> {
     form(lab, 1)?;
     let (manager, worker) = (lab.node(1), lab.node(2));

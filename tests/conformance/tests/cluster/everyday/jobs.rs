@@ -1,4 +1,4 @@
-//! Jobs by the clock, and tasks that reach into their machine.
+//! Tests of scheduled jobs, and of tasks that access their host.
 
 use super::common::{becomes, configure, create, fill_disk, form, free_disk, holds, own, refused, run, shell};
 use crate::swarm::{leader, on_all, settled, tasks};

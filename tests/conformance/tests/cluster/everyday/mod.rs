@@ -1,4 +1,5 @@
-//! Images, HTTPS, volumes, schedules, access to the host and upkeep: what other swarms need add-ons for.
+//! Tests of features that need add-ons in Docker Swarm: image distribution, HTTPS, volumes, schedules, host access and
+//! maintenance.
 
 mod backups;
 pub(crate) mod common;
@@ -51,7 +52,7 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
     scenario("everyday_example", || Options::for_test(2), |lab| upkeep::example(lab)),
 ];
 
-/// Uses each of them once, in a swarm of five that began with the first release.
+/// Uses each of these features once, in a five-node swarm upgraded from the first release.
 pub(crate) fn after_an_upgrade(lab: &Lab) -> Result<()> {
     let (manager, skep) = (lab.node(1), own(lab.node(1)));
     build(manager, "site", "upgraded")?;

@@ -90,7 +90,7 @@ pub(super) fn through_faults(lab: &Lab) -> Result<()> {
     build(builder, "web", "third")?;
     serves("third")?;
 
-    // The disk fills: the images of former versions go, the task's stays.
+    // The disk fills: images of previous versions are pruned, and the task's image stays.
     let task = settled(others[0], "web", 1)?.remove(0);
     let (home, spare) = if task.node == workers[0].name() { workers } else { [workers[1], workers[0]] }.into();
     create(&asked, "once", &format!("--mode replicated-job --constraint node.hostname=={} busybox true", home.name()))?;
@@ -194,7 +194,7 @@ pub(super) fn compose_beside_a_stack(lab: &Lab) -> Result<()> {
 pub(super) fn example(lab: &Lab) -> Result<()> {
     let (manager, skep) = (lab.node(1), own(lab.node(1)));
     let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/../../examples/everyday");
-    // No authority is within reach, so a self-signed certificate stands in.
+    // No ACME CA is reachable, so a self-signed certificate is used.
     configure(manager, r#"{"acme-directory": "https://127.0.0.1:1/dir"}"#)?;
     form(lab, 1)?;
     skep.ok(&["build", "-t", "site", folder])?;

@@ -46,7 +46,7 @@ fn paths_stay_in_their_route(lab: &Lab, node: &Node) -> Result<()> {
     Ok(())
 }
 
-/// No manager is there to take a task out of any table.
+/// Checks that stopped tasks get no requests, even with no manager available to update the routing tables.
 fn ended_tasks_get_nothing(lab: &Lab, worker: &Node) -> Result<()> {
     let containers = run(worker, "ps -q")?;
     let containers: Vec<&str> = containers.lines().collect();

@@ -1,5 +1,4 @@
-//! Every write of a plan is acceptable on the snapshot it was made from, and a second
-//! look finds nothing left to do.
+//! Checks that every planned write is valid on the plan's snapshot, and that planning again finds nothing left to do.
 
 use super::{Check, Verdict};
 use skep_cluster::store::Store;

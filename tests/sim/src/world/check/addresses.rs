@@ -1,5 +1,5 @@
-//! No two containers that exist anywhere have the same address on the same network, and
-//! none has one that is somebody's virtual or balancer address, or a container's of no task.
+//! Checks that no two containers share an address on a network, and that none uses a virtual IP, a load balancer
+//! address or a standalone container's address.
 
 use super::{Check, Verdict};
 use crate::world::World;
@@ -17,7 +17,7 @@ impl Check for Addresses {
         let store = &world.raft.truth;
         let mut held: BTreeMap<(&str, std::net::IpAddr), &str> = BTreeMap::new();
         for node in &world.nodes {
-            // A node that was removed by force is nobody's any more.
+            // Skip nodes that were removed by force.
             if node.removed || store.node(node.id.as_str()).is_none() {
                 continue;
             }

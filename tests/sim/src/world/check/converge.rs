@@ -10,7 +10,7 @@ use skep_model::task::{Task, TaskState};
 use skep_model::volume::MovePhase;
 use std::sync::Arc;
 
-/// The first thing that is not as it should be at rest.
+/// Returns the first convergence condition that is not met.
 pub fn unmet(world: &World) -> Option<String> {
     let leader = world.raft.leader?;
     let store = &world.managers[leader].store;
@@ -81,8 +81,7 @@ fn service_unmet(store: &Store, service: &Arc<Service>) -> Option<String> {
     count_unmet(store, service)
 }
 
-/// A task that starts its successor first stays where it is while that one finds no place, and so does one
-/// whose volumes find none.
+/// Returns whether a task may stay on its node: its start-first replacement or its volumes cannot be placed elsewhere.
 fn is_kept(store: &Store, service: &Service, task: &Task) -> bool {
     if !task.volumes.is_empty() {
         return true;
@@ -96,7 +95,7 @@ fn is_paused(state: Option<UpdateState>) -> bool {
     matches!(state, Some(UpdateState::Paused | UpdateState::RollbackPaused))
 }
 
-/// An update cannot end while tasks find no place.
+/// Returns whether an update is blocked by tasks that cannot be scheduled.
 fn blocked(store: &Store, service: &Service) -> bool {
     store.tasks_of_service(service.id.as_str()).any(|task| task.is_wanted() && task.status.state < TaskState::Assigned)
 }

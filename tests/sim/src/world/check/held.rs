@@ -1,5 +1,5 @@
-//! A task is not let go before its restart delay has passed, nor before what it replaces
-//! has stopped (or a minute is over).
+//! Checks that a task does not start before its restart delay has passed, nor before its predecessor has stopped (or a
+//! minute has passed).
 
 use super::{Check, Verdict};
 use skep_cluster::command::{Object, Write};

@@ -1,5 +1,4 @@
-//! A job never has more tasks at a time than it may, none beyond its number, and no slot
-//! that is done is done again.
+//! Checks that a job never exceeds its concurrency or total completions, and never reruns a completed slot.
 
 use super::{Check, Verdict};
 use crate::world::World;

@@ -1,5 +1,5 @@
-//! Invariants, one rule a file. Safety is looked at every tick and with every plan; [`converge`] says what is still
-//! missing before the swarm is at rest.
+//! Invariant checkers, one rule per file. Safety is checked on every tick and for every plan; [`converge`] reports what
+//! is still missing for convergence.
 
 mod acceptable;
 mod acked;
@@ -30,17 +30,17 @@ type Verdict = Result<(), String>;
 pub trait Check {
     fn name(&self) -> &'static str;
 
-    /// After everyone did what was due.
+    /// Called after each tick.
     fn tick(&mut self, _world: &World) -> Verdict {
         Ok(())
     }
 
-    /// A leader is about to propose what it planned from a snapshot.
+    /// Called before a leader proposes the writes that it planned from `snapshot`.
     fn planned(&mut self, _snapshot: &Store, _writes: &[Write], _now: Timestamp) -> Verdict {
         Ok(())
     }
 
-    /// The swarm is at rest.
+    /// Called once the swarm has converged.
     fn finish(&mut self, _world: &World) -> Verdict {
         Ok(())
     }

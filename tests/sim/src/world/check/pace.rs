@@ -1,5 +1,4 @@
-//! An update takes no more running tasks away than its parallelism allows, and never has
-//! more slots under way.
+//! Checks that an update never stops more tasks, or has more slots in progress, than its parallelism allows.
 
 use super::{Check, Verdict};
 use skep_cluster::command::{Object, Write};
@@ -39,7 +38,7 @@ impl Check for Pace {
     }
 }
 
-/// Slots of which the plan begins the update, with those under way already.
+/// Checks the slots whose update the plan starts, together with those already in progress.
 fn slots_under_way(snapshot: &Store, writes: &[Write]) -> Verdict {
     let mut begun: BTreeMap<&str, BTreeSet<(u64, &str)>> = BTreeMap::new();
     for write in writes {
@@ -68,8 +67,8 @@ fn slots_under_way(snapshot: &Store, writes: &[Write]) -> Verdict {
     Ok(())
 }
 
-/// The widest pace that held at a moment of the plan: a rollback that it begins has one of
-/// its own. 0 is no limit.
+/// Returns the highest parallelism in effect during the plan, since a rollback that it starts has its own. 0 means
+/// unlimited.
 fn pace(before: &Service, writes: &[Write]) -> u64 {
     let after = writes.iter().find_map(|write| match write {
         Write::Put { object: Object::Service(service), .. } if service.id == before.id => Some(&**service),
@@ -83,7 +82,7 @@ fn slot(task: &Task) -> (u64, &str) {
     (task.slot, if task.slot == 0 { task.node_id.as_str() } else { "" })
 }
 
-/// A new task in the slot of an old one that could stay where it is.
+/// Returns whether `task` replaces an old task that could otherwise have stayed on its node.
 fn begins_update(snapshot: &Store, task: &Task) -> bool {
     let Some(service) = snapshot.service(task.service_id.as_str()) else { return false };
     let present = task.spec_version == service.spec_version && !service.spec.mode.is_job() && task.beside.is_none();
@@ -106,12 +105,13 @@ fn begins_update(snapshot: &Store, task: &Task) -> bool {
     present && !moved && snapshot.tasks_of_service(service.id.as_str()).any(|old| stays(&old))
 }
 
-/// It has taken the place of an older task, and none of its kind has run there or ended.
+/// Returns whether `task` replaced an older task and no task of its spec version has run or terminated in that slot
+/// yet.
 fn is_unsettled(snapshot: &Store, service: &Service, task: &Task) -> bool {
     let present = task.spec_version == service.spec_version && task.is_wanted() && task.beside.is_none();
     let same_slot = |other: &&Arc<Task>| slot(other) == slot(task);
     let in_slot: Vec<&Arc<Task>> = snapshot.tasks_of_service(service.id.as_str()).filter(same_slot).collect();
-    // One that went because there were to be fewer is not replaced when there are more again.
+    // A task removed by scaling down is not "replaced" when the service scales up again.
     let is_replaced =
         |other: &&Arc<Task>| other.spec_version < task.spec_version && other.desired_state != TaskState::Remove;
     let older = in_slot.iter().any(is_replaced);
@@ -119,8 +119,8 @@ fn is_unsettled(snapshot: &Store, service: &Service, task: &Task) -> bool {
     present && older && own.all(|other| !other.running_at.is_set() && !other.ended_at.is_set())
 }
 
-/// A task that runs an old spec on a node that may keep it, without a new one that runs
-/// beside it, is told to stop.
+/// Returns whether stopping `task` counts against the update: it runs an old spec on an eligible node, with no
+/// replacement running next to it.
 fn taken_by_update(snapshot: &Store, task: &Task) -> bool {
     let Some(service) = snapshot.service(task.service_id.as_str()).filter(|service| !service.pending_delete) else {
         return false;

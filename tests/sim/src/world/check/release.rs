@@ -1,5 +1,5 @@
-//! Names and ports of a service are free again only when its tasks have stopped, or are on
-//! nodes that are away; and no two containers of a node bind the same port of it.
+//! Checks that a service's name and ports are released only once its tasks have stopped or their nodes are unreachable,
+//! and that no two containers on a node bind the same port.
 
 use super::{Check, Verdict};
 use crate::world::World;

@@ -1,5 +1,4 @@
-//! A task that is being moved, or drained start-first, is told to stop only once the one
-//! that relieves it runs.
+//! Checks that a task being moved or drained start-first is stopped only after its replacement is running.
 
 use super::{Check, Verdict};
 use skep_cluster::Write;

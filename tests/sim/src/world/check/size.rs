@@ -4,7 +4,7 @@ use super::{Check, Verdict};
 use crate::world::World;
 use std::collections::BTreeMap;
 
-/// History, the present task, one beside it and one on its way out.
+/// Task history, the current task, its replacement, and one being removed.
 const TASKS_PER_SLOT_MAX: usize = 12;
 
 pub(super) struct Size;

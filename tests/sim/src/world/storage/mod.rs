@@ -124,7 +124,7 @@ impl Storage {
     fn write_row(&mut self, world: &World, task: &Task, (node, name): (usize, &str), last_row: u64) {
         let acknowledged = self.acknowledged.get(name).copied().unwrap_or(0);
         if last_row != acknowledged {
-            // A task that has not heard yet that it is replaced gets no requests any more.
+            // A replaced task gets no more requests, even if it has not been told to stop yet.
             if !world.raft.truth.task(task.id.as_str()).is_some_and(|task| task.is_wanted()) {
                 return;
             }

@@ -90,7 +90,7 @@ impl Operator {
                     edit::move_volume(store, &record.name, &record.node, &to, &mut world.ids).map(|(_, writes)| writes),
                 );
             }
-            // A look at the volume on the wrong node.
+            // Mounting the volume on the wrong node creates an empty copy.
             11 if storage.acknowledged.contains_key("data") => {
                 storage.ensure(node, "data");
                 return None;
@@ -184,7 +184,7 @@ fn give_up(
     Some(writes)
 }
 
-/// Takes away all that a service may rightly wait for. Drained nodes stay so, unless no other is left.
+/// Removes every legitimate reason for a service to wait. Drained nodes stay drained unless no other node is left.
 fn repair(world: &mut World, storage: &mut Storage, leader: usize, store: &Store) -> Option<Result<Vec<Write>>> {
     let now = world.clock(leader);
     if let Some(service) =
